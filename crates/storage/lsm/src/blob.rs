@@ -1,8 +1,11 @@
-//! Blob files: long values are stored in files of their own, which compactions do not rewrite.
+//! Blob files: large values are stored in files of their own, which compactions do not rewrite.
 //!
-//! Inside a table, a long value would be rewritten at every level. So the record holds only a
+//! Inside a table, a large value would be rewritten at every level. So the record holds only a
 //! reference to its value. The value is written once by the flush, and once more if most of its
 //! file is dead when a compaction reads the record.
+//!
+//! In the format below, `birth` is a random id of the file. `epoch` increases with each split of
+//! the range, and shows whether the file may hold values that now belong to the other half.
 //!
 //! Invariants:
 //! * A blob file is never changed. It belongs to the tree as long as a table of the version refers
@@ -36,14 +39,14 @@ use holdfast_env::{Disk, File};
 
 use crate::checksum::{self, BirthId};
 use crate::codec::{Decoder, Encode};
+use crate::deletion_queue::Obsolete;
 use crate::error::{Error, Result};
-use crate::graveyard::Grave;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::BlockKey;
-use crate::sink::{Pace, Sink};
+use crate::sink::{Sink, Throttle};
 use crate::span::FIRST_EPOCH;
-use crate::table::{FileDescriptor, Fill, Handle, Home, missing_is_corrupt, read_block};
+use crate::table::{FileContext, FileDescriptor, Handle, ReadMode, missing_is_corrupt, read_block};
 
 const MAGIC: &[u8; 8] = b"HFBLOBS\n";
 /// The newest version of the format.
@@ -55,15 +58,15 @@ pub(crate) const HEADER_BYTES: usize = 40;
 /// Bytes of a reference.
 pub(crate) const REFERENCE_BYTES: usize = 32;
 
-/// The location of a long value.
+/// The location of a large value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlobRef {
     pub(crate) file: u64,
     pub(crate) handle: Handle,
     /// Length of the value, bytes.
     pub(crate) raw: u32,
-    /// Range time in milliseconds at which the value expires; compactions are planned without
-    /// reading the value.
+    /// Time at which the value expires, in milliseconds of the range's replicated clock. It lets
+    /// compactions be planned without reading the value.
     pub(crate) expires_at: Option<u64>,
 }
 
@@ -97,16 +100,20 @@ impl BlobRef {
 pub(crate) struct BlobFile {
     descriptor: FileDescriptor,
     path: PathBuf,
-    home: Home,
-    opened_as: u64,
+    context: FileContext,
+    cache_id: u64,
     span_epoch: u64,
     is_obsolete: AtomicBool,
 }
 
 impl BlobFile {
     /// Opens the file at `path` and checks its header and length.
-    pub(crate) fn open(home: Home, path: PathBuf, descriptor: FileDescriptor) -> Result<Self> {
-        let file = home.open(&path)?;
+    pub(crate) fn open(
+        context: FileContext,
+        path: PathBuf,
+        descriptor: FileDescriptor,
+    ) -> Result<Self> {
+        let file = context.open(&path)?;
         let actual = file.len().map_err(|e| Error::unreferenced("measure", &path, e))?;
         if actual != descriptor.bytes {
             return Err(Error::corrupt(&path, actual, "blob file has the wrong length"));
@@ -118,13 +125,13 @@ impl BlobFile {
             let other = "blob file is not the one listed in the manifest";
             return Err(newer(&path, &header).unwrap_or_else(|| Error::corrupt(&path, 0, other)));
         }
-        let opened_as = home.shared.next_opening();
-        home.shared.keep_open(opened_as, file);
+        let cache_id = context.shared.next_cache_id();
+        context.shared.keep_open(cache_id, file);
         let is_obsolete = AtomicBool::new(false);
-        Ok(Self { descriptor, path, home, opened_as, span_epoch, is_obsolete })
+        Ok(Self { descriptor, path, context, cache_id, span_epoch, is_obsolete })
     }
 
-    /// Returns the epoch of the span it was written with; 0 if the range had never split.
+    /// Returns the split epoch it was written with; 0 if the range had never split.
     pub(crate) fn span_epoch(&self) -> u64 {
         self.span_epoch
     }
@@ -155,29 +162,33 @@ impl BlobFile {
         self.is_obsolete.store(true, Ordering::Relaxed);
     }
 
-    /// Returns a value; `None` if it is not cached and `fill` forbids disk reads.
-    pub(crate) fn read(&self, reference: BlobRef, fill: Fill) -> Result<Option<Bytes>> {
-        let key = BlockKey { opened_as: self.opened_as, offset: reference.handle.offset };
-        if let Some(value) = self.home.shared.cached_blob(&key, reference.raw as usize) {
+    /// Returns a value; `None` if it is not cached and `mode` forbids disk reads.
+    pub(crate) fn read(&self, reference: BlobRef, mode: ReadMode) -> Result<Option<Bytes>> {
+        let key = BlockKey { cache_id: self.cache_id, offset: reference.handle.offset };
+        if let Some(value) = self.context.shared.cached_blob(&key, reference.raw as usize) {
             return Ok(Some(Bytes::from_owner(value)));
         }
-        if !fill.may_wait() {
+        if !mode.may_wait() {
             return Ok(None);
         }
         let content = self.load(reference)?;
-        self.home.shared.cache_blob(key, content.clone());
+        self.context.shared.cache_blob(key, content.clone());
         Ok(Some(Bytes::from_owner(content)))
     }
 
-    /// Returns a value to a stream that reads it only once. Uses the cache if the value is there,
-    /// but does not fill it. If a job reads, it waits for its `pace`.
-    pub(crate) fn read_once(&self, reference: BlobRef, pace: Option<&Pace>) -> Result<Bytes> {
-        let key = BlockKey { opened_as: self.opened_as, offset: reference.handle.offset };
-        if let Some(value) = self.home.shared.peek_blob(&key, reference.raw as usize) {
+    /// Returns a value to an iterator that reads it only once. Uses the cache if the value is
+    /// there, but does not fill it. A background job passes its `throttle`, and waits for it.
+    pub(crate) fn read_once(
+        &self,
+        reference: BlobRef,
+        throttle: Option<&Throttle>,
+    ) -> Result<Bytes> {
+        let key = BlockKey { cache_id: self.cache_id, offset: reference.handle.offset };
+        if let Some(value) = self.context.shared.peek_blob(&key, reference.raw as usize) {
             return Ok(Bytes::from_owner(value));
         }
-        if let Some(pace) = pace {
-            pace.take(u64::from(reference.handle.bytes))?;
+        if let Some(throttle) = throttle {
+            throttle.take(u64::from(reference.handle.bytes))?;
         }
         Ok(Bytes::from_owner(self.load(reference)?))
     }
@@ -187,7 +198,7 @@ impl BlobFile {
         let handle = reference.handle;
         let take = |content: &[u8]| -> Arc<[u8]> { content.into() };
         let content = read_block(file.as_ref(), &self.path, &self.descriptor, handle, take);
-        let content = self.home.judge(content)?;
+        let content = self.context.void_if_destroyed(content)?;
         if content.len() != reference.raw as usize {
             return Err(Error::corrupt(&self.path, handle.offset, "value has the wrong length"));
         }
@@ -197,19 +208,19 @@ impl BlobFile {
     /// Fills `buffer` with the file's bytes at `offset`, without verifying them.
     pub(crate) fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let read = self.file()?.read_exact_at(buffer, offset);
-        self.home.judge(read.map_err(|e| missing_is_corrupt(e, &self.path, "read")))
+        self.context.void_if_destroyed(read.map_err(|e| missing_is_corrupt(e, &self.path, "read")))
     }
 
     fn file(&self) -> Result<Arc<dyn File>> {
-        self.home.file(self.opened_as, &self.path)
+        self.context.file(self.cache_id, &self.path)
     }
 }
 
 impl Drop for BlobFile {
     fn drop(&mut self) {
-        self.home.shared.forget(self.opened_as);
+        self.context.shared.forget(self.cache_id);
         if self.is_obsolete.load(Ordering::Relaxed) {
-            self.home.graveyard.bury(Grave::File(std::mem::take(&mut self.path)));
+            self.context.deletion_queue.push(Obsolete::File(std::mem::take(&mut self.path)));
         }
     }
 }
@@ -225,7 +236,7 @@ fn claimed_epoch(header: &[u8]) -> Option<u64> {
     Decoder::new(header.get(12..)?).u32().map(u64::from)
 }
 
-/// Returns an error if a newer program wrote the file. The fields read here keep their places in
+/// Returns an error if a newer binary wrote the file. The fields read here keep their offsets in
 /// every version of the format.
 pub(crate) fn newer(path: &Path, header: &[u8]) -> Option<Error> {
     let covered = header.get(..32).filter(|covered| covered.starts_with(MAGIC))?;
@@ -237,9 +248,10 @@ pub(crate) fn newer(path: &Path, header: &[u8]) -> Option<Error> {
 }
 
 fn encode_header(birth: BirthId, span_epoch: u64) -> Vec<u8> {
-    let (version, epoch) = match span_epoch > FIRST_EPOCH {
-        true => (VERSION, u32::try_from(span_epoch).expect("each epoch halves a span of 64 bits")),
-        false => (VERSION_UNSPLIT, 0),
+    let (version, epoch) = if span_epoch > FIRST_EPOCH {
+        (VERSION, u32::try_from(span_epoch).expect("each epoch halves a span of 64 bits"))
+    } else {
+        (VERSION_UNSPLIT, 0)
     };
     let mut out = Vec::with_capacity(HEADER_BYTES);
     out.extend_from_slice(MAGIC);
@@ -265,9 +277,9 @@ impl BlobWriter {
         birth: BirthId,
         span_epoch: u64,
         compression: Compression,
-        pace: Pace,
+        throttle: Throttle,
     ) -> Result<Self> {
-        let mut sink = Sink::create(disk, path, number, birth, pace)?;
+        let mut sink = Sink::create(disk, path, number, birth, throttle)?;
         sink.append(&encode_header(birth, span_epoch));
         Ok(Self { sink, compression })
     }

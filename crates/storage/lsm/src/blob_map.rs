@@ -1,7 +1,7 @@
-//! The blob files that the tables of a version refer to, and the live bytes of each.
+//! Tracks which blob files (files of large values) the tables refer to, and the live bytes of each.
 //!
-//! Every version inherits the map of the one before it and applies the changes of its edit.
-//! Building the map from the tables would mean a look at every reference of every table.
+//! Every version of the tree (its set of tables at one moment) inherits the map of the previous one
+//! and applies its own changes. Rebuilding the map would mean visiting every table's references.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! A limit on what compactions read and write, shared by all engines of a node.
+//! Rate limits for the I/O of compactions, shared by all engines of a node.
 //!
-//! A burst of compaction fills the device's queue, and every read and every sync of the journal has
-//! to wait behind it. A token bucket spreads the burst: compactions wait for their bytes. Flushes
-//! take theirs at once, on credit if necessary, because memory and journal wait for them.
+//! A burst of compaction fills the device's queue, and every read and every sync of the journal
+//! (the write-ahead log) has to wait behind it. A token bucket spreads the burst: compactions wait
+//! for their bytes. Flushes are charged at once, on credit if necessary, because memory and journal
+//! space are freed only by them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use holdfast_env::lock::{Condvar, Mutex};
 const BURST: Duration = Duration::from_millis(100);
 /// The longest single wait. The clock is read again afterwards, in case it was frozen.
 const WAIT_MAX: Duration = Duration::from_millis(50);
-/// The most waits for one piece of work, whatever the clock says.
+/// Maximum number of waits for one charge, whatever the clock says.
 const WAITS_MAX: u32 = 10_000;
 /// Number of flushes during a rewrite after which it stops waiting.
-const HURRYING_FLUSHES: u64 = 2;
+const FLUSHES_UNTIL_URGENT: u64 = 2;
 
 /// A token bucket for the I/O of compactions and flushes.
 pub(crate) struct IoBudget {
@@ -49,11 +50,11 @@ impl IoBudget {
     }
 
     /// Waits until the bucket is not empty and takes `bytes`. Returns without taking them if
-    /// `is_void` reports that the work is no longer needed.
-    pub(crate) fn wait_for(&self, bytes: u64, is_void: &dyn Fn() -> bool) {
+    /// `is_canceled` reports that the work is no longer needed.
+    pub(crate) fn wait_for(&self, bytes: u64, is_canceled: &dyn Fn() -> bool) {
         let mut bucket = self.bucket.lock();
         for _ in 0..WAITS_MAX {
-            if is_void() {
+            if is_canceled() {
                 return;
             }
             bucket.fill(self.bytes_per_second, self.clock.monotonic());
@@ -67,8 +68,9 @@ impl IoBudget {
     }
 }
 
-/// The limit on the rewrites after splits. No writer depends on them, so they can be slow. But a
-/// rewrite occupies a worker, so it hurries once flushes may have made other compactions due.
+/// The rate limit of the compactions that drop the other half's keys after a range split. No writer
+/// depends on these *rewrites*, so they can be slow. But a rewrite occupies a worker, so it stops
+/// waiting once flushes may have made other compactions due.
 #[derive(Debug, Default)]
 pub(crate) struct RewriteBudget {
     budget: Option<IoBudget>,
@@ -77,7 +79,7 @@ pub(crate) struct RewriteBudget {
     is_lifted: AtomicBool,
 }
 
-/// The beginning of a compaction or a deletion, as the number of flushes before it.
+/// The start of a compaction or a deletion, as the number of flushes before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RewriteStart(u64);
 
@@ -99,13 +101,13 @@ impl RewriteBudget {
     }
 
     /// Like [`IoBudget::wait_for`], for the job that began at `start`.
-    pub(crate) fn wait_for(&self, start: RewriteStart, bytes: u64, is_void: &dyn Fn() -> bool) {
-        let hurries = || {
-            self.flushes.load(Ordering::Relaxed) >= start.0 + HURRYING_FLUSHES
+    pub(crate) fn wait_for(&self, start: RewriteStart, bytes: u64, is_canceled: &dyn Fn() -> bool) {
+        let is_urgent = || {
+            self.flushes.load(Ordering::Relaxed) >= start.0 + FLUSHES_UNTIL_URGENT
                 || self.is_lifted.load(Ordering::Relaxed)
         };
         if let Some(budget) = &self.budget {
-            budget.wait_for(bytes, &|| hurries() || is_void());
+            budget.wait_for(bytes, &|| is_urgent() || is_canceled());
         }
     }
 }

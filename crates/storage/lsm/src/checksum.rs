@@ -15,9 +15,9 @@ pub(crate) fn at(birth: BirthId, offset: u64, bytes: &[u8]) -> u64 {
 }
 
 /// The checksum of a whole file, computed as it is written or read.
-pub(crate) struct Whole(Xxh3);
+pub(crate) struct FileChecksum(Xxh3);
 
-impl Whole {
+impl FileChecksum {
     pub(crate) fn new(birth: BirthId) -> Self {
         Self(Xxh3::with_seed(seed(birth, u64::MAX)))
     }

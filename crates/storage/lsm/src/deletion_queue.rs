@@ -1,9 +1,10 @@
-//! Garbage that waits for a job to delete it: files and directories that nothing refers to any
-//! more, their cached blocks, and flushed memtables.
+//! The queue of obsolete files, directories, cached blocks and flushed memtables that wait for a
+//! background job to delete them.
 //!
-//! Any thread may be the last reader of an old version, even one that serves a request and must not
-//! wait for the unlink of a large file; it only leaves the name here. Nor must it wait until a
-//! memtable of a million records is freed: the memtable is held here until nothing else holds it.
+//! Any thread may be the last reader of an obsolete table, even one that serves a request and must
+//! not wait for the unlink of a large file. It only queues the path here. Nor must it wait until a
+//! memtable of a million records is freed, so the memtable is held here until nothing else holds
+//! it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,23 +17,23 @@ use holdfast_env::sync::Mutex;
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::shared::Shared;
-use crate::table::Leftover;
+use crate::table::CachedBlocks;
 
-/// Looks for graves until those that could not be deleted are tried again: about a minute.
-const RETRY_LOOKS: u32 = 512;
+/// Polls for work until failed deletions are retried: about a minute.
+const RETRY_POLLS: u32 = 512;
 
 /// Something to delete.
 #[derive(Debug)]
-pub(crate) enum Grave {
+pub(crate) enum Obsolete {
     File(PathBuf),
     Directory(PathBuf),
     /// The blocks of a table that are still in the block cache.
-    Cached(Leftover),
-    /// Freed when the grave is dropped.
+    Cached(CachedBlocks),
+    /// Freed when this value is dropped.
     Memtable(#[allow(dead_code, reason = "held to be dropped")] Arc<Memtable>),
 }
 
-impl Grave {
+impl Obsolete {
     fn is_file(&self) -> bool {
         matches!(self, Self::File(_))
     }
@@ -59,18 +60,19 @@ impl Grave {
 
 /// Everything that waits to be deleted.
 #[derive(Debug, Default)]
-pub(crate) struct Graveyard {
+pub(crate) struct DeletionQueue {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    graves: Vec<Grave>,
-    /// Those that could not be deleted, and the looks for graves since the first of them.
-    stuck: (Vec<Grave>, u32),
+    items: Vec<Obsolete>,
+    /// Items whose deletion failed, and the number of polls since the first failure.
+    failed: (Vec<Obsolete>, u32),
     /// Flushed memtables that may still be read: at most about as many as there are readers.
     retired: Vec<Arc<Memtable>>,
-    /// Whether the next files are the input of a rewrite after a split.
+    /// Whether the next files are the input of a compaction that dropped foreign keys after a
+    /// split.
     follows_rewrite: bool,
     /// The number of files that have become obsolete, and those that still exist, each with the
     /// number of files before it.
@@ -80,21 +82,21 @@ struct Inner {
     filter_useful: u64,
 }
 
-impl Graveyard {
+impl DeletionQueue {
     /// Adds something to be deleted. At most two per table or generation the engine ever had.
-    pub(crate) fn bury(&self, grave: Grave) {
-        self.inner.lock().graves.push(grave);
+    pub(crate) fn push(&self, item: Obsolete) {
+        self.inner.lock().items.push(item);
     }
 
-    /// Notes a file that will be buried after its last reader.
+    /// Records a file that will be queued after its last reader.
     pub(crate) fn note_obsolete(&self, path: &Path) {
         let inner = &mut *self.inner.lock();
         inner.undeleted.insert(path.to_path_buf(), inner.obsolete_files);
         inner.obsolete_files += 1;
     }
 
-    pub(crate) fn note_cleared(&self, grave: &Grave) {
-        if let Grave::File(path) = grave {
+    pub(crate) fn note_cleared(&self, item: &Obsolete) {
+        if let Obsolete::File(path) = item {
             self.inner.lock().undeleted.remove(path);
         }
     }
@@ -109,18 +111,18 @@ impl Graveyard {
         self.inner.lock().undeleted.values().all(|before| *before >= files)
     }
 
-    /// Adds what could not be deleted. It is taken again later, so that neither other graves nor
-    /// other work wait for it: some files can never be deleted.
-    pub(crate) fn set_aside(&self, graves: Vec<Grave>) {
+    /// Queues items whose deletion failed for a later retry. Some files can never be deleted, and
+    /// other work must not wait for them.
+    pub(crate) fn retry_later(&self, items: Vec<Obsolete>) {
         let mut inner = self.inner.lock();
-        if inner.stuck.0.is_empty() {
-            inner.stuck.1 = 0;
+        if inner.failed.0.is_empty() {
+            inner.failed.1 = 0;
         }
-        inner.stuck.0.extend(graves);
+        inner.failed.0.extend(items);
     }
 
     /// Adds the filter counters of a table that is being dropped.
-    pub(crate) fn bury_counts(&self, checks: u64, useful: u64) {
+    pub(crate) fn add_filter_counts(&self, checks: u64, useful: u64) {
         let mut inner = self.inner.lock();
         inner.filter_checks += checks;
         inner.filter_useful += useful;
@@ -140,36 +142,36 @@ impl Graveyard {
         }
     }
 
-    /// Notes that the input of a rewrite after a split is about to be buried.
+    /// Records that the input of a rewrite after a split is about to be queued.
     pub(crate) fn note_rewrite(&self) {
         self.inner.lock().follows_rewrite = true;
     }
 
-    /// Takes the files that were buried after [`Graveyard::note_rewrite`].
-    pub(crate) fn take_rewritten(&self) -> Vec<Grave> {
+    /// Takes the files that were queued after [`DeletionQueue::note_rewrite`].
+    pub(crate) fn take_rewritten(&self) -> Vec<Obsolete> {
         let mut inner = self.inner.lock();
         if !std::mem::take(&mut inner.follows_rewrite) {
             return Vec::new();
         }
-        inner.graves.extract_if(.., |grave| grave.is_file()).collect()
+        inner.items.extract_if(.., |item| item.is_file()).collect()
     }
 
-    /// Takes everything buried so far, except memtables that are still read, graves that could not
-    /// be deleted a moment ago, and those of [`Graveyard::take_rewritten`].
-    pub(crate) fn take(&self) -> Vec<Grave> {
+    /// Takes everything queued so far, except memtables that are still read, items whose deletion
+    /// failed recently, and the files of [`DeletionQueue::take_rewritten`].
+    pub(crate) fn take(&self) -> Vec<Obsolete> {
         let mut inner = self.inner.lock();
         let keeps_files = inner.follows_rewrite;
-        let is_taken = |grave: &mut Grave| !(keeps_files && grave.is_file());
-        let mut graves: Vec<_> = inner.graves.extract_if(.., is_taken).collect();
-        let (stuck, looks) = &mut inner.stuck;
-        *looks = looks.saturating_add(1);
-        if *looks >= RETRY_LOOKS {
-            graves.append(stuck);
+        let is_taken = |item: &mut Obsolete| !(keeps_files && item.is_file());
+        let mut items: Vec<_> = inner.items.extract_if(.., is_taken).collect();
+        let (failed, polls) = &mut inner.failed;
+        *polls = polls.saturating_add(1);
+        if *polls >= RETRY_POLLS {
+            items.append(failed);
         }
         // A memtable that is held only here stays so: no reader can find it any more.
         let unread = inner.retired.extract_if(.., |memtable| Arc::strong_count(memtable) == 1);
-        graves.extend(unread.map(Grave::Memtable));
-        graves
+        items.extend(unread.map(Obsolete::Memtable));
+        items
     }
 }
 
@@ -179,14 +181,14 @@ mod tests {
 
     #[test]
     fn what_could_not_be_deleted_is_tried_again_although_more_keeps_coming() {
-        let graveyard = Graveyard::default();
-        let grave = |number: u32| vec![Grave::File(PathBuf::from(number.to_string()))];
-        graveyard.set_aside(grave(0));
-        for look in 1..RETRY_LOOKS {
-            assert!(graveyard.take().is_empty(), "look {look}");
-            graveyard.set_aside(grave(look));
+        let deletion_queue = DeletionQueue::default();
+        let item = |number: u32| vec![Obsolete::File(PathBuf::from(number.to_string()))];
+        deletion_queue.retry_later(item(0));
+        for look in 1..RETRY_POLLS {
+            assert!(deletion_queue.take().is_empty(), "look {look}");
+            deletion_queue.retry_later(item(look));
         }
-        assert_eq!(graveyard.take().len(), RETRY_LOOKS as usize);
-        assert!(graveyard.take().is_empty());
+        assert_eq!(deletion_queue.take().len(), RETRY_POLLS as usize);
+        assert!(deletion_queue.take().is_empty());
     }
 }

@@ -1,29 +1,34 @@
-//! Memtables that are sealed before they are full, to free their memory.
+//! Decides when to seal a memtable (make it immutable, to be flushed) before it is full, which
+//! frees its memory, and when level 0 is due for compaction.
 //!
-//! Beside its key and value, a record takes about a hundred bytes in a memtable, and a few in a
-//! block. Long memtables only pay beside much data: the shorter the tables of level 0 are, the more
-//! often the data below is rewritten for the same writes. So the length follows the data. Long
-//! values count as well: they are not rewritten, but each flush writes a file of them that stays.
+//! Besides its key and value, a record takes about a hundred bytes in a memtable, but only a few in
+//! a table. A large memtable pays off only in a large tree: the smaller the tables of level 0 are,
+//! the more often the data below is rewritten for the same writes. So the memtable's size follows
+//! the size of the data. Blob files count as well: they are not rewritten, but each flush leaves
+//! one.
 //!
-//! More tables in level 0 would make up for shorter ones, but each is another place to search. That
-//! matters little while the row cache answers all reads of the data, or there are none. Once that
-//! has lasted for long, memtables are *cut*: they are shorter still, and their tables weigh less
-//! than others in level 0, so that it is compacted no more often. A read or a lack of space gives
-//! them their full weight. A pause does not: each burst of writes would end in a compaction.
+//! More tables in level 0 would make up for smaller ones, but a read has to search each. That
+//! matters little while the row cache serves all reads of the data, or there are none. After four
+//! unread memtables in a row, memtables are therefore *reduced* to as little as a third, except in
+//! ranges that are mostly blob files. Their tables have a lower *weight*, and level 0 is compacted
+//! by total weight, so compactions do not become more frequent. Example: if level 0 is due at 4
+//! tables, it collects 12 tables of weight 1/3.
 //!
-//! The memory of a node may keep memtables short beside much data, too. Level 0 then also collects
-//! more tables in spite of point reads: these pay one filter for each, but a write would pay for
-//! compressing its share of the next level again and again. A scan or a lack of space ends that.
+//! A read, a lack of space, an exhausted quota or a restart restores the full weights. A pause in
+//! writes does not, or each burst would end in a compaction. The price of reduced memtables is that
+//! watches that catch up and searches for leases read more tables, and that a record without
+//! history is flushed more often.
 //!
-//! Cutting begins after four unread memtables in a row, except in ranges that are mostly blob
-//! files. A restart or an exhausted quota also restores the weights. The price is that watches that
-//! catch up and searches for leases read more tables, and that a record without history is flushed
-//! more often. A memtable is quiet after 10 to 20 s with almost no writes.
+//! The node's memory budget may keep memtables small in a large tree, too. Level 0 then also
+//! collects more tables, despite point reads: a read only checks one more filter per table, whereas
+//! writes would recompress the next level again and again. A scan or a lack of space ends that.
+//!
+//! A memtable is also sealed when it is *quiet*: after 10 to 20 s with almost no writes.
 //!
 //! Invariants:
-//! * A memtable is sealed early only while neither flushes nor compactions are behind. So it slows
-//!   writers down only if its flush takes longer than they need to fill the next one.
-//! * Level 0 is due before it has so many tables that they slow writers down.
+//! * A memtable is sealed early only while neither flushes nor compactions are behind. So it causes
+//!   a write stall only if its flush takes longer than writers need to fill the next one.
+//! * Level 0 is due before it has so many tables that writes stall.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,16 +37,16 @@ use crate::options::EngineOptions;
 use crate::tree::{Tree, TreeState};
 use crate::version::Version;
 
-/// The weight in level 0 of a table whose memtable was not cut.
+/// The weight in level 0 of a table whose memtable was not reduced.
 pub(crate) const FULL_WEIGHT: u64 = 1_000;
 
-/// Shortest memtable that is sealed while it is written to, bytes.
+/// Smallest memtable that is sealed while it is written to, bytes.
 const BUSY_BYTES_MIN: u64 = 16 << 20;
-/// Such a memtable has at least one in this many of the bytes of all data, unless it is cut.
+/// Such a memtable has at least 1 / this of the bytes of all data, unless it is reduced.
 const BUSY_SHARE: u64 = 4;
-/// Up to this many memtables that are cut take the place of a usual one.
-pub(crate) const CUT_PARTS: u64 = 3;
-/// Shortest memtable that is sealed because it is quiet, bytes. Shorter ones would make many tiny
+/// Up to this many reduced memtables replace one of the usual size.
+pub(crate) const REDUCTION_MAX: u64 = 3;
+/// Smallest memtable that is sealed because it is quiet, bytes. Smaller ones would make many tiny
 /// tables and free little.
 const QUIET_BYTES_MIN: u64 = 2 << 20;
 /// A quiet memtable that is sealed has at least one in this many of the bytes of all data.
@@ -53,11 +58,11 @@ const MERGED_SHARE: u64 = 3;
 /// It does not wait if those are fewer than this, bytes.
 const MERGED_BYTES_MIN: u64 = 64 << 20;
 
-/// Bytes of the memtables that were sealed since a memtable or level 0 was last found read.
+/// Bytes of the memtables that were sealed since the last read of a memtable or of level 0.
 #[derive(Debug, Default)]
-pub(crate) struct Unread(AtomicU64);
+pub(crate) struct UnreadBytes(AtomicU64);
 
-impl Unread {
+impl UnreadBytes {
     /// Counts a memtable of `bytes` that is sealed.
     pub(crate) fn count_sealed(&self, bytes: u64) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
@@ -76,29 +81,30 @@ impl Unread {
 }
 
 impl Tree {
-    /// Seals the active memtable of `state`, which has `bytes` and is not full, if that pays after
-    /// a write. The caller holds `writer`.
+    /// Seals the active memtable of `state`, which has `bytes` and is not full, if that is
+    /// worthwhile after a write. The caller holds `writer`.
     pub(crate) fn seal_early(&self, state: &TreeState, bytes: u64) {
         let version = &state.version;
-        let lengths = Lengths::beside(version.bytes(), version.blobs().live_bytes(), &self.options);
+        let sizes = SealSizes::of(version.bytes(), version.blobs().live_bytes(), &self.options);
         self.unread.notice_reads(state);
-        // A read makes level 0 due however light it is. So cutting waits until a whole level 0 has
-        // gone unread: frequent reads never meet a light one, and rare ones cost few compactions.
-        let level0_bytes = lengths.usual.saturating_mul(self.options.level0_tables as u64);
+        // A read makes level 0 due whatever its weight. So memtables are reduced only after a whole
+        // level 0 has gone unread: frequent reads then never find reduced tables, and rare reads
+        // cause few compactions.
+        let level0_bytes = sizes.usual.saturating_mul(self.options.level0_tables as u64);
         let is_unread = self.unread.bytes() >= level0_bytes;
-        let length = if is_unread { lengths.cut } else { lengths.usual };
-        if bytes < length || is_behind(state, &self.options) {
+        let threshold = if is_unread { sizes.reduced } else { sizes.usual };
+        if bytes < threshold || is_behind(state, &self.options) {
             return;
         }
-        state.active.set_weight(FULL_WEIGHT.min(bytes * FULL_WEIGHT / lengths.usual));
+        state.active.set_weight(FULL_WEIGHT.min(bytes * FULL_WEIGHT / sizes.usual));
         self.rotate();
     }
 
-    /// Seals the active memtable of `state`, which is hardly written to, if that pays. The caller
-    /// holds `writer`.
+    /// Seals the quiet active memtable of `state`, if that is worthwhile. The caller holds
+    /// `writer`.
     pub(crate) fn seal_quiet(&self, state: &TreeState) {
-        let is_long = state.active.bytes() >= quiet_bytes(state.version.data_bytes());
-        if (is_long || state.active.has_many_tombstones()) && !is_behind(state, &self.options) {
+        let is_large = state.active.bytes() >= quiet_bytes(state.version.data_bytes());
+        if (is_large || state.active.has_many_tombstones()) && !is_behind(state, &self.options) {
             self.rotate();
         }
     }
@@ -108,11 +114,11 @@ impl Tree {
 pub(crate) fn restore_weights(version: &Version) {
     for table in version.level(0).iter() {
         table.set_weight(FULL_WEIGHT);
-        table.set_pressing();
+        table.set_urgent();
     }
 }
 
-/// Whether level 0 has to be compacted. The answer can change to `true` for the same version.
+/// Whether level 0 has to be compacted. The result can change to `true` for the same version.
 pub(crate) fn is_level0_due(version: &Version, options: &EngineOptions) -> bool {
     version.level(0).len() >= options.level0_tables && level0_milli(version, options) >= FULL_WEIGHT
 }
@@ -120,14 +126,15 @@ pub(crate) fn is_level0_due(version: &Version, options: &EngineOptions) -> bool 
 /// Returns the weight of level 0, in thousandths of that at which it is due.
 pub(crate) fn level0_milli(version: &Version, options: &EngineOptions) -> u64 {
     let tables = version.level(0);
-    // Writers go on during the compaction, and need room for their tables.
+    // Writes continue during the compaction, and their tables must not cause a write stall.
     let is_crowded = tables.len() >= options.level0_tables.midpoint(options.level0_tables_slow);
-    let weight = match is_crowded || is_level0_read(version) {
-        true => FULL_WEIGHT * tables.len() as u64,
-        false => tables.iter().map(|table| table.weight()).sum(),
+    let weight = if is_crowded || is_level0_read(version) {
+        FULL_WEIGHT * tables.len() as u64
+    } else {
+        tables.iter().map(|table| table.weight()).sum()
     };
     let milli = weight / options.level0_tables as u64;
-    if is_crowded || milli < FULL_WEIGHT || tables.iter().any(|table| table.is_pressing()) {
+    if is_crowded || milli < FULL_WEIGHT || tables.iter().any(|table| table.is_urgent()) {
         return milli;
     }
     let is_early = is_merge_early(version.level_bytes(0), level0_merge_bytes(version, options));
@@ -149,26 +156,26 @@ pub(crate) fn is_behind(state: &TreeState, options: &EngineOptions) -> bool {
     !state.sealed.is_empty() || is_level0_due(&state.version, options)
 }
 
-/// Returns the length from which on a quiet memtable is sealed beside `data_bytes` of flushed data.
+/// Returns the size at which a quiet memtable is sealed, given `data_bytes` of flushed data.
 fn quiet_bytes(data_bytes: u64) -> u64 {
     (data_bytes / QUIET_SHARE).max(QUIET_BYTES_MIN)
 }
 
-/// The lengths from which on a memtable that is written to is sealed, bytes.
+/// The sizes at which a memtable that is being written to is sealed, bytes.
 #[derive(Clone, Copy, Debug)]
-struct Lengths {
+struct SealSizes {
     usual: u64,
     /// At most `usual`.
-    cut: u64,
+    reduced: u64,
 }
 
-impl Lengths {
-    fn beside(table_bytes: u64, blob_bytes: u64, options: &EngineOptions) -> Self {
+impl SealSizes {
+    fn of(table_bytes: u64, blob_bytes: u64, options: &EngineOptions) -> Self {
         let share = (table_bytes + blob_bytes) / BUSY_SHARE;
         let usual = share.max(BUSY_BYTES_MIN).min(options.memtable_bytes);
         // No compaction would merge the short blob files again.
-        let parts = if blob_bytes > table_bytes { 1 } else { CUT_PARTS };
-        Self { usual, cut: usual.div_ceil(parts).max(BUSY_BYTES_MIN).min(usual) }
+        let parts = if blob_bytes > table_bytes { 1 } else { REDUCTION_MAX };
+        Self { usual, reduced: usual.div_ceil(parts).max(BUSY_BYTES_MIN).min(usual) }
     }
 }
 
@@ -176,15 +183,15 @@ impl Lengths {
 mod tests {
     use super::*;
 
-    fn lengths(table_mib: u64, blob_mib: u64) -> Lengths {
-        Lengths::beside(table_mib << 20, blob_mib << 20, &EngineOptions::default())
+    fn sizes(table_mib: u64, blob_mib: u64) -> SealSizes {
+        SealSizes::of(table_mib << 20, blob_mib << 20, &EngineOptions::default())
     }
 
     #[test]
     fn memtables_grow_with_the_data() {
-        let busy = [0, 64, 200, 1_024].map(|mib| lengths(mib, 0));
-        assert_eq!(busy.map(|lengths| lengths.usual >> 20), [16, 16, 50, 64]);
-        assert_eq!(busy.map(|lengths| lengths.cut >> 20), [16, 16, 16, 21]);
+        let busy = [0, 64, 200, 1_024].map(|mib| sizes(mib, 0));
+        assert_eq!(busy.map(|sizes| sizes.usual >> 20), [16, 16, 50, 64]);
+        assert_eq!(busy.map(|sizes| sizes.reduced >> 20), [16, 16, 16, 21]);
         let quiet = [0, 16, 200, 1_024].map(|mib| quiet_bytes(mib << 20) >> 20);
         assert_eq!(quiet, [2, 2, 25, 128]);
     }
@@ -198,6 +205,6 @@ mod tests {
 
     #[test]
     fn memtables_of_long_values_are_not_cut() {
-        assert_eq!(lengths(10, 1_024).cut, 64 << 20);
+        assert_eq!(sizes(10, 1_024).reduced, 64 << 20);
     }
 }

@@ -1,4 +1,10 @@
-//! The engine's public interface: open, write, read.
+//! The engine's public interface: open, write, read, and hand out background jobs.
+//!
+//! The engine has no write-ahead log; the *journal*, the node's Raft log, serves as one. Keys
+//! belong to *families* (like RocksDB's column families), of which only [`Family::Data`] keeps
+//! versions. A *read point* identifies the state after one batch. The *watermark* is the oldest
+//! revision that must stay readable. To *seal* a memtable is to make it immutable and queue it for
+//! a flush.
 
 use std::cell::Cell;
 use std::convert::identity;
@@ -28,7 +34,7 @@ use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::span::{Owns, SpanFilter};
 use crate::stats::{Stats, overload_milli};
-use crate::table::{Fill, Lookup, SeqRange, key_hash};
+use crate::table::{Lookup, ReadMode, SeqRange, key_hash};
 use crate::tree::{Durable, Tree, TreeState};
 use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
 use crate::view::StateView;
@@ -93,8 +99,8 @@ impl Engine {
         StateView::new(&self.tree)
     }
 
-    /// Returns the read point that survives a crash: its state is in tables that a durable
-    /// manifest names.
+    /// Returns the read point that survives a crash: its state is in tables that a durable manifest
+    /// lists.
     pub fn durable_point(&self) -> ReadPoint {
         self.tree.state.load().version.point
     }
@@ -108,7 +114,7 @@ impl Engine {
     /// [`Error::Compacted`] if versions at `at` may be gone. Environment and corruption errors.
     pub fn get(&self, family: Family, key: &[u8], at: ReadPoint) -> Result<Option<Record>> {
         let state = self.tree.state.load();
-        match self.find(&state, family, key, at, Fill::FromDisk, identity)? {
+        match self.find(&state, family, key, at, ReadMode::FromDisk, identity)? {
             Lookup::Found(record) => Ok(record),
             Lookup::Absent | Lookup::NeedsIo(_) => Ok(None),
         }
@@ -139,7 +145,7 @@ impl Engine {
         at: ReadPoint,
         detach: impl FnOnce(Bytes) -> Bytes,
     ) -> Result<Cached<Option<Record>>> {
-        self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly, detach).map(cached)
+        self.find(&self.tree.state.load(), family, key, at, ReadMode::CacheOnly, detach).map(cached)
     }
 
     /// Like [`Engine::get_cached_with`], but also reads blocks that are in the page cache. It never
@@ -155,14 +161,14 @@ impl Engine {
         at: ReadPoint,
         detach: impl Fn(Bytes) -> Bytes,
     ) -> Result<Cached<Option<Record>>> {
-        // A filter may be wrong, so a key can need more than one block.
+        // A filter may give a false positive, so a key can need more than one block.
         const BLOCKS_MAX: usize = 2;
         let state = self.tree.state.load();
-        let find = || self.find(&state, family, key, at, Fill::CacheOnly, &detach);
+        let find = || self.find(&state, family, key, at, ReadMode::CacheOnly, &detach);
         let mut found = find()?;
         for _ in 0..BLOCKS_MAX {
             found = match &found {
-                Lookup::NeedsIo(Some(cold)) if cold.table.load_resident(cold.handle) => find()?,
+                Lookup::NeedsIo(Some(block)) if block.table.load_resident(block.handle) => find()?,
                 _ => break,
             };
         }
@@ -188,9 +194,9 @@ impl Engine {
     }
 
     /// Like [`Engine::multi_get`], for a caller that needs only a part of each record: `keep`
-    /// extracts it before the next long value is read, so that no two of them are in memory. With a
-    /// `stand_in`, long values stay on the disk, and the records have what it returns instead.
-    /// Without [`EngineOptions::expires_at`], they are read all the same.
+    /// extracts it before the next blob value is read, so that no two of them are in memory. With a
+    /// `stand_in`, blob values are not read, and the records have its placeholder instead. Without
+    /// [`EngineOptions::expires_at`], they are read regardless.
     ///
     /// # Errors
     /// As [`Engine::get`].
@@ -204,13 +210,13 @@ impl Engine {
     ) -> Result<Vec<Option<T>>> {
         let state = self.tree.state.load();
         let stand_in = stand_in.filter(|_| self.blobs_know_expiry());
-        let sparing = |fill: Fill| match (fill, stand_in) {
-            (Fill::FromDisk, Some(stand_in)) => Fill::SparingLong(stand_in),
-            (fill, _) => fill,
+        let skipping_blobs = |mode: ReadMode| match (mode, stand_in) {
+            (ReadMode::FromDisk, Some(stand_in)) => ReadMode::SkipBlobs(stand_in),
+            (mode, _) => mode,
         };
         get_many(
             keys,
-            |key, fill| self.find(&state, family, key, at, sparing(fill), identity),
+            |key, mode| self.find(&state, family, key, at, skipping_blobs(mode), identity),
             keep,
         )
     }
@@ -230,11 +236,11 @@ impl Engine {
     ) -> Result<Option<Vec<Option<Record>>>> {
         let state = self.tree.state.load();
         let is_full = Cell::new(false);
-        let find_next = |key: &[u8], fill: Fill| {
+        let find_next = |key: &[u8], mode: ReadMode| {
             if is_full.get() {
                 return Ok(Lookup::Absent);
             }
-            let found = self.find(&state, family, key, at, fill, identity)?;
+            let found = self.find(&state, family, key, at, mode, identity)?;
             if let Lookup::Found(Some(record)) = &found {
                 is_full.set(!fits(key.len() + record.value.len()));
             }
@@ -264,9 +270,10 @@ impl Engine {
         Ok(Scan::new(state, sources, (family, seqs.max), range, direction))
     }
 
-    /// Like a forward [`Engine::scan`] of [`Family::Data`], but reads the outlines of tables that
-    /// have one and nothing newer than `at`. It then reads neither old versions nor values that are
-    /// hidden, and with [`Scan::visit_heads`] no values at all.
+    /// Like a forward [`Engine::scan`] of [`Family::Data`], but reads the outline (the newest keys
+    /// without their values) of each table that has one and has nothing newer than `at`. It then
+    /// reads neither old versions nor hidden values, and with [`Scan::visit_heads`] no values at
+    /// all.
     ///
     /// # Errors
     /// As [`Engine::get`]; also from the iterator.
@@ -276,14 +283,14 @@ impl Engine {
         let range = KeyRange::new(range);
         let sources = state.newest_sources(&range, at.revision.0)?;
         let visible = (Family::Data, at.revision.0);
-        let list = List::new(self.tree.home.shared.clone(), state.rows);
+        let list = List::new(self.tree.context.shared.clone(), state.rows);
         Ok(Scan::new(state, sources, visible, range, Direction::Forward).listing(list))
     }
 
     /// Returns the number of live keys in a range of [`Family::Data`], including those whose values
-    /// have expired. Returns `None` if only a scan can tell: while the range has records without a
-    /// weight (see [`Batch::change`] and [`Shared::allow_summaries`]), foreign keys, or while the
-    /// data has range tombstones.
+    /// have expired. Returns `None` if only a scan can count them: while the range has records
+    /// without an `existed` bit (see [`Batch::change`] and [`Shared::allow_summaries`]) or keys
+    /// left over from a split, or while the data has range tombstones.
     ///
     /// Cost: two blocks of each sorted run, the blocks with a creation or deletion after `at`, and
     /// at most the creations and deletions in the memtables.
@@ -306,7 +313,7 @@ impl Engine {
     /// expires, until `visit` returns false. `expires_at` extracts that time from a value. Ends
     /// early, as a scan does, once the result is no longer wanted ([`Scan::while_wanted`]).
     ///
-    /// Costs less than [`Engine::scan`]: nothing is copied, and no long value is read if
+    /// Costs less than [`Engine::scan`]: nothing is copied, and no large value is read if
     /// [`EngineOptions::expires_at`] is set.
     ///
     /// # Errors
@@ -323,7 +330,7 @@ impl Engine {
         scan.visit_keys(self.blobs_know_expiry(), expires_at, visit)
     }
 
-    /// Whether references to long values say when these expire.
+    /// Whether blob references contain the expiry time of their values.
     fn blobs_know_expiry(&self) -> bool {
         self.tree.options.expires_at.is_some()
     }
@@ -425,8 +432,8 @@ impl Engine {
     /// the range moved away, and rewrites all older files in the background. Readers must hide
     /// these keys themselves: until all are dropped, the engine may return any of their records.
     ///
-    /// A range that never split has `epoch` 1, and `owns` is then asked only about data keys. Each
-    /// further epoch has half the span of the one before.
+    /// A range that never split has `epoch` 1, and `owns` is then called only for data keys. Each
+    /// further epoch has half the span (share of the key space) of the one before.
     ///
     /// `since` is the index of the log entry that changed the span for the `epoch`-th time; a
     /// span of an epoch at or below the one in force is ignored. Must be called again after
@@ -438,7 +445,7 @@ impl Engine {
             let owns_data = |key: &[u8]| owns(Family::Data, key);
             self.tree.state.load().memtables().for_each(|memtable| memtable.note_span(&owns_data));
             self.tree.span.store(Some(Arc::new(SpanFilter { epoch, since, owns, earlier })));
-            self.tree.forget_rows();
+            self.tree.invalidate_rows();
         }
     }
 
@@ -480,17 +487,17 @@ impl Engine {
     }
 
     /// Sets whether the space of dead data has to be reclaimed soon, even if much has to be
-    /// rewritten for little: for data that may not grow until there is room. Never waits for
-    /// a disk.
+    /// rewritten for little: for data that may not grow until there is space. Never waits for a
+    /// disk.
     pub fn want_space(&self, is_wanted: bool) {
         let state = self.tree.state.load();
         if is_wanted {
             restore_weights(&state.version);
         }
-        let mut claims = state.version.generation.claims.lock();
-        if claims.wants_space != is_wanted {
-            claims.wants_space = is_wanted;
-            (claims.idle_at, claims.free_at) = (None, None);
+        let mut scheduler = state.version.generation.scheduler.lock();
+        if scheduler.wants_space != is_wanted {
+            scheduler.wants_space = is_wanted;
+            (scheduler.idle_at, scheduler.free_at) = (None, None);
         }
     }
 
@@ -507,21 +514,21 @@ impl Engine {
     pub fn dead_bytes(&self) -> u64 {
         let version = &self.tree.state.load().version;
         let stored: u64 = version.blobs().iter().map(|used| used.file.value_bytes()).sum();
-        let surveyed = version.generation.claims.lock().surveys.dead.bytes;
-        surveyed + stored.saturating_sub(version.blobs().live_bytes())
+        let sampled = version.generation.scheduler.lock().surveys.dead.bytes;
+        sampled + stored.saturating_sub(version.blobs().live_bytes())
     }
 
     /// Whether a sealed memtable waits for its flush, or one may have to be sealed.
     /// Compactions do not count: they follow from flushes and from the watermark, and nothing waits
     /// for them. Cheap enough to be called after every write.
     pub fn is_flush_due(&self) -> bool {
-        let shared = &self.tree.home.shared;
+        let shared = &self.tree.context.shared;
         !self.tree.state.load().sealed.is_empty()
             || shared.is_over_memtable_budget()
             || shared.is_replay_check_due()
     }
 
-    /// Returns work that should be done now, if there is any: a flush whose gate is passed, a
+    /// Returns work that should be done now, if there is any: a flush that the journal allows, a
     /// compaction, files to delete. Run it on a thread that may wait for the disk.
     ///
     /// Jobs of one engine may run at the same time. After a job failed for lack of space, wait
@@ -568,7 +575,7 @@ impl Engine {
         Snapshot::new(&self.tree)
     }
 
-    /// Brings into the page cache what another engine reads when it switches to
+    /// Loads into the page cache what another engine reads when it switches to
     /// [links](Engine::stage_links) to the files of this one.
     ///
     /// Waits for the disk. Cost: up to four short reads per file.
@@ -651,9 +658,9 @@ impl Engine {
         Stats::of(&self.tree)
     }
 
-    /// Returns how urgently writers should slow down: 0 if they need not, 1,000 if they must stop,
-    /// and in between how far flushes and compactions are behind. The engine itself never makes
-    /// them wait.
+    /// Returns the pressure for a write stall: 0 if writers need not slow down, 1,000 if they must
+    /// stop, and in between how far flushes and compactions are behind. The engine itself never
+    /// blocks them.
     pub fn overload_milli(&self) -> u32 {
         overload_milli(&self.tree.state.load(), &self.tree.options)
     }
@@ -665,18 +672,18 @@ impl Engine {
         family: Family,
         key: &[u8],
         at: ReadPoint,
-        fill: Fill,
+        mode: ReadMode,
         detach: impl FnOnce(Bytes) -> Bytes,
     ) -> Result<Lookup> {
         check_floor(state, family, at)?;
         let seq_max = at.seq_max(family);
         let hash = key_hash(family, key);
         if family == Family::Data
-            && let Some(row) = self.tree.home.shared.rows().get(state.rows, key, hash, seq_max)
+            && let Some(row) = self.tree.context.shared.rows().get(state.rows, key, hash, seq_max)
         {
             return Ok(Lookup::Found(Some(row)));
         }
-        let mut found = search(state, family, key, hash, seq_max, fill)?;
+        let mut found = search(state, family, key, hash, seq_max, mode)?;
         if let Lookup::Found(Some(record)) = &mut found {
             record.value = detach(std::mem::take(&mut record.value));
         }
@@ -702,7 +709,7 @@ pub(crate) fn search(
     key: &[u8],
     hash: u64,
     seq_max: u64,
-    fill: Fill,
+    mode: ReadMode,
 ) -> Result<Lookup> {
     for memtable in state.memtables() {
         let covering = memtable.covering(family, key, seq_max);
@@ -715,10 +722,10 @@ pub(crate) fn search(
         }
     }
     let seq_max = if family.keeps_versions() { seq_max } else { u64::MAX };
-    state.version.get(family, key, hash, seq_max, fill)
+    state.version.get(family, key, hash, seq_max, mode)
 }
 
-/// Refuses reads below the floor, where versions may be gone and the result would be wrong.
+/// Rejects reads below the floor, the oldest revision whose versions all still exist.
 fn check_floor(state: &TreeState, family: Family, at: ReadPoint) -> Result<()> {
     let floor = state.version.floor;
     if family.keeps_versions() && floor > at.revision.0 {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The kind of damage that a bad sector is.
+/// The description of corruption that is a bad sector.
 const BAD_SECTOR: &str = "the disk cannot read a part of the file";
 
 /// An error of the engine.
@@ -17,7 +17,8 @@ pub enum Error {
         /// The oldest revision that can be read.
         floor: u64,
     },
-    /// The journal is not yet durable up to the gate of the change. Wait and retry.
+    /// The journal (the write-ahead log) is not yet durable far enough for the change. Wait and
+    /// retry.
     #[error("the journal is durable up to position {durable}, but the change needs {gate}")]
     NotDurable {
         /// The position the journal must reach.
@@ -28,10 +29,10 @@ pub enum Error {
     /// The memtables hold records that the request needs in tables. Flush them and retry.
     #[error("the engine has records that are not flushed yet")]
     Unflushed,
-    /// The caller no longer waits for the read; it ended early.
+    /// The read was canceled, because its caller no longer waits for it.
     #[error("the read was canceled")]
     GivenUp,
-    /// The engine was destroyed, or the job belongs to a generation that was replaced.
+    /// The engine was destroyed, or a snapshot has replaced the files that the job worked on.
     #[error("the engine was destroyed or replaced")]
     Void,
     /// An option is out of its bounds.
@@ -45,11 +46,11 @@ pub enum Error {
     /// A file of a snapshot is unknown, or a chunk does not fit it.
     #[error("snapshot has no such chunk: {what}")]
     Chunk {
-        /// The request that was refused.
+        /// The request that was rejected.
         what: String,
     },
 
-    // Environment: the machine refused.
+    // Environment: the operating system reported an error.
     /// The disk is full, or the process has no file descriptor left. The file being written is
     /// deleted; data in memory stays there.
     #[error("not enough disk space, inodes or file descriptors for {path}: {source}")]
@@ -84,12 +85,11 @@ pub enum Error {
     #[error("manifest is in an unknown state after an earlier failure")]
     Poisoned,
 
-    // Newer: the files are intact, but this program cannot read them.
-    /// A newer program wrote the file. Nothing is damaged, and nothing may be written: start the
-    /// newer program again.
+    // Newer: the files are intact, but this binary cannot read them.
+    /// A newer binary wrote the file. Nothing is damaged, and nothing may be written: start the
+    /// newer binary again.
     #[error("{path} has format {found}, but this binary reads formats up to {known}")]
     Newer {
-        /// The file.
         path: PathBuf,
         /// Version of its format.
         found: u32,
@@ -128,7 +128,7 @@ impl Error {
         matches!(self, Self::Corrupt { what, .. } if *what == BAD_SECTOR)
     }
 
-    /// Whether there is no room; the operation may be retried when there is.
+    /// Whether the disk is out of space; the operation may be retried once it is not.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::NoSpace { .. })
     }
@@ -140,15 +140,15 @@ impl Error {
     /// Returns the error of an operation on files that nothing refers to yet: fatal only if the
     /// device failed.
     pub(crate) fn unreferenced(action: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::sorted(action, path, source, false)
+        Self::classify(action, path, source, false)
     }
 
     /// Returns the error of a write or sync that the durable state depends on: always fatal.
     pub(crate) fn durable(action: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::sorted(action, path, source, true)
+        Self::classify(action, path, source, true)
     }
 
-    fn sorted(action: &'static str, path: &Path, source: io::Error, fatal: bool) -> Self {
+    fn classify(action: &'static str, path: &Path, source: io::Error, fatal: bool) -> Self {
         if crate::sector::is_bad(&source) {
             return Self::corrupt(path, 0, BAD_SECTOR);
         }

@@ -1,7 +1,7 @@
-//! Distinguishes files that a newer program wrote from damaged ones, before anything is changed.
+//! Distinguishes files that a newer binary wrote from damaged ones, before anything is changed.
 //!
-//! Every format keeps its magic, its version and the checksum of both in the same places, so that
-//! older programs recognise it.
+//! Every format keeps its magic, its version and the checksum of both at the same offsets, so that
+//! older binaries recognise it.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::generation::{CURRENT_NAME, MANIFEST_NAME, blob_number, generation_nam
 use crate::manifest::{newer_manifest, read_current};
 use crate::table::{FOOTER_BYTES, Footer};
 
-/// Checks whether a newer program has written the engine in `dir`; writes nothing. A missing or
+/// Checks whether a newer binary has written the engine in `dir`; writes nothing. A missing or
 /// damaged directory is not an error here: opening the engine reports it.
 ///
 /// Cost: one small read of every file.
@@ -30,7 +30,7 @@ pub fn check_formats(disk: &dyn Disk, dir: &Path) -> Result<()> {
     files.iter().find_map(|path| newer(disk, path)).map_or(Ok(()), Err)
 }
 
-/// Returns an error if a newer program wrote this file of a generation.
+/// Returns an error if a newer binary wrote this table, blob file or manifest.
 fn newer(disk: &dyn Disk, path: &Path) -> Option<Error> {
     let name = path.file_name()?.to_str()?;
     let is_table = table_number(name).is_some();

@@ -24,7 +24,7 @@ fn targets() -> impl Iterator<Item = Target> {
     TARGETS.into_iter().chain(fuzz::TARGETS)
 }
 
-/// Writes `sum` at `at`, if there is room.
+/// Writes `sum` at `at`, if it fits.
 pub(crate) fn put(bytes: &mut [u8], at: usize, sum: u64) {
     if let Some(field) = bytes.get_mut(at..at + 8) {
         field.copy_from_slice(&sum.to_le_bytes());

@@ -1,7 +1,12 @@
-//! One incarnation of the tree: a directory with its manifest and tables.
+//! A generation: one directory of the LSM tree, with its manifest, its tables, and the state of its
+//! job scheduler.
 //!
-//! Installing a snapshot replaces this generation with another; jobs that began under the old one
-//! find it void when they commit.
+//! Installing a Raft snapshot replaces the generation with another. The old one becomes *void*, and
+//! jobs that began under it fail when they commit.
+//!
+//! The engine has no timers. Worker threads *poll* it for jobs a few times a second, so delays are
+//! counted in polls. The *watermark* is the oldest revision that must stay readable, and a
+//! *version* is the set of tables at one moment.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,9 +16,9 @@ use std::sync::Arc;
 use holdfast_env::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 use holdfast_model::LogIndex;
 
+use crate::deletion_queue::{DeletionQueue, Obsolete};
 use crate::error::{Error, Result};
-use crate::graveyard::{Grave, Graveyard};
-use crate::jobs::{GapSearches, Goal, Limit, Split, Surveys};
+use crate::jobs::{Compaction, DefragmentGoal, GapSearches, SpaceLimit, Surveys};
 use crate::manifest::ManifestLog;
 
 /// Name of the manifest in a generation's directory.
@@ -24,37 +29,37 @@ const TABLE_SUFFIX: &str = ".tbl";
 const BLOB_SUFFIX: &str = ".blob";
 const GENERATION_PREFIX: &str = "gen-";
 
-/// The work and the tables that running jobs have claimed.
+/// The work that running jobs have claimed, and what the scheduler remembers between polls.
 #[derive(Default)]
-pub(crate) struct Claims {
+pub(crate) struct SchedulerState {
     pub(crate) is_flushing: bool,
-    /// Whether a compaction reads from level 0; only one may, or older data could pass newer.
-    pub(crate) takes_level0: bool,
+    /// Whether a compaction reads from level 0; only one may, or older data could overtake newer.
+    pub(crate) is_compacting_level0: bool,
     pub(crate) tables: BTreeSet<u64>,
-    /// Compactions that have begun and not ended.
-    pub(crate) splits: Vec<Arc<Split>>,
-    /// Set while compactions must fit into the room there is, because one has found none.
-    pub(crate) merge_limit: Option<Limit>,
-    /// The watermark at which a compaction ran out of space although its survivors were estimated
-    /// to fit. At that watermark, all that a compaction reads has to fit.
+    /// Compactions in progress.
+    pub(crate) compactions: Vec<Arc<Compaction>>,
+    /// Set after a compaction ran out of disk space: others must then fit into the free space.
+    pub(crate) space_limit: Option<SpaceLimit>,
+    /// The watermark at which a compaction ran out of space although its output was estimated to
+    /// fit. At that watermark, the whole input of a compaction has to fit.
     pub(crate) misjudged_at: Option<u64>,
-    /// Version, watermark, epoch of the span and whether level 0 was due, when there was nothing to
-    /// compact. Jobs are requested often, from hundreds of trees, so the answer is kept: it stays
-    /// true until one of the four changes or a job releases its claims.
+    /// Version, watermark, split epoch and whether level 0 was due, when there was last nothing to
+    /// compact. Hundreds of trees are polled often, so this result is cached. It stays true until
+    /// one of the four changes or a job releases its tables.
     pub(crate) idle_at: Option<(u64, u64, u64, bool)>,
     /// Version and newest watermark at which no compaction waited for a flush.
     pub(crate) free_at: Option<(u64, u64)>,
-    /// The last entry in the active memtable, and how many checks in a row found it there.
+    /// The last log entry in the active memtable, and how many polls in a row found it there.
     pub(crate) quiet: (LogIndex, u32),
-    /// The version, and how many checks found that its watermark waits for a flush.
+    /// The version, and how many polls found that its watermark waits for a flush.
     pub(crate) held_back: (u64, u32),
-    /// The version, and the number of looks since it came that found the memtable not empty while
-    /// space was wanted.
+    /// The version, and how many polls during it found the memtable not empty while space was
+    /// wanted.
     pub(crate) unflushed: (u64, u32),
     /// Whether space is worth any amount of rewriting; see
     /// [`Engine::want_space`](crate::Engine::want_space).
     pub(crate) wants_space: bool,
-    /// Whether compactions may write sums, as of the last pick; see
+    /// Whether compactions may write table format 3, as of the last pick; see
     /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
     pub(crate) allows_summaries: bool,
     /// Whether disk space was low at the last pick; see
@@ -62,19 +67,19 @@ pub(crate) struct Claims {
     pub(crate) is_disk_low: bool,
     pub(crate) surveys: Surveys,
     pub(crate) gap_searches: GapSearches,
-    pub(crate) defragmenting: Option<Goal>,
+    pub(crate) defragmenting: Option<DefragmentGoal>,
 }
 
-impl Claims {
+impl SchedulerState {
     /// Whether a quota or the disk makes dead data worth much rewriting.
     pub(crate) fn lacks_space(&self) -> bool {
         self.wants_space || self.is_disk_low
     }
 }
 
-impl fmt::Debug for Claims {
+impl fmt::Debug for SchedulerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Claims").field("tables", &self.tables).finish_non_exhaustive()
+        f.debug_struct("SchedulerState").field("tables", &self.tables).finish_non_exhaustive()
     }
 }
 
@@ -86,9 +91,9 @@ pub(crate) struct Generation {
     next_file: AtomicU64,
     /// Held while an edit is written, synced and installed: edits have one order.
     pub(crate) manifest: Mutex<ManifestLog>,
-    pub(crate) claims: Mutex<Claims>,
+    pub(crate) scheduler: Mutex<SchedulerState>,
     is_void: AtomicBool,
-    graveyard: Arc<Graveyard>,
+    deletion_queue: Arc<DeletionQueue>,
 }
 
 impl Generation {
@@ -97,16 +102,16 @@ impl Generation {
         dir: PathBuf,
         next_file: u64,
         manifest: ManifestLog,
-        graveyard: Arc<Graveyard>,
+        deletion_queue: Arc<DeletionQueue>,
     ) -> Self {
         Self {
             number,
             dir,
             next_file: AtomicU64::new(next_file),
             manifest: Mutex::new(manifest),
-            claims: Mutex::default(),
+            scheduler: Mutex::default(),
             is_void: AtomicBool::new(false),
-            graveyard,
+            deletion_queue,
         }
     }
 
@@ -140,13 +145,13 @@ impl Generation {
     pub(crate) fn end(&self) {
         self.is_void.store(true, Ordering::Release);
         // No others follow: compactions begin under the same lock, while the generation is current.
-        self.take_splits().iter().for_each(|split| split.fail());
+        self.take_compactions().iter().for_each(|compaction| compaction.fail());
     }
 
-    /// Removes the unfinished compactions, once no job will take their waiting parts. Their plans
-    /// hold a version, which holds this generation, so they would stay in memory forever.
-    pub(crate) fn take_splits(&self) -> Vec<Arc<Split>> {
-        std::mem::take(&mut self.claims.lock().splits)
+    /// Removes the unfinished compactions, once no job will run their remaining parts. Their plans
+    /// hold a version, which holds this generation, so they would otherwise leak.
+    pub(crate) fn take_compactions(&self) -> Vec<Arc<Compaction>> {
+        std::mem::take(&mut self.scheduler.lock().compactions)
     }
 
     pub(crate) fn is_void(&self) -> bool {
@@ -166,7 +171,7 @@ impl Generation {
 impl Drop for Generation {
     fn drop(&mut self) {
         if self.is_void() {
-            self.graveyard.bury(Grave::Directory(std::mem::take(&mut self.dir)));
+            self.deletion_queue.push(Obsolete::Directory(std::mem::take(&mut self.dir)));
         }
     }
 }

@@ -1,4 +1,7 @@
-//! One state of the tree, readable as a whole while later ones replace it.
+//! A long-lived, consistent view of the whole tree, which stays readable while writes continue.
+//!
+//! The view begins with the sealed memtables and the tables of that moment. Once its newest
+//! memtable is flushed, it can switch to the resulting tables and release the memtables.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -21,7 +24,7 @@ type Tables = OnceLock<Arc<Version>>;
 pub(crate) struct Holds(Mutex<Vec<(Weak<Memtable>, Weak<Tables>)>>);
 
 impl Holds {
-    /// Notes the tables after the flush of a memtable, for the states that end with it.
+    /// Records the tables after the flush of a memtable, for the states that end with it.
     pub(crate) fn flushed(&self, memtable: &Arc<Memtable>, version: &Arc<Version>) {
         self.0.lock().retain(|(newest, tables)| {
             let Some(tables) = tables.upgrade() else { return false };
@@ -50,23 +53,23 @@ impl fmt::Debug for HeldState {
 impl HeldState {
     /// Holds the newest state. The caller has the writer's lock and has sealed the active memtable.
     pub(crate) fn new(tree: &Tree) -> Self {
-        // No flush ends between the look at the memtables and the note about the newest one.
+        // The lock keeps a flush from finishing before the newest memtable is registered.
         let _swap = tree.swap.lock();
         let (now, tables) = (tree.state.load_full(), Arc::<Tables>::default());
         if let Some(newest) = now.sealed.first() {
             tree.holds.0.lock().push((Arc::downgrade(newest), Arc::downgrade(&tables)));
         }
         // The tree's own active memtable gets the writes that follow.
-        let empty = Memtable::new(tree.home.shared.clone(), now.active.seal(), None);
+        let empty = Memtable::new(tree.context.shared.clone(), now.active.seal(), None);
         let sealed = now.sealed.clone();
         let version = now.version.clone();
-        let rows = tree.home.shared.rows().new_set();
+        let rows = tree.context.shared.rows().new_set();
         let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, rows });
         Self { state, point: tree.published.load(), tables }
     }
 
-    /// Lets go of the memtables if their records are all in tables by now; scans that have begun
-    /// keep theirs. Returns whether no memtable is left.
+    /// Releases the memtables if all their records are in tables by now; scans in progress keep
+    /// theirs. Returns whether no memtable is left.
     pub fn leave_memory(&mut self) -> bool {
         if let Some(version) = self.tables.get()
             && !self.state.sealed.is_empty()
@@ -84,7 +87,7 @@ impl HeldState {
         self.point
     }
 
-    /// Returns the live records of `family` in key order. They are read past the cache: this is for
+    /// Returns the live records of `family` in key order. The reads bypass the cache: this is for
     /// callers that read all of them, and only once.
     ///
     /// # Errors

@@ -1,4 +1,7 @@
-//! Reads an engine's files without an engine, to show them to people.
+//! Reads an engine's files without opening the engine, for `holdfast inspect`.
+//!
+//! A *family* is a separate key space, like a column family. The *birth id* is a random id of a
+//! file, which seeds its checksums. The *watermark* is the oldest revision that must stay readable.
 //!
 //! Owns: descriptions of tables, blob files, manifests and whole directories.
 //! Must never know: a running engine; how a description is printed.
@@ -28,7 +31,6 @@ pub const VALUE_SIZES: usize = 32;
 /// Damage found in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The file.
     pub path: PathBuf,
     /// The offset of the damage, bytes.
     pub offset: u64,
@@ -39,7 +41,6 @@ pub struct Problem {
 /// A section of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Section {
-    /// Its name.
     pub name: &'static str,
     /// The offset of its first byte.
     pub offset: u64,
@@ -52,7 +53,6 @@ pub struct Section {
 /// The statistics of one family in a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InspectedFamily {
-    /// The family.
     pub family: Family,
     /// Data blocks.
     pub blocks: u32,
@@ -89,13 +89,11 @@ pub enum InspectedValue {
 pub struct InspectedRecord {
     /// Its family.
     pub family: Family,
-    /// Its key.
     pub key: Bytes,
     /// Its sequence number.
     pub seq: u64,
     /// Its position among the records of that sequence number.
     pub ordinal: u32,
-    /// Its value.
     pub value: InspectedValue,
 }
 
@@ -106,15 +104,15 @@ pub struct InspectedTable {
     pub bytes: u64,
     /// The birth id of the file.
     pub birth: u128,
-    /// The version of its format; from 3 on it has sums.
+    /// The version of its format; from 3 on, its indexes store counts of keys.
     pub format: u32,
     /// The watermark it was written with.
     pub floor: u64,
     /// Records that can be dropped once the watermark has passed them.
     pub garbage: u64,
-    /// Epoch of the span it was written with.
+    /// The split epoch of the range when it was written.
     pub span_epoch: u64,
-    /// Pieces of range tombstones.
+    /// Fragments of range tombstones.
     pub range_tombstones: u64,
     /// Its content, by family.
     pub families: Vec<InspectedFamily>,
@@ -130,12 +128,11 @@ pub struct InspectedTable {
     pub(crate) references: Vec<(u64, u64, u32, u32)>,
 }
 
-/// A file as a manifest names it.
+/// A file as a manifest lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InspectedFile {
     /// The level of a table; none for a blob file.
     pub level: Option<usize>,
-    /// Its number.
     pub number: u64,
     /// Its length, bytes.
     pub bytes: u64,
@@ -205,7 +202,7 @@ pub struct InspectedTree {
     pub tables: Vec<(InspectedFile, InspectedTable)>,
     /// Its blob files.
     pub blobs: Vec<(InspectedFile, InspectedBlob)>,
-    /// Files that no manifest names; the engine deletes them when it opens.
+    /// Files that no manifest lists; the engine deletes them when it opens.
     pub strays: Vec<PathBuf>,
     /// All damage found.
     pub problems: Vec<Problem>,
@@ -236,7 +233,7 @@ pub fn manifest(disk: &dyn Disk, path: &Path) -> Result<InspectedManifest> {
     let failed = |error| Error::unreferenced("read", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
     found.bytes = file.len().map_err(failed)?;
-    // A manifest that is too long is refused below, and not read to its end.
+    // A manifest that is too long is rejected below, and not read to its end.
     let length = found.bytes.min(MANIFEST_BYTES_MAX + 1);
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     file.read_exact_at(&mut bytes, 0).map_err(failed)?;
@@ -248,7 +245,7 @@ pub fn manifest(disk: &dyn Disk, path: &Path) -> Result<InspectedManifest> {
             found.floor = read.base.floor;
             found.is_torn = read.is_torn;
         }
-        Err(error) => note(&mut found.problems, error)?,
+        Err(error) => record_problem(&mut found.problems, error)?,
     }
     Ok(found)
 }
@@ -262,11 +259,11 @@ pub fn blob(disk: &dyn Disk, path: &Path, verify: bool) -> Result<InspectedBlob>
     let number = path.file_name().and_then(|name| blob_number(name.to_str()?));
     let mut references = Vec::new();
     if let (true, Some(number), Some(dir)) = (verify, number, path.parent()) {
-        let beside = disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))?;
-        for path in beside.iter().filter(|path| is_table(path)) {
+        let siblings = disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))?;
+        for path in siblings.iter().filter(|path| is_table(path)) {
             let table = table(disk, path, true, &mut |_| false)?;
-            let mine = table.references.into_iter().filter(|(file, ..)| *file == number);
-            references.extend(mine);
+            let own = table.references.into_iter().filter(|(file, ..)| *file == number);
+            references.extend(own);
         }
     }
     read_blob(disk, path, &references)
@@ -299,11 +296,11 @@ fn read_blob(
         let length = read_block(file.as_ref(), path, &descriptor, handle, <[u8]>::len);
         match length {
             Ok(length) if length == raw as usize => {}
-            Ok(_) => note(
+            Ok(_) => record_problem(
                 &mut found.problems,
                 Error::corrupt(path, offset, "value has the wrong length"),
             )?,
-            Err(error) => note(&mut found.problems, error)?,
+            Err(error) => record_problem(&mut found.problems, error)?,
         }
         let bytes = u64::from(bytes);
         found.sections.push(Section { name: "value", offset, bytes, is_checked: true });
@@ -323,9 +320,9 @@ pub fn directory(disk: &dyn Disk, dir: &Path, verify: bool) -> Result<InspectedT
         Ok(Some(generation)) => tree.generation = generation,
         Ok(None) => {
             let error = Error::corrupt(&dir.join(CURRENT_NAME), 0, "file is missing");
-            note(&mut tree.problems, error)?;
+            record_problem(&mut tree.problems, error)?;
         }
-        Err(error) => note(&mut tree.problems, error)?,
+        Err(error) => record_problem(&mut tree.problems, error)?,
     }
     if !tree.problems.is_empty() {
         return Ok(tree);
@@ -333,7 +330,7 @@ pub fn directory(disk: &dyn Disk, dir: &Path, verify: bool) -> Result<InspectedT
     let dir = dir.join(generation_name(tree.generation));
     let path = dir.join(MANIFEST_NAME);
     if !disk.exists(&path).map_err(|e| Error::unreferenced("look for", &path, e))? {
-        note(&mut tree.problems, Error::corrupt(&path, 0, "file is missing"))?;
+        record_problem(&mut tree.problems, Error::corrupt(&path, 0, "file is missing"))?;
         return Ok(tree);
     }
     tree.manifest = manifest(disk, &path)?;
@@ -345,11 +342,11 @@ pub fn directory(disk: &dyn Disk, dir: &Path, verify: bool) -> Result<InspectedT
 impl InspectedTree {
     fn read_files(&mut self, disk: &dyn Disk, dir: &Path, verify: bool) -> Result<()> {
         let mut references: BTreeMap<u64, Vec<(u64, u64, u32, u32)>> = BTreeMap::new();
-        let mut named = BTreeSet::from([dir.join(MANIFEST_NAME)]);
+        let mut listed = BTreeSet::from([dir.join(MANIFEST_NAME)]);
         for file in self.manifest.files.clone() {
             let Some(_) = file.level else { continue };
             let path = dir.join(table_name(file.number));
-            named.insert(path.clone());
+            listed.insert(path.clone());
             if self.is_missing_or_other(disk, &path, &file, verify)? {
                 continue;
             }
@@ -365,17 +362,17 @@ impl InspectedTree {
                 continue;
             }
             let path = dir.join(blob_name(file.number));
-            named.insert(path.clone());
+            listed.insert(path.clone());
             if self.is_missing_or_other(disk, &path, &file, verify)? {
                 continue;
             }
-            let mine = references.remove(&file.number).unwrap_or_default();
-            let blob = read_blob(disk, &path, &mine)?;
+            let own = references.remove(&file.number).unwrap_or_default();
+            let blob = read_blob(disk, &path, &own)?;
             self.problems.extend(blob.problems.iter().cloned());
             self.blobs.push((file, blob));
         }
         let all = disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))?;
-        self.strays = all.into_iter().filter(|path| !named.contains(path)).collect();
+        self.strays = all.into_iter().filter(|path| !listed.contains(path)).collect();
         Ok(())
     }
 
@@ -388,14 +385,14 @@ impl InspectedTree {
         verify: bool,
     ) -> Result<bool> {
         if !disk.exists(path).map_err(|e| Error::unreferenced("look for", path, e))? {
-            note(&mut self.problems, Error::corrupt(path, 0, "file is missing"))?;
+            record_problem(&mut self.problems, Error::corrupt(path, 0, "file is missing"))?;
             return Ok(true);
         }
         if verify {
             let InspectedFile { number, bytes, birth, checksum, .. } = *file;
             let descriptor = FileDescriptor { number, bytes, birth, checksum };
             if let Err(error) = verify_file(disk, path, &descriptor) {
-                note(&mut self.problems, error)?;
+                record_problem(&mut self.problems, error)?;
             }
         }
         Ok(false)
@@ -407,7 +404,7 @@ fn is_table(path: &Path) -> bool {
 }
 
 /// Records corruption in `problems`; returns other errors, which end the inspection.
-fn note(problems: &mut Vec<Problem>, error: Error) -> Result<()> {
+fn record_problem(problems: &mut Vec<Problem>, error: Error) -> Result<()> {
     match error {
         Error::Corrupt { path, offset, what } => {
             problems.push(Problem { path, offset, what: what.to_owned() });

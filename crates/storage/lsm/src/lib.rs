@@ -1,4 +1,5 @@
-//! The durable engine of one replica: a log-structured merge tree without a log of its own.
+//! The storage engine of one replica: a log-structured merge tree (LSM tree). It has no write-ahead
+//! log of its own, because the node's Raft log (the *journal*) serves as one.
 //!
 //! Owns: memtable, tables, manifest, caches, compaction, snapshots.
 //! Must never know: Raft, transactions, network, tokio.
@@ -9,19 +10,34 @@
 //!   watermark shadows it; a tombstone only below the watermark, and only if nothing older is left
 //!   under it.
 //! * The watermark applies only to tables that cover the log entry which set it.
-//! * In a table with sums, the `existed` bit of a data record says whether the next older record
-//!   of its key has a value, unless the key is foreign or under a range tombstone.
+//! * In a table that supports counting (`table/sum.rs`), the `existed` bit of a data record says
+//!   whether the next older record of its key has a value, unless the key is foreign or under a
+//!   range tombstone.
 //! * A file with a second link is unlinked, never shortened or overwritten.
 //! * No reader waits for a flush, a compaction or a manifest write: all of them end in one
 //!   pointer swap.
 //!
 //! Source: O'Neil et al., The Log-Structured Merge-Tree; formats drawn in `table` and `manifest`.
+//!
+//! # Terms
+//!
+//! * A *family* is a separate key space, like a column family of RocksDB. The *data* family holds
+//!   the keys of clients with their versions; the others keep only the latest record of a key.
+//! * A *read point* identifies the state after one applied batch: a revision and a log index.
+//! * A memtable is *sealed* when it becomes immutable. Its *gate* is the position up to which the
+//!   journal must be durable before the memtable may be flushed.
+//! * The *watermark* is the oldest revision that must stay readable. The *floor* is the highest
+//!   watermark with which history has actually been dropped.
+//! * A *version* of the tree is its set of tables at one moment. A *generation* is a directory of
+//!   tables with their manifest; installing a Raft snapshot replaces it.
+//! * After a range splits, both halves share the old files. Keys of the other half are *foreign*.
 
 mod blob;
 mod blob_map;
 mod budget;
 mod checksum;
 mod codec;
+mod deletion_queue;
 mod early;
 mod engine;
 mod error;
@@ -29,7 +45,6 @@ mod formats;
 #[cfg(test)]
 mod fuzz;
 mod generation;
-mod graveyard;
 mod held;
 pub mod inspect;
 mod jobs;
@@ -61,7 +76,7 @@ mod table;
 mod tombstone;
 mod tree;
 mod types;
-mod verdict;
+mod verification;
 mod version;
 mod view;
 mod watermark;

@@ -1,8 +1,8 @@
 //! Every bound of the engine, with its unit.
 
-/// Longest key of any family, bytes; room for a client's key and the bytes that indexes add.
+/// Longest key of any family, bytes; enough for a client's key and the bytes that indexes add.
 pub const KEY_BYTES_MAX: usize = 16 * 1024;
-/// Longest value, bytes; room for a client's value and the state machine's header.
+/// Longest value, bytes; enough for a client's value and the state machine's header.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Longest value that a write copies, bytes. Longer ones stay in the `Bytes` they came in; copying
 /// them would cost more than sharing.

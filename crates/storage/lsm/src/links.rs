@@ -1,12 +1,13 @@
-//! Stages the state of a tree for a second tree on the same disk, without copying its files.
+//! Prepares the files for the new half of a range split: a staging directory with hard links to all
+//! files of this tree, like a checkpoint in RocksDB.
 //!
-//! Tables and blob files never change, so both trees can have a hard link to each. Everything in
-//! memory is kept per opening of a file, and each tree removes only its own name.
+//! Tables and blob files never change, so both trees can have a hard link to each. Each tree caches
+//! a file under its own id, and removes only its own link.
 //!
 //! Invariants:
 //! * The files are pinned while they are linked.
-//! * No link is handed out that was made after the tree was destroyed. So [`Remains`] that find
-//!   only one name of a file may shorten it.
+//! * No link is returned that was made after the tree was destroyed. So [`Remains`], which deletes
+//!   a destroyed tree gradually, may truncate a file that has only one link.
 //! * Nothing refers to the staged directory: after a failure or a crash it is simply deleted.
 //!
 //! [`Remains`]: crate::Remains
@@ -18,9 +19,9 @@ use std::sync::Arc;
 use holdfast_env::{Disk, OpenMode, open_patiently};
 
 use crate::blob_map::BlobMap;
-use crate::checksum::Whole;
+use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
-use crate::jobs::{Made, write_aside};
+use crate::jobs::{JobOutput, write_unlisted};
 use crate::manifest::{LeveledTable, encode_manifest};
 use crate::memtable::{Memtable, Seal};
 use crate::replace::{Verified, create_empty};
@@ -52,13 +53,13 @@ pub(crate) fn stage(tree: &Tree, dir: &Path, batch: &Batch, point: ReadPoint) ->
         return Err(Error::Unflushed);
     }
     assert_follows(version.point, batch, point);
-    let staged = fill(tree, version, dir, batch, point);
+    let staged = populate(tree, version, dir, batch, point);
     // Checked after the last link. It also explains any error: the files may have been moved.
     let staged = version.generation.check().and(staged);
     if staged.is_err() {
         // The links would keep the space of tables that the tree no longer needs. If they cannot be
         // removed now, the next attempt removes them.
-        let _ = tree.home.disk.remove_dir_all(dir);
+        let _ = tree.context.disk.remove_dir_all(dir);
     }
     staged
 }
@@ -76,43 +77,48 @@ fn assert_follows(durable: ReadPoint, batch: &Batch, point: ReadPoint) {
     }
 }
 
-fn fill(
+fn populate(
     tree: &Tree,
     version: &Version,
     dir: &Path,
     batch: &Batch,
     point: ReadPoint,
 ) -> Result<Verified> {
-    create_empty(tree.home.disk.as_ref(), dir)?;
+    create_empty(tree.context.disk.as_ref(), dir)?;
     // The table is written among the tree's own and linked like them. Its number is then above
-    // theirs, which makes it the newest of level 0. Its first name is removed with `made`.
-    let made = write_batch(tree, version, batch, point)?;
-    let blobs = BlobMap::of(made.tables.iter());
+    // theirs, which makes it the newest of level 0. Its first link is removed with `produced`.
+    let produced = write_batch(tree, version, batch, point)?;
+    let blobs = BlobMap::of(produced.tables.iter());
     let mut files = PinnedFile::all(version);
-    files.extend(made.tables.iter().cloned().map(PinnedFile::Table));
+    files.extend(produced.tables.iter().cloned().map(PinnedFile::Table));
     files.extend(blobs.iter().map(|used| PinnedFile::Blob(used.file.clone())));
     for file in &files {
-        share(tree.home.disk.as_ref(), file, &dir.join(file.name()))?;
+        link_or_copy(tree.context.disk.as_ref(), file, &dir.join(file.name()))?;
     }
     let mut base = version.to_base();
     base.point = point;
     base.added
-        .extend(made.tables.iter().map(|t| LeveledTable { level: 0, table: *t.descriptor() }));
+        .extend(produced.tables.iter().map(|t| LeveledTable { level: 0, table: *t.descriptor() }));
     base.added_blobs.extend(blobs.iter().map(|used| *used.file.descriptor()));
     let manifest = encode_manifest(&base, tree.entropy.u128());
     // The writes of both trees wait until the second one has opened the files.
-    Verified::finish(tree.home.disk.as_ref(), dir, &manifest, Indexes::Lazy)
+    Verified::finish(tree.context.disk.as_ref(), dir, &manifest, Indexes::Lazy)
 }
 
-fn write_batch(tree: &Tree, version: &Version, batch: &Batch, point: ReadPoint) -> Result<Made> {
+fn write_batch(
+    tree: &Tree,
+    version: &Version,
+    batch: &Batch,
+    point: ReadPoint,
+) -> Result<JobOutput> {
     let seal = Seal { point, gate: 0 };
-    let memtable = Arc::new(Memtable::new(tree.home.shared.clone(), seal, None));
+    let memtable = Arc::new(Memtable::new(tree.context.shared.clone(), seal, None));
     memtable.insert(batch, seal);
-    write_aside(tree, version, memtable)
+    write_unlisted(tree, version, memtable)
 }
 
-/// Gives `file` the second name `to`, or copies it there if the file system has no hard links.
-fn share(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
+/// Links `file` as `to`, or copies it there if the file system has no hard links.
+fn link_or_copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
     let from = file.path();
     match disk.hard_link(from, to) {
         Ok(()) => {}
@@ -126,7 +132,7 @@ fn share(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
     if links.map_err(|e| Error::unreferenced("count the links of", to, e))? > 1 {
         return Ok(());
     }
-    // A file system that does not report the second name would let either tree shorten the file.
+    // A file system that does not report the second link would let either tree truncate the file.
     disk.remove_file(to).map_err(|e| Error::unreferenced("delete", to, e))?;
     copy(disk, file, to)
 }
@@ -137,25 +143,24 @@ fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
     let descriptor = file.descriptor();
     let target = open_patiently(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
     target.allocate(descriptor.bytes).map_err(failed("reserve"))?;
-    let mut whole = Whole::new(descriptor.birth);
+    let mut hasher = FileChecksum::new(descriptor.birth);
     let mut buffer = Vec::new();
     let mut offset = 0;
     while offset < descriptor.bytes {
         let bytes = COPY_BYTES.min(descriptor.bytes - offset);
         buffer.resize(bytes as usize, 0);
         file.read_raw(offset, &mut buffer)?;
-        whole.update(&buffer);
+        hasher.update(&buffer);
         target.write_all_at(&buffer, offset).map_err(failed("write"))?;
         target.write_out(offset, bytes);
         offset += bytes;
     }
-    if whole.digest() != descriptor.checksum {
+    if hasher.digest() != descriptor.checksum {
         return Err(Error::corrupt(file.path(), 0, "file checksum mismatch"));
     }
     target.sync_all().map_err(failed("sync"))?;
     // A damaged copy is no reason to retire the original.
-    verify_file(disk, to, descriptor).map_err(|error| match error.is_corruption() {
-        true => failed("verify")(io::Error::other(error)),
-        false => error,
+    verify_file(disk, to, descriptor).map_err(|error| {
+        if error.is_corruption() { failed("verify")(io::Error::other(error)) } else { error }
     })
 }

@@ -1,12 +1,13 @@
-//! Opens the engine in its directory, or creates it there.
+//! Opens the engine in its directory, or creates it there. The files are in a subdirectory, the
+//! *generation*, which is replaced as a whole when a Raft snapshot is installed.
 //!
 //! ```text
 //! DIR/CURRENT              names the current generation
 //! DIR/gen-0000000001/      a generation
 //!       MANIFEST           which tables make up the tree
 //!       0000000002.tbl     tables
-//!       0000000003.blob    long values the tables refer to
-//! DIR.gone                 the rest of an engine being destroyed
+//!       0000000003.blob    large values the tables refer to
+//! DIR.gone                 the remains of an engine being destroyed
 //! DIR.1.gone               the same, of a later engine in DIR
 //! ```
 
@@ -20,7 +21,7 @@ use holdfast_env::sync::Mutex;
 use holdfast_env::{Disk, Entropy};
 
 use crate::blob::BlobFile;
-use crate::early::Unread;
+use crate::early::UnreadBytes;
 use crate::error::{Error, Result};
 use crate::generation::{
     CURRENT_NAME, Generation, MANIFEST_NAME, blob_number, generation_name, is_generation_name,
@@ -37,7 +38,7 @@ use crate::sector;
 use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
-use crate::table::{Home, Indexes, Table, TableFile};
+use crate::table::{FileContext, Indexes, Table, TableFile};
 use crate::tree::{Durable, Tree, TreeState};
 use crate::version::Version;
 use crate::watermark::Watermarks;
@@ -53,22 +54,23 @@ pub(crate) fn open_tree(
     durable: Durable,
     options: EngineOptions,
 ) -> Result<Tree> {
-    let home = Home::new(disk, shared, options.resident_index_bytes);
-    let number = current_generation(home.disk.as_ref(), entropy.as_ref(), dir)?;
+    let context = FileContext::new(disk, shared, options.resident_index_bytes);
+    let number = current_generation(context.disk.as_ref(), entropy.as_ref(), dir)?;
     let generation_dir = dir.join(generation_name(number));
-    sync_names(home.disk.as_ref(), &[&generation_dir, dir])?;
-    let version = load_version(&home, entropy.as_ref(), &generation_dir, number, Indexes::Eager)?;
-    delete_orphans(home.disk.as_ref(), dir, &version)?;
+    sync_directories(context.disk.as_ref(), &[&generation_dir, dir])?;
+    let version =
+        load_version(&context, entropy.as_ref(), &generation_dir, number, Indexes::Eager)?;
+    delete_orphans(context.disk.as_ref(), dir, &version)?;
     let point = version.point;
     let floor = version.floor;
-    let active = Arc::new(Memtable::new(home.shared.clone(), Seal { point, gate: 0 }, None));
-    let rows = home.shared.rows().new_set();
+    let active = Arc::new(Memtable::new(context.shared.clone(), Seal { point, gate: 0 }, None));
+    let rows = context.shared.rows().new_set();
     let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
     let published = PublishedPoint::default();
     published.store(point);
     Ok(Tree {
         dir: dir.to_path_buf(),
-        home,
+        context,
         entropy,
         options,
         durable,
@@ -79,7 +81,7 @@ pub(crate) fn open_tree(
         watermarks: Watermarks::of_tables(floor),
         span: ArcSwapOption::empty(),
         counters: Counters::default(),
-        unread: Unread::default(),
+        unread: UnreadBytes::default(),
         holds: Holds::default(),
     })
 }
@@ -115,13 +117,13 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
 
 /// Opens the manifest and all tables of a generation.
 pub(crate) fn load_version(
-    home: &Home,
+    context: &FileContext,
     entropy: &dyn Entropy,
     dir: &Path,
     number: u64,
     indexes: Indexes,
 ) -> Result<Version> {
-    let disk = home.disk.as_ref();
+    let disk = context.disk.as_ref();
     let path = dir.join(MANIFEST_NAME);
     let bytes = sector::read(disk, &path, || disk.read(&path)).map_err(|e| match e.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(&path, 0, "manifest is missing"),
@@ -135,15 +137,20 @@ pub(crate) fn load_version(
         ManifestLog::reopen(disk, &path, &bytes, &read)?
     };
     let base = read.base;
-    let graveyard = home.graveyard.clone();
-    let generation =
-        Arc::new(Generation::new(number, dir.to_path_buf(), base.next_file, manifest, graveyard));
-    let tables = open_tables(home, &generation, &base, indexes)?;
+    let deletion_queue = context.deletion_queue.clone();
+    let generation = Arc::new(Generation::new(
+        number,
+        dir.to_path_buf(),
+        base.next_file,
+        manifest,
+        deletion_queue,
+    ));
+    let tables = open_tables(context, &generation, &base, indexes)?;
     Version::new(generation, &base, tables)
 }
 
 fn open_tables(
-    home: &Home,
+    context: &FileContext,
     generation: &Generation,
     base: &Edit,
     indexes: Indexes,
@@ -151,13 +158,13 @@ fn open_tables(
     let mut blobs = BTreeMap::new();
     for descriptor in &base.added_blobs {
         let path = generation.blob_path(descriptor.number);
-        let blob = Arc::new(BlobFile::open(home.clone(), path, *descriptor)?);
+        let blob = Arc::new(BlobFile::open(context.clone(), path, *descriptor)?);
         blobs.insert(descriptor.number, blob);
     }
     let blob = |number| blobs.get(&number).cloned();
     let open = |t: &LeveledTable| {
         let path = generation.table_path(t.table.number);
-        let file = TableFile::new(home.clone(), path, home.shared.next_opening());
+        let file = TableFile::new(context.clone(), path, context.shared.next_cache_id());
         Table::open(file, t.table, t.level, &blob, indexes).map(Arc::new)
     };
     base.added.iter().map(open).collect()
@@ -177,13 +184,18 @@ fn current_generation(disk: &dyn Disk, entropy: &dyn Entropy, dir: &Path) -> Res
     };
     match named? {
         Some(number) => Ok(number),
-        None => found(disk, entropy, dir, &current),
+        None => create_first_generation(disk, entropy, dir, &current),
     }
 }
 
 /// Creates the first generation. `CURRENT` is written last: without it the other files do
 /// not count.
-fn found(disk: &dyn Disk, entropy: &dyn Entropy, dir: &Path, current: &Path) -> Result<u64> {
+fn create_first_generation(
+    disk: &dyn Disk,
+    entropy: &dyn Entropy,
+    dir: &Path,
+    current: &Path,
+) -> Result<u64> {
     for leftover in list(disk, dir)?.iter().filter(|p| is_generation_name(name_of(p))) {
         let holds_data = |name: &str| table_number(name).or(blob_number(name)).is_some();
         if list(disk, leftover)?.iter().any(|p| holds_data(name_of(p))) {
@@ -203,20 +215,23 @@ fn found(disk: &dyn Disk, entropy: &dyn Entropy, dir: &Path, current: &Path) -> 
     Ok(FIRST_GENERATION)
 }
 
-/// Makes the names in `dirs` durable. The last process may have ended because it could not do that,
-/// and files that are unreferenced according to these names are deleted next.
-fn sync_names(disk: &dyn Disk, dirs: &[&Path]) -> Result<()> {
+/// Makes the entries of `dirs` durable. The previous process may have exited because it could not,
+/// and files that are unreferenced according to these entries are deleted next.
+fn sync_directories(disk: &dyn Disk, dirs: &[&Path]) -> Result<()> {
     for dir in dirs {
-        disk.sync_dir(dir).map_err(|source| match holdfast_env::lacks_descriptor(&source) {
-            // Nothing was synced yet, so this can be repeated without a restart.
-            true => Error::unreferenced("sync", dir, source),
-            false => Error::Unsynced { path: dir.to_path_buf(), source },
+        disk.sync_dir(dir).map_err(|source| {
+            if holdfast_env::lacks_descriptor(&source) {
+                // Nothing was synced yet, so this can be repeated without a restart.
+                Error::unreferenced("sync", dir, source)
+            } else {
+                Error::Unsynced { path: dir.to_path_buf(), source }
+            }
         })?;
     }
     Ok(())
 }
 
-/// Deletes what a crash left behind: other generations, and files that no manifest names.
+/// Deletes what a crash left behind: other generations, and files that no manifest lists.
 fn delete_orphans(disk: &dyn Disk, dir: &Path, version: &Version) -> Result<()> {
     let generation = version.generation.dir();
     for path in list(disk, dir)? {

@@ -12,8 +12,8 @@ pub enum Compression {
     Lz4,
 }
 
-/// A function that returns the range time, in milliseconds, at which a value of
-/// [`Family::Data`](crate::Family::Data) expires; `None` is never. It only guides compactions.
+/// A function that returns the time at which a value of [`Family::Data`](crate::Family::Data)
+/// expires, in milliseconds of the range's clock; `None` is never. It only guides compactions.
 #[derive(Clone, Copy, Debug)]
 pub struct ExpiresAt(pub fn(&[u8]) -> Option<u64>);
 
@@ -50,19 +50,19 @@ impl Eq for HeadBytes {}
 /// The strategy by which tables are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionStyle {
-    /// Levels of growing size: little dead data and few places to search, but more rewriting.
+    /// Levels of growing size: low space and read amplification, but more rewriting.
     Leveled,
-    /// Runs of growing size, merged when they are about equally long: a record is rewritten
-    /// about as often as the data has doubled, but there is up to twice the space and more
-    /// places to search.
+    /// Sorted runs of growing size, merged when they are about equally large. A record is rewritten
+    /// about as often as the data has doubled, but the tree takes up to twice the space, and reads
+    /// search more runs.
     Tiered,
 }
 
 /// Options of one engine; they may differ from one opening to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
-    /// The active memtable is sealed at this size, bytes; that of a tree with little data, or
-    /// whose newest records are not read, earlier, from 16 MiB on.
+    /// The active memtable is sealed for a flush at this size, bytes. In a tree with little data,
+    /// or whose newest records are not read, it is sealed earlier, from 16 MiB on.
     pub memtable_bytes: u64,
     /// A data block is closed at this size before compression, bytes.
     pub block_bytes: usize,
@@ -74,9 +74,10 @@ pub struct EngineOptions {
     pub bloom_bits_per_key: usize,
     /// Index and filter are cut into partitions of about this size, bytes.
     pub partition_bytes: usize,
-    /// The partitions of a table are kept in memory while `SharedOptions::index_bytes` has room for
-    /// them, and otherwise go through the block cache. Its last eighth is only for tables whose
-    /// partitions are together at most this long, bytes. Those of level 0 are always kept.
+    /// The partitions of a table are pinned in memory while they fit into
+    /// `SharedOptions::index_bytes`, and otherwise go through the block cache. The last eighth of
+    /// that budget is only for tables whose partitions total at most this many bytes. Those of
+    /// level 0 are always pinned.
     pub resident_index_bytes: u64,
     /// Values from this length on are written to blob files, bytes.
     pub blob_bytes_min: usize,
@@ -86,15 +87,16 @@ pub struct EngineOptions {
     pub compaction_style: CompactionStyle,
     /// Returns when a value expires. If much has expired, deletions are merged down to it early.
     pub expires_at: Option<ExpiresAt>,
-    /// Returns the length of the head of a value. Without it, tables get no outline.
+    /// Returns the length of the head of a value. Without it, tables get no outline (the summary of
+    /// their keys that speeds up lists).
     pub head_bytes: Option<HeadBytes>,
     /// Compression of each level.
     pub compression: [Compression; LEVELS],
     /// A compaction that reads more than this is cut into parts of about this size, bytes, which
     /// may run at the same time.
     pub compaction_part_bytes: u64,
-    /// Number of tables in level 0 that triggers a compaction; up to three times as many short ones
-    /// of a tree whose newest records are not read, or whose next level is much larger.
+    /// Number of tables in level 0 that triggers a compaction. Up to three times as many small ones
+    /// are allowed in a tree whose newest records are not read, or whose next level is much larger.
     pub level0_tables: usize,
     /// Tables in level 0 at which writers should be slowed down; see `Stats::level_tables`.
     pub level0_tables_slow: usize,

@@ -1,4 +1,5 @@
-//! The published read point: three words that many threads read and one writer replaces.
+//! The published read point: the revision, log index and clock of the newest state that readers may
+//! see. Many threads read these three words, and one writer replaces them.
 
 use std::sync::atomic::fence;
 
@@ -7,7 +8,7 @@ use holdfast_model::{LogIndex, Revision};
 
 use crate::types::ReadPoint;
 
-/// A sequence lock: readers never write and retry only while a store is under way.
+/// A sequence lock: readers never write and retry only while a store is in progress.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedPoint {
     /// Odd while the words are being replaced.

@@ -1,7 +1,7 @@
 //! Prefetches memory before it is needed.
 #![allow(unsafe_code)]
 
-/// Asks the processor to load the memory at `address` into its cache.
+/// Asks the CPU to load the memory at `address` into its cache.
 #[inline]
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]

@@ -1,14 +1,15 @@
-//! Deletes the files of an abandoned engine, or of an abandoned snapshot, in small steps. The
-//! same is done with the files that the rewrite after a split has replaced.
+//! Deletes files gradually, by truncating them in small steps. It is used for the *remains* of a
+//! destroyed engine or of an aborted snapshot transfer, and for the files that the rewrite after a
+//! range split has replaced.
 //!
-//! A file system that is mounted with `discard` tells the device which space has become free. Some
-//! devices do nothing else until they have noted it, which may take a millisecond or two for each
-//! MiB. So after the deletion of a large file every sync of the journal would wait, and with it
+//! A file system that is mounted with `discard` reports freed space to the device. Some devices do
+//! nothing else until they have processed it, which may take a millisecond or two for each MiB. So
+//! after the deletion of a large file every sync of the write-ahead log would wait, and with it
 //! every write of every range. Here the space becomes free a little at a time. Each step is synced:
 //! otherwise the file system would collect many of them and pass them on together.
 //!
-//! A file that has a second link belongs to another engine as well, and only loses this name. A
-//! file with one link gets no other that is ever used (`links.rs`).
+//! A file that has a second hard link belongs to another engine as well, so it is only unlinked. A
+//! file with one link never gets another that is used (`links.rs`).
 
 use std::ffi::OsStr;
 use std::fmt;

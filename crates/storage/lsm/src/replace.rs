@@ -1,4 +1,9 @@
-//! Receives a snapshot: stages its files, then replaces everything the engine holds with them.
+//! Installs a Raft snapshot, and destroys an engine.
+//!
+//! The files of a snapshot are written to a *staging* directory and verified. That directory is
+//! then renamed to become the engine's next *generation*, and `CURRENT` is switched to it.
+//! Destroying an engine first renames its directory, which is atomic; these *remains* are deleted
+//! afterwards.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +24,7 @@ use crate::snapshot::SnapshotFile;
 use crate::table::{FileDescriptor, Indexes};
 use crate::tree::{Tree, TreeState};
 use crate::types::ReadPoint;
-use crate::verdict::Verdict;
+use crate::verification::Verification;
 use crate::version::Version;
 
 /// Beginning of the extension that the directory of a [`Staging`] has.
@@ -40,7 +45,7 @@ struct StagingFile {
     file: Arc<dyn File>,
     expected: SnapshotFile,
     descriptor: FileDescriptor,
-    verdict: Mutex<Verdict>,
+    verification: Mutex<Verification>,
 }
 
 impl StagingFile {
@@ -59,7 +64,7 @@ impl StagingFile {
         let bytes = descriptor.bytes;
         let checksum = descriptor.checksum;
         let expected = SnapshotFile { name, bytes, checksum };
-        Ok(Self { file, expected, descriptor, verdict: Mutex::default() })
+        Ok(Self { file, expected, descriptor, verification: Mutex::default() })
     }
 }
 
@@ -73,7 +78,7 @@ pub enum Completed {
 }
 
 impl Staging {
-    /// Begins to collect the files that `manifest` names in `dir`, which is emptied first. It has
+    /// Begins to collect the files that `manifest` lists in `dir`, which is emptied first. It has
     /// to be on the engine's file system, and outside the engine's directory.
     ///
     /// # Errors
@@ -90,7 +95,7 @@ impl Staging {
         Ok(Self { disk, dir, manifest, point: base.point, files })
     }
 
-    /// Continues with another snapshot: files that `manifest` names as well stay as they are,
+    /// Continues with another snapshot: files that `manifest` lists as well stay as they are,
     /// others are deleted, and missing ones are reserved.
     ///
     /// # Errors
@@ -99,22 +104,22 @@ impl Staging {
         let Self { disk, dir, files: mut old, .. } = self;
         let base = read_manifest(&manifest, &dir.join(MANIFEST_NAME))?.base;
         let mut files = BTreeMap::new();
-        let mut fresh = Vec::new();
+        let mut missing = Vec::new();
         for (name, file) in named_files(&base) {
             match old.remove(&name) {
                 Some(staged) if staged.descriptor == file => drop(files.insert(name, staged)),
                 Some(other) => {
                     old.insert(name.clone(), other);
-                    fresh.push((name, file));
+                    missing.push((name, file));
                 }
-                None => fresh.push((name, file)),
+                None => missing.push((name, file)),
             }
         }
         for name in old.into_keys() {
             let path = dir.join(&name);
             disk.remove_file(&path).map_err(|e| Error::unreferenced("delete", &path, e))?;
         }
-        for (name, file) in fresh {
+        for (name, file) in missing {
             files.insert(name.clone(), StagingFile::reserve(disk.as_ref(), &dir, name, file)?);
         }
         Ok(Self { disk, dir, manifest, point: base.point, files })
@@ -125,7 +130,7 @@ impl Staging {
         self.point
     }
 
-    /// Iterates over the files that the manifest names.
+    /// Iterates over the files that the manifest lists.
     pub fn files(&self) -> impl Iterator<Item = &SnapshotFile> {
         self.files.values().map(|f| &f.expected)
     }
@@ -140,7 +145,7 @@ impl Staging {
         let Some(staged) = staged else {
             return Err(Error::Chunk { what: format!("bytes {offset}..{end} of {name}") });
         };
-        *staged.verdict.lock() = Verdict::Unknown;
+        *staged.verification.lock() = Verification::Unknown;
         staged
             .file
             .write_all_at(chunk, offset)
@@ -166,21 +171,21 @@ impl Staging {
         Ok(buffer.into())
     }
 
-    /// Makes the next file durable that was not verified since it was written, or goes on with it:
-    /// reads up to `bytes` of it again. Returns whether more is left. Between two steps, let others
-    /// use the disk.
+    /// Syncs and verifies the next file that was not verified since it was written, or continues
+    /// with it: reads back up to `bytes` of it. Returns whether more is left. Between two steps,
+    /// let others use the disk.
     ///
     /// # Errors
-    /// Environment errors: give the files up. That costs a whole transfer, so call this within
+    /// Environment errors: discard the files. That costs a whole transfer, so call this within
     /// [`with_patience`](holdfast_env::with_patience).
     pub fn verify_some(&mut self, bytes: u64) -> Result<bool> {
-        let mut left = self.files.values().filter(|f| !f.verdict.lock().is_known());
+        let mut left = self.files.values().filter(|f| !f.verification.lock().is_known());
         let Some(staged) = left.next() else { return Ok(false) };
-        let StagingFile { file, expected, descriptor, verdict } = staged;
+        let StagingFile { file, expected, descriptor, verification } = staged;
         let path = self.dir.join(&expected.name);
-        let mut verdict = verdict.lock();
-        verdict.advance(self.disk.as_ref(), &path, file.as_ref(), descriptor, bytes.max(1))?;
-        Ok(!verdict.is_known() || left.next().is_some())
+        let mut verification = verification.lock();
+        verification.advance(self.disk.as_ref(), &path, file.as_ref(), descriptor, bytes.max(1))?;
+        Ok(!verification.is_known() || left.next().is_some())
     }
 
     /// Makes everything durable, reads it again and verifies it, except for what
@@ -191,7 +196,7 @@ impl Staging {
     /// Environment errors; the files collected so far are lost.
     pub fn complete(mut self) -> Result<Completed> {
         while self.verify_some(u64::MAX)? {}
-        let damaged = self.files.values().filter(|f| f.verdict.lock().is_damaged());
+        let damaged = self.files.values().filter(|f| f.verification.lock().is_damaged());
         let damaged: Vec<String> = damaged.map(|f| f.expected.name.clone()).collect();
         if damaged.is_empty() {
             let verified =
@@ -246,9 +251,9 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     if durable < gate {
         return Err(Error::NotDurable { gate, durable });
     }
-    let disk = tree.home.disk.as_ref();
+    let disk = tree.context.disk.as_ref();
     let _writer = tree.writer.lock();
-    if tree.home.is_destroyed() {
+    if tree.context.is_destroyed() {
         return Err(Error::Void);
     }
     let old = tree.state.load().version.generation.clone();
@@ -260,7 +265,7 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     }
     move_into_place(disk, &staged.dir, &dir)?;
     // Opened before the switch: files that cannot be opened must not become current.
-    let opened = load_version(&tree.home, tree.entropy.as_ref(), &dir, number, staged.indexes);
+    let opened = load_version(&tree.context, tree.entropy.as_ref(), &dir, number, staged.indexes);
     let current = tree.dir.join(CURRENT_NAME);
     let switched = opened.and_then(|v| write_current(disk, &current, number).map(|()| v));
     if switched.as_ref().is_err_and(Error::is_no_space) {
@@ -282,7 +287,7 @@ pub(crate) fn create_empty(disk: &dyn Disk, dir: &Path) -> Result<()> {
     disk.create_dir_all(dir).map_err(failed("create"))
 }
 
-/// Returns the names of all files that a manifest names, with their descriptors.
+/// Returns the names of all files that a manifest lists, with their descriptors.
 fn named_files(base: &Edit) -> impl Iterator<Item = (String, FileDescriptor)> {
     let tables = base.added.iter().map(|t| (table_name(t.table.number), t.table));
     tables.chain(base.added_blobs.iter().map(|b| (blob_name(b.number), *b)))
@@ -303,13 +308,13 @@ fn move_into_place(disk: &dyn Disk, staged: &Path, dir: &Path) -> Result<()> {
 
 fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
     let point = version.point;
-    let shared = tree.home.shared.clone();
+    let shared = tree.context.shared.clone();
     let active = Arc::new(Memtable::new(shared, Seal { point, gate }, None));
     tree.watermarks.replace(version.floor);
     // The caller sets the span again once it has read the state.
     tree.span.store(None);
     let _swap = tree.swap.lock();
-    let rows = tree.home.shared.rows().new_set();
+    let rows = tree.context.shared.rows().new_set();
     let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
     tree.state.store(Arc::new(state));
     tree.published.store(point);
@@ -318,7 +323,7 @@ fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
 
 /// See [`Engine::destroy`](crate::Engine::destroy).
 pub(crate) fn destroy(tree: &Tree) -> Result<()> {
-    let disk = tree.home.disk.as_ref();
+    let disk = tree.context.disk.as_ref();
     let name = abandon(tree)?;
     remove_remains(disk, &name)?;
     // An earlier attempt may have left this.
@@ -330,9 +335,9 @@ pub(crate) fn abandon(tree: &Tree) -> Result<PathBuf> {
     let _writer = tree.writer.lock();
     let generation = tree.state.load().version.generation.clone();
     let _manifest = generation.manifest.lock();
-    tree.home.set_destroyed();
+    tree.context.set_destroyed();
     generation.end();
-    abandon_dir(tree.home.disk.as_ref(), &tree.dir)
+    abandon_dir(tree.context.disk.as_ref(), &tree.dir)
 }
 
 /// Does the same as [`Engine::abandon`](crate::Engine::abandon) for the directory of an engine that
@@ -348,7 +353,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
     if disk.exists(dir).map_err(failed("look for"))? {
         name = free_name(disk, dir).map_err(failed("choose a name next to"))?;
         match disk.rename(dir, &gone_path(&name)).map_err(failed("move")) {
-            // A full disk may lack room for the new name, and needs the space of the files.
+            // A full disk may lack space for the new name, and needs the space of the files.
             Err(error) if error.is_no_space() => {
                 remove_busy_dir(disk, dir).map_err(failed("delete"))?;
             }

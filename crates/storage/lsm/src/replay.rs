@@ -1,9 +1,10 @@
-//! Limits the blocks that a node reads after a crash, when it applies its log again.
+//! Flushes memtables early to bound recovery time: limits the blocks that a node reads after a
+//! crash, when it replays its log to rebuild the memtables.
 //!
 //! A write looks up the version that it replaces, and the caches are empty after a restart. So the
 //! replay of a memtable can read a block for every key, which takes far longer than inserting it.
 //! The blocks that were read the first time are no measure of that, because the caches were warm.
-//! Each memtable therefore counts the lookups that it could not answer itself.
+//! Each memtable therefore counts the lookups that it could not serve itself.
 //!
 //! The limit is shared by all engines of a node. With many large ones, it would cause tiny flushes,
 //! and compactions that rewrite a level for each dozen of them. It is then exceeded instead.
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_model::Revision;
 
-use crate::early::{CUT_PARTS, FULL_WEIGHT};
+use crate::early::{FULL_WEIGHT, REDUCTION_MAX};
 use crate::jobs::level0_merge_bytes;
 use crate::limits::LEVELS;
 use crate::shared::Shared;
@@ -73,7 +74,7 @@ pub(crate) fn count_lookups(tree: &Tree, revisions: &mut dyn Iterator<Item = Opt
         let lookups = state.active.lookups();
         lookups.found.fetch_add(found, Ordering::Relaxed);
         lookups.missing.fetch_add(missing, Ordering::Relaxed);
-        tree.home.shared.unchecked_lookups.fetch_add(found + missing, Ordering::Relaxed);
+        tree.context.shared.unchecked_lookups.fetch_add(found + missing, Ordering::Relaxed);
     }
 }
 
@@ -105,7 +106,7 @@ fn seal(tree: &Tree) -> bool {
         && state.version.level(0).len() + 1 < options.level0_tables_slow
         && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_SHARE;
     if is_affordable {
-        state.active.set_weight(FULL_WEIGHT.div_ceil(CUT_PARTS));
+        state.active.set_weight(FULL_WEIGHT.div_ceil(REDUCTION_MAX));
         tree.rotate();
     }
     is_affordable

@@ -1,11 +1,13 @@
-//! One shard of the row cache: a hash table that evicts what was not used lately.
+//! One shard of the row cache (the cache of the newest record of each key): a hash table with CLOCK
+//! eviction.
 //!
-//! Rows are seldom in the processor's cache, so a look-up costs as much as the pages that it
-//! touches. Here these are two, the slot and the row; a general cache has four.
+//! Rows are seldom in the CPU cache, so a lookup costs as much as the pages that it touches. Here
+//! these are two, the slot and the row; a general cache has four.
 //!
 //! Invariants:
-//! * Open addressing with linear probing: no slot is free between a row and the place that its tag
-//!   names. A quarter to three quarters of the slots are taken, in all but the smallest table.
+//! * Open addressing with linear probing: no slot is free between a row and the slot that its tag
+//!   (hash) selects. A quarter to three quarters of the slots are taken, in all but the smallest
+//!   table.
 //! * The rows weigh no more than the capacity.
 
 use std::sync::Arc;
@@ -56,7 +58,8 @@ impl RowTable {
         slot.row.as_ref()
     }
 
-    /// Replaces the row with this tag, or adds one. Rows that were written only once go first.
+    /// Replaces the row with this tag, or adds one. Rows that were written only once are evicted
+    /// first.
     pub(crate) fn insert(&mut self, tag: u32, row: Arc<[u8]>) {
         if weight(&row) > self.bytes_max {
             return self.remove(tag);
@@ -116,8 +119,8 @@ impl RowTable {
         let mask = self.slots.len() - 1;
         let mut next = (hole + 1) & mask;
         while self.slots[next].row.is_some() {
-            let behind = |index: usize| next.wrapping_sub(index) & mask;
-            if behind(self.slots[next].tag as usize) >= behind(hole) {
+            let distance = |index: usize| next.wrapping_sub(index) & mask;
+            if distance(self.slots[next].tag as usize) >= distance(hole) {
                 self.slots.swap(hole, next);
                 hole = next;
             }

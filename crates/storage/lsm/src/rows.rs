@@ -1,9 +1,10 @@
-//! The row cache: the newest records of the data keys that were written lately.
+//! The row cache: the newest record (*row*) of each client key that was written recently. All
+//! engines of a node share it, and each keeps its rows under an id, its *set*.
 //!
 //! A block holds all versions of its keys, and each table of level 0 may hold another one. So the
 //! blocks of keys that are overwritten take many times the memory of their newest records, and
-//! every write looks for the record that it replaces. Rows answer these look-ups, and reads of
-//! single keys, with one search in a hash table.
+//! every write looks up the record that it replaces. Rows serve these lookups, and reads of single
+//! keys, with one search in a hash table.
 //!
 //! CLOCK evicts first the rows that were neither read nor replaced since its last pass. A bulk load
 //! therefore displaces those of rarely read keys, whose reads then use blocks.
@@ -11,8 +12,8 @@
 //! Invariants:
 //! * A row is the newest record of its key in its set. Only the engine's writer changes rows,
 //!   before it publishes the batch. Readers add none: theirs could be outdated by then.
-//! * A change that concerns many keys begins another set, in the state that readers load. The rows
-//!   of the old set stay until they are evicted.
+//! * A change that concerns many keys invalidates all rows by switching the engine to a new set.
+//!   The rows of the old set stay until they are evicted.
 
 use std::iter::repeat_n;
 use std::sync::Arc;
@@ -32,15 +33,15 @@ const ROW_BYTES_MAX: usize = 4 << 10;
 /// Length of what precedes key and value in a row: set, sequence number, ordinal and key length.
 const HEADER_BYTES: usize = 24;
 /// Size of a shard of the cache, bytes. Others wait while its table is copied to a larger
-/// one, or searched from end to end because a client has chosen keys that crowd.
+/// one, or searched from end to end because a client has chosen keys that collide.
 const SHARD_BYTES: u64 = 1 << 20;
 /// Maximum number of shards; they take memory even if they are empty.
 const SHARDS_MAX: u64 = 4_096;
-/// Size of a line of the processor's cache, and the number of them that are loaded ahead for a row.
+/// Size of a line of the CPU cache, and the number of them that are loaded ahead for a row.
 const LINE_BYTES: usize = 64;
 const LINES_AHEAD: usize = 8;
 
-/// The name under which an engine keeps its rows.
+/// The id under which an engine keeps its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowSet(u64);
 
@@ -80,11 +81,11 @@ impl Rows {
     /// sequence number is at most `seq_max`.
     #[inline]
     pub(crate) fn get(&self, set: RowSet, key: &[u8], hash: u64, seq_max: u64) -> Option<Record> {
-        let (shard, tag) = self.place(set, hash)?;
+        let (shard, tag) = self.locate(set, hash)?;
         let row = {
             let mut shard = shard.lock();
             let row = shard.get(tag)?;
-            // The rest of it arrives while its reference count is waited for.
+            // Prefetches the rest of the row during the cache miss on its reference count.
             row.chunks(LINE_BYTES).take(LINES_AHEAD).for_each(|line| prefetch(line.as_ptr()));
             row.clone()
         };
@@ -107,7 +108,7 @@ impl Rows {
         }
         for operation in batch.operations().iter().filter(|o| o.family == Family::Data) {
             let Operation { key, seq, ordinal, value, .. } = operation;
-            let Some((shard, tag)) = self.place(set, key_hash(Family::Data, key)) else { return };
+            let Some((shard, tag)) = self.locate(set, key_hash(Family::Data, key)) else { return };
             let is_kept = |value: &&Bytes| key.len() + value.len() <= ROW_BYTES_MAX && owns(key);
             let Some(value) = value.as_ref().filter(is_kept) else {
                 shard.lock().remove(tag);
@@ -125,13 +126,13 @@ impl Rows {
         }
     }
 
-    /// Returns the shard and the tag of the key with this [`key_hash`]. Keys with the same place
-    /// replace each other.
+    /// Returns the shard and the tag of the key with this [`key_hash`]. Keys for which both are
+    /// equal replace each other.
     #[inline]
-    fn place(&self, set: RowSet, hash: u64) -> Option<(&Mutex<RowTable>, u32)> {
-        let place = hash ^ set.scattered();
-        let shard = ((place >> 32) * self.shards.len() as u64) >> 32;
-        Some((self.shards.get(shard as usize)?, place as u32))
+    fn locate(&self, set: RowSet, hash: u64) -> Option<(&Mutex<RowTable>, u32)> {
+        let mixed = hash ^ set.scattered();
+        let shard = ((mixed >> 32) * self.shards.len() as u64) >> 32;
+        Some((self.shards.get(shard as usize)?, mixed as u32))
     }
 }
 
@@ -143,8 +144,8 @@ pub(crate) fn can_follow(batch: &Batch, published: Revision) -> bool {
         && batch.range_tombstones().iter().all(|(family, _)| *family != Family::Data)
 }
 
-/// Whether no change that `batch` makes to the data is newer than `revision`. A row could not tell
-/// that a later batch is older than such a change.
+/// Whether no change that `batch` makes to the data is newer than `revision`. Otherwise the cache
+/// could not detect that a later batch is older than such a change.
 pub(crate) fn is_covered(batch: &Batch, revision: Revision) -> bool {
     let single = batch.operations().iter().map(|o| (o.family, o.seq));
     let ranges = batch.range_tombstones().iter().map(|(family, range)| (*family, range.seq));

@@ -96,7 +96,7 @@ fn readers_of_a_memtable_see_all_that_was_published_in_every_schedule() {
                 thread::spawn(move || (0..2).for_each(|_| read_once(&memtable, &published)))
             })
             .collect();
-        // Writes go on while the readers run.
+        // Writes continue while the readers run.
         (31..=36).for_each(&write);
         readers.into_iter().for_each(|reader| reader.join().unwrap());
         read_once(&memtable, &published);
@@ -248,7 +248,7 @@ fn job_never_fails_because_its_engine_is_destroyed() {
     });
 }
 
-/// Checks that retired files are gone, and no others: the directory holds what the manifest names.
+/// Checks that retired files are gone, and no others: the directory holds what the manifest lists.
 fn check_files(disk: &SimDisk, engine: &Engine) {
     let named = engine.pin().files().len();
     let files: Vec<PathBuf> = disk.list(Path::new("/r1/gen-0000000001")).unwrap();

@@ -1,13 +1,13 @@
-//! Reads all files again, slowly, to find damage in data that is rarely read.
+//! The scrubber: reads all files again, slowly, to find damage in data that is rarely read.
 //!
 //! Otherwise a damaged block of cold data is found only when it is needed, and by then the other
 //! replicas may be damaged, too. So every file is read from end to end now and then and compared
-//! with its checksum in the manifest. The caller sets the pace: it says how much one step reads.
+//! with its checksum in the manifest. The caller sets the rate, by how much one step reads.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::checksum::Whole;
+use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
 use crate::generation::Generation;
 use crate::snapshot::PinnedFile;
@@ -22,7 +22,7 @@ pub struct Scrubber {
     tree: Arc<Tree>,
     /// Files up to this number were read in this round.
     done: u64,
-    current: Option<Reading>,
+    current: Option<FileScrub>,
     buffer: Vec<u8>,
 }
 
@@ -38,11 +38,11 @@ pub struct Scrubbed {
 }
 
 /// A file that is being read; it is not deleted meanwhile.
-struct Reading {
+struct FileScrub {
     file: PinnedFile,
     /// Keeps the directory from being deleted, too.
     _generation: Arc<Generation>,
-    whole: Whole,
+    hasher: FileChecksum,
     offset: u64,
 }
 
@@ -67,60 +67,60 @@ impl Scrubber {
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed> {
         let mut scrubbed = Scrubbed::default();
         while scrubbed.bytes < bytes_max {
-            let Some(mut reading) = self.current.take().or_else(|| self.next_file()) else {
+            let Some(mut scrub) = self.current.take().or_else(|| self.next_file()) else {
                 self.done = 0;
                 scrubbed.is_round_done = true;
                 Counters::add(&self.tree.counters.scrub_rounds, 1);
                 break;
             };
-            let bytes = match reading.advance(&mut self.buffer, bytes_max - scrubbed.bytes) {
-                Err(_) if self.tree.home.is_destroyed() => return Err(Error::Void),
+            let bytes = match scrub.advance(&mut self.buffer, bytes_max - scrubbed.bytes) {
+                Err(_) if self.tree.context.is_destroyed() => return Err(Error::Void),
                 Err(error) if error.is_corruption() || error.is_fatal() => {
-                    self.done = reading.file.descriptor().number;
+                    self.done = scrub.file.descriptor().number;
                     return Err(error);
                 }
                 outcome => outcome?,
             };
             scrubbed.bytes += bytes;
             Counters::add(&self.tree.counters.scrubbed_bytes, bytes);
-            if reading.offset < reading.file.descriptor().bytes {
-                self.current = Some(reading);
+            if scrub.offset < scrub.file.descriptor().bytes {
+                self.current = Some(scrub);
                 continue;
             }
-            self.done = reading.file.descriptor().number;
-            reading.compare()?;
+            self.done = scrub.file.descriptor().number;
+            scrub.compare()?;
             scrubbed.files += 1;
         }
         Ok(scrubbed)
     }
 
     /// Returns the next file of the current version.
-    fn next_file(&self) -> Option<Reading> {
+    fn next_file(&self) -> Option<FileScrub> {
         let version = self.tree.state.load().version.clone();
         let next = PinnedFile::all(&version)
             .into_iter()
-            .filter(|held| held.descriptor().number > self.done)
-            .min_by_key(|held| held.descriptor().number)?;
-        let whole = Whole::new(next.descriptor().birth);
+            .filter(|file| file.descriptor().number > self.done)
+            .min_by_key(|file| file.descriptor().number)?;
+        let hasher = FileChecksum::new(next.descriptor().birth);
         let _generation = version.generation.clone();
-        Some(Reading { file: next, _generation, whole, offset: 0 })
+        Some(FileScrub { file: next, _generation, hasher, offset: 0 })
     }
 }
 
-impl Reading {
-    /// Reads on; returns the number of bytes read.
+impl FileScrub {
+    /// Reads the next part; returns the number of bytes read.
     fn advance(&mut self, buffer: &mut Vec<u8>, bytes_max: u64) -> Result<u64> {
         let left = self.file.descriptor().bytes - self.offset;
         let bytes = left.min(READ_BYTES).min(bytes_max);
         buffer.resize(usize::try_from(bytes).unwrap_or(0), 0);
         self.file.read_raw(self.offset, buffer)?;
-        self.whole.update(buffer);
+        self.hasher.update(buffer);
         self.offset += bytes;
         Ok(bytes)
     }
 
     fn compare(self) -> Result<()> {
-        if self.whole.digest() == self.file.descriptor().checksum {
+        if self.hasher.digest() == self.file.descriptor().checksum {
             return Ok(());
         }
         Err(Error::corrupt(self.file.path(), 0, "file checksum mismatch"))

@@ -35,7 +35,7 @@ pub(crate) fn read<T>(
     path: &Path,
     mut attempt: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let is_local = |error: &io::Error| is_device_failure(error) && works(disk, path);
+    let is_local = |error: &io::Error| is_device_failure(error) && is_disk_healthy(disk, path);
     match attempt() {
         Err(error) if is_local(&error) => match attempt() {
             Err(error) if is_local(&error) => Err(io::Error::other(BadSector)),
@@ -46,7 +46,7 @@ pub(crate) fn read<T>(
 }
 
 /// Whether a small file next to `path` can be written, synced and read.
-fn works(disk: &dyn Disk, path: &Path) -> bool {
+fn is_disk_healthy(disk: &dyn Disk, path: &Path) -> bool {
     let path = path.with_file_name(PROBE_NAME);
     let probed = disk.open(&path, OpenMode::CreateOrOpen).and_then(|file| reads_back(&*file));
     // Another thread may have removed it.

@@ -1,4 +1,5 @@
-//! Resources that all engines of a node share: memory budget, caches, open files, counters.
+//! Resources that all engines of a node share: the memtable budget, the block and row caches,
+//! memory for indexes and filters, open files, I/O rate limits and counters.
 
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -25,7 +26,7 @@ const ENTRY_BYTES: u64 = 64;
 /// over the heap and could not use their memory, so that the cache would take up to twice its size.
 const BLOCK_CACHE_VALUE_BYTES_MAX: usize = 4 << 20;
 /// The cache of longer values has one in this many bytes of the block cache.
-const LONG_VALUES_SHARE: u64 = 8;
+const LARGE_VALUES_SHARE: u64 = 8;
 /// One in this many bytes for filters and indexes is reserved for small tables and level 0.
 const INDEX_RESERVE_SHARE: u64 = 8;
 
@@ -35,7 +36,7 @@ pub struct SharedOptions {
     /// Size of the block cache, bytes. Values above 4 MiB are cached in another eighth of this.
     pub cache_bytes: u64,
     /// The part of `cache_bytes` that holds the newest records of data keys instead of blocks,
-    /// bytes. It pays if keys are read before they are written, and adds a copy to each write.
+    /// bytes. It helps if keys are read before they are written, and adds a copy to each write.
     pub row_cache_bytes: u64,
     /// Memory for filters and indexes that are kept as long as their tables are open, bytes; the
     /// others go through the block cache. Only those of level 0 may exceed it.
@@ -97,9 +98,9 @@ impl SharedOptions {
     }
 }
 
-/// The claim of a table to the memory for filters and indexes.
+/// The priority with which a table may pin its filters and indexes in memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum IndexClaim {
+pub(crate) enum IndexPriority {
     /// It leaves the reserve free.
     Ordinary,
     /// It may use the reserve. There can be any number of such tables, so the limit applies.
@@ -108,8 +109,8 @@ pub(crate) enum IndexClaim {
     Always,
 }
 
-impl IndexClaim {
-    /// Returns the memory that all tables may hold once it is granted, if `limit` is configured.
+impl IndexPriority {
+    /// Returns the memory that all tables may hold at this priority, if `limit` is configured.
     fn bytes_max(self, limit: u64) -> u64 {
         match self {
             Self::Ordinary => limit - limit / INDEX_RESERVE_SHARE,
@@ -122,19 +123,19 @@ impl IndexClaim {
 /// The origin of a cached block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockKey {
-    /// Number of the opening of its table.
-    pub(crate) opened_as: u64,
+    /// The id that its file got when it was opened.
+    pub(crate) cache_id: u64,
     pub(crate) offset: u64,
 }
 
 impl Hash for BlockKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.opened_as.rotate_left(40) ^ self.offset);
+        state.write_u64(self.cache_id.rotate_left(40) ^ self.offset);
     }
 }
 
-/// Hashes the few numbers that name blocks and files. The result is the same in every run, so that
-/// a simulated node evicts the same blocks for the same seed.
+/// Hashes the few numbers that identify blocks and files. The result is the same in every run, so
+/// that a simulated node evicts the same blocks for the same seed.
 #[derive(Default)]
 pub(crate) struct NumberHasher(u64);
 
@@ -205,14 +206,14 @@ pub struct Shared {
     blocks: BlockCache,
     /// Values that are too long for the block cache. Without it, each item of a batch and each
     /// watch that needs one would read it again.
-    long_values: BlockCache,
+    large_values: BlockCache,
     rows: Rows,
     files: FileCache,
     /// Memory of filters and indexes that are kept.
     index_bytes: AtomicU64,
-    /// Bytes that the compactions under way read.
-    merging_bytes: AtomicU64,
-    openings: AtomicU64,
+    /// Bytes that the compactions in progress read.
+    compacting_bytes: AtomicU64,
+    next_id: AtomicU64,
     /// Hits are not counted: one counter for all cores would cost more than a hit.
     blocks_read: AtomicU64,
     /// Lookups in tables for writes, since the cost of a replay was last checked.
@@ -232,8 +233,8 @@ impl fmt::Debug for Shared {
 pub struct SharedStats {
     /// Memory all memtables hold, bytes.
     pub memtable_bytes: u64,
-    /// Memory kept for the next memtables, bytes: at most what the current ones leave of
-    /// their budget, and only what was wanted lately; see [`Shared::free_unwanted`].
+    /// Memory pooled for the next memtables, bytes: at most what the current ones leave of their
+    /// budget, and only what was needed recently; see [`Shared::free_unwanted`].
     pub pooled_bytes: u64,
     /// Memory the block cache and the row cache hold, bytes.
     pub cache_bytes: u64,
@@ -245,8 +246,8 @@ pub struct SharedStats {
     pub open_files: u64,
 }
 
-/// Creates the cache of long values. It has one shard, since a value has to fit into a shard.
-fn long_values(bytes: u64) -> BlockCache {
+/// Creates the cache of large values. It has one shard, since a value has to fit into a shard.
+fn large_values(bytes: u64) -> BlockCache {
     let values = usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK_CACHE_VALUE_BYTES_MAX;
     let mut options = quick_cache::OptionsBuilder::new();
     options.shards(1).estimated_items_capacity(values.max(1)).weight_capacity(bytes);
@@ -271,7 +272,7 @@ impl Shared {
             Numbers::default(),
             DefaultLifecycle::default(),
         );
-        let long_values = long_values(options.cache_bytes / LONG_VALUES_SHARE);
+        let large_values = large_values(options.cache_bytes / LARGE_VALUES_SHARE);
         let files = Cache::with(
             options.open_files_max,
             options.open_files_max as u64,
@@ -291,11 +292,11 @@ impl Shared {
             budget: None,
             rewrites: RewriteBudget::default(),
             blocks,
-            long_values,
+            large_values,
             files,
             index_bytes: AtomicU64::new(0),
-            merging_bytes: AtomicU64::new(0),
-            openings: AtomicU64::new(0),
+            compacting_bytes: AtomicU64::new(0),
+            next_id: AtomicU64::new(0),
             blocks_read: AtomicU64::new(0),
             unchecked_lookups: AtomicU64::new(0),
             allows_summaries: AtomicBool::new(false),
@@ -324,7 +325,7 @@ impl Shared {
     /// [`Engine::count`](crate::Engine::count) and [`Engine::list`](crate::Engine::list) cheap.
     /// They also rewrite their older tables, when they have nothing else to compact.
     ///
-    /// Call it only once every program that may open these files, or receive them as a snapshot,
+    /// Call it only once every binary that may open these files, or receive them as a snapshot,
     /// reads that version.
     pub fn allow_summaries(&self) {
         self.allows_summaries.store(true, Ordering::Relaxed);
@@ -345,8 +346,8 @@ impl Shared {
         self.is_disk_low.load(Ordering::Relaxed)
     }
 
-    /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless it
-    /// `is_void` meanwhile.
+    /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless `is_void`
+    /// reports that it was canceled meanwhile.
     pub(crate) fn take_io(&self, bytes: u64, can_wait: bool, is_void: &dyn Fn() -> bool) {
         match &self.budget {
             Some(budget) if can_wait => budget.wait_for(bytes, is_void),
@@ -367,9 +368,9 @@ impl Shared {
         }
     }
 
-    /// Frees the memory that is kept for the next memtables and that none has wanted since the last
-    /// call. Call it every few seconds, on a thread that may take a millisecond: under constant
-    /// writing the memory is then used again, and after a burst it is given back.
+    /// Frees the pooled memory that no memtable has needed since the last call. Call it every few
+    /// seconds, on a thread that may take a millisecond: under constant writing the memory is then
+    /// reused, and after a burst it is released.
     pub fn free_unwanted(&self) {
         self.chunks.free_unwanted();
     }
@@ -386,9 +387,9 @@ impl Shared {
         &self.no_records
     }
 
-    /// Returns a number under which no table of this process was opened before.
-    pub(crate) fn next_opening(&self) -> u64 {
-        self.openings.fetch_add(1, Ordering::Relaxed)
+    /// Returns a cache id that no file of this process has had before.
+    pub(crate) fn next_cache_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     #[inline]
@@ -428,7 +429,7 @@ impl Shared {
     }
 
     fn cache_of_blob(&self, bytes: usize) -> &BlockCache {
-        if bytes <= BLOCK_CACHE_VALUE_BYTES_MAX { &self.blocks } else { &self.long_values }
+        if bytes <= BLOCK_CACHE_VALUE_BYTES_MAX { &self.blocks } else { &self.large_values }
     }
 
     /// Caches the content of a block that was just written.
@@ -438,7 +439,7 @@ impl Shared {
     }
 
     /// Whether the cache takes a block without evicting another one.
-    pub(crate) fn has_room_in_cache(&self) -> bool {
+    pub(crate) fn has_cache_capacity(&self) -> bool {
         self.blocks.weight() + BLOCK_BYTES_EXPECTED <= self.blocks.capacity()
     }
 
@@ -465,23 +466,23 @@ impl Shared {
         }
     }
 
-    /// Removes a block from the cache that no reader will ask for again.
+    /// Evicts a block that no reader will request again.
     pub(crate) fn uncache(&self, key: &BlockKey) {
         let _held = Held::new();
         self.blocks.remove(key);
     }
 
     /// Whether `bytes` more of filters and indexes may be kept.
-    pub(crate) fn has_room_for_index(&self, bytes: u64, claim: IndexClaim) -> bool {
+    pub(crate) fn has_index_capacity(&self, bytes: u64, priority: IndexPriority) -> bool {
         let kept = self.index_bytes.load(Ordering::Relaxed);
-        kept.saturating_add(bytes) <= claim.bytes_max(self.options.index_bytes)
+        kept.saturating_add(bytes) <= priority.bytes_max(self.options.index_bytes)
     }
 
     /// Charges `bytes` of filters and indexes that are to be kept. Returns false and charges
     /// nothing if they exceed the limit.
-    pub(crate) fn keep_index(&self, bytes: u64, claim: IndexClaim) -> bool {
+    pub(crate) fn pin_index(&self, bytes: u64, priority: IndexPriority) -> bool {
         let before = self.index_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits = before.saturating_add(bytes) <= claim.bytes_max(self.options.index_bytes);
+        let fits = before.saturating_add(bytes) <= priority.bytes_max(self.options.index_bytes);
         if !fits {
             self.release_index(bytes);
         }
@@ -492,14 +493,14 @@ impl Shared {
         self.index_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn open_file(&self, opened_as: u64) -> Option<Arc<dyn File>> {
+    pub(crate) fn open_file(&self, cache_id: u64) -> Option<Arc<dyn File>> {
         let _held = Held::new();
-        self.files.get(&opened_as)
+        self.files.get(&cache_id)
     }
 
-    pub(crate) fn keep_open(&self, opened_as: u64, file: Arc<dyn File>) {
+    pub(crate) fn keep_open(&self, cache_id: u64, file: Arc<dyn File>) {
         let _held = Held::new();
-        self.files.insert(opened_as, file);
+        self.files.insert(cache_id, file);
     }
 
     /// Closes all files that are open and not being read.
@@ -510,9 +511,9 @@ impl Shared {
 
     /// Closes the file of a table that is gone; its blocks stay cached until they are evicted
     /// or removed.
-    pub(crate) fn forget(&self, opened_as: u64) {
+    pub(crate) fn forget(&self, cache_id: u64) {
         let _held = Held::new();
-        self.files.remove(&opened_as);
+        self.files.remove(&cache_id);
     }
 
     /// Returns the free space that long compactions leave on a disk with much of it, bytes.
@@ -520,18 +521,18 @@ impl Shared {
         self.options.reserve_bytes
     }
 
-    /// Returns how many bytes the compactions under way read: they may write as many before they
+    /// Returns how many bytes the compactions in progress read: they may write as many before they
     /// free any.
-    pub(crate) fn merging_bytes(&self) -> u64 {
-        self.merging_bytes.load(Ordering::Relaxed)
+    pub(crate) fn compacting_bytes(&self) -> u64 {
+        self.compacting_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn merge_begins(&self, bytes: u64) {
-        self.merging_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn compaction_begins(&self, bytes: u64) {
+        self.compacting_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn merge_ends(&self, bytes: u64) {
-        self.merging_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    pub(crate) fn compaction_ends(&self, bytes: u64) {
+        self.compacting_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Returns the memory all memtables hold, bytes; a sealed one counts until it is flushed

@@ -1,4 +1,5 @@
-//! Writes a file from front to back, before anything refers to it.
+//! The buffered, rate-limited writer of a new table or blob file. It writes from front to back,
+//! before the manifest refers to the file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use holdfast_env::{Disk, File, OpenMode};
 
 use crate::budget::RewriteStart;
-use crate::checksum::{BirthId, Whole};
+use crate::checksum::{BirthId, FileChecksum};
 use crate::error::{Error, Result};
 use crate::generation::Generation;
 use crate::options::Compression;
@@ -25,26 +26,27 @@ pub(crate) struct Sink {
     file: Arc<dyn File>,
     path: PathBuf,
     descriptor: FileDescriptor,
-    whole: Whole,
+    hasher: FileChecksum,
     pending: Vec<u8>,
     written: u64,
     reserved: u64,
-    pace: Pace,
+    throttle: Throttle,
 }
 
-/// The I/O budget of a job, and whether the job waits for it.
+/// The rate limit of a job's I/O, and whether the job waits for it.
 #[derive(Clone)]
-pub(crate) struct Pace {
+pub(crate) struct Throttle {
     pub(crate) shared: Arc<Shared>,
-    /// The generation the job belongs to.
+    /// The generation (directory of the tree) that the job belongs to. Its end cancels the job.
     pub(crate) generation: Arc<Generation>,
     /// Whether the job can wait for its bytes.
     pub(crate) can_wait: bool,
-    /// Set if the job only drops foreign records.
+    /// Set if the job only drops the keys that left the range in a split; a lower rate then
+    /// applies.
     pub(crate) rewrite: Option<RewriteStart>,
 }
 
-impl Pace {
+impl Throttle {
     /// Takes `bytes` from the budget; waits for them if the job can.
     ///
     /// # Errors
@@ -66,7 +68,7 @@ impl Sink {
         path: &Path,
         number: u64,
         birth: BirthId,
-        pace: Pace,
+        throttle: Throttle,
     ) -> Result<Self> {
         let file = disk
             .open(path, OpenMode::CreateNew)
@@ -75,11 +77,11 @@ impl Sink {
             file,
             path: path.to_path_buf(),
             descriptor: FileDescriptor { number, bytes: 0, birth, checksum: 0 },
-            whole: Whole::new(birth),
+            hasher: FileChecksum::new(birth),
             pending: Vec::new(),
             written: 0,
             reserved: 0,
-            pace,
+            throttle,
         })
     }
 
@@ -115,7 +117,7 @@ impl Sink {
 
     fn write(&mut self, is_last: bool) -> Result<()> {
         let end = self.position();
-        self.pace.take(self.pending.len() as u64)?;
+        self.throttle.take(self.pending.len() as u64)?;
         if end > self.reserved {
             self.reserved = if is_last { end } else { end.next_multiple_of(RESERVE_BYTES) };
             self.file
@@ -126,7 +128,7 @@ impl Sink {
             .write_all_at(&self.pending, self.written)
             .map_err(|e| Error::unreferenced("write", &self.path, e))?;
         self.file.write_out(self.written, self.pending.len() as u64);
-        self.whole.update(&self.pending);
+        self.hasher.update(&self.pending);
         self.written = end;
         self.pending.clear();
         Ok(())
@@ -140,7 +142,7 @@ impl Sink {
             .and_then(|()| self.file.sync_all())
             .map_err(|e| Error::unreferenced("sync", &self.path, e))?;
         let bytes = self.written;
-        let checksum = self.whole.digest();
+        let checksum = self.hasher.digest();
         Ok(FileDescriptor { bytes, checksum, ..self.descriptor })
     }
 }

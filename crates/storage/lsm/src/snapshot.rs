@@ -1,4 +1,5 @@
-//! Pins the durable state, to be sent to another replica.
+//! The sending side of a Raft snapshot: pins the tree's current files, and reads them in chunks for
+//! another replica.
 
 use std::fmt;
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::blob::BlobFile;
-use crate::checksum::Whole;
+use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
 use crate::generation::{blob_name, table_name};
 use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -24,7 +25,7 @@ pub struct SnapshotFile {
     pub name: String,
     /// Its length, bytes.
     pub bytes: u64,
-    /// Checksum of the whole file, seeded with its birth id.
+    /// Checksum of the whole file, seeded with the random id of the file.
     pub checksum: u64,
 }
 
@@ -78,21 +79,21 @@ pub struct Snapshot {
     version: Arc<Version>,
     manifest: Bytes,
     files: Vec<SnapshotFile>,
-    held: Vec<PinnedFile>,
+    pinned: Vec<PinnedFile>,
 }
 
 impl Snapshot {
     pub(crate) fn new(tree: &Tree) -> Self {
         let version = tree.state.load().version.clone();
         let manifest = encode_manifest(&version.to_base(), tree.entropy.u128()).into();
-        let held = PinnedFile::all(&version);
-        let file = |held: &PinnedFile| SnapshotFile {
-            name: held.name(),
-            bytes: held.descriptor().bytes,
-            checksum: held.descriptor().checksum,
+        let pinned = PinnedFile::all(&version);
+        let file = |pinned: &PinnedFile| SnapshotFile {
+            name: pinned.name(),
+            bytes: pinned.descriptor().bytes,
+            checksum: pinned.descriptor().checksum,
         };
-        let files = held.iter().map(file).collect();
-        Self { version, manifest, files, held }
+        let files = pinned.iter().map(file).collect();
+        Self { version, manifest, files, pinned }
     }
 
     /// Returns the read point of the snapshot: that of the tables, without the memtables.
@@ -122,14 +123,15 @@ impl Snapshot {
     /// [`Error::Chunk`] if there is no such file or `bytes_max` is over
     /// [`SNAPSHOT_CHUNK_BYTES_MAX`]. Environment and corruption errors.
     pub fn read_chunk(&self, file: usize, offset: u64, bytes_max: usize) -> Result<Bytes> {
-        let held = self.held.get(file);
-        let Some(held) = held.filter(|_| bytes_max <= SNAPSHOT_CHUNK_BYTES_MAX) else {
+        let pinned =
+            if bytes_max <= SNAPSHOT_CHUNK_BYTES_MAX { self.pinned.get(file) } else { None };
+        let Some(pinned) = pinned else {
             return Err(Error::Chunk { what: format!("{bytes_max} bytes of file {file}") });
         };
-        let left = held.descriptor().bytes.saturating_sub(offset);
+        let left = pinned.descriptor().bytes.saturating_sub(offset);
         let length = usize::try_from(left).unwrap_or(usize::MAX).min(bytes_max);
         let mut buffer = vec![0; length];
-        held.read_raw(offset, &mut buffer)?;
+        pinned.read_raw(offset, &mut buffer)?;
         Ok(buffer.into())
     }
 }
@@ -138,26 +140,29 @@ impl Snapshot {
     /// Returns a check for a file that is sent from its beginning to its end; `None` if there is no
     /// such file. [`Snapshot::read_chunk`] itself verifies nothing.
     pub fn check(&self, file: usize) -> Option<FileCheck> {
-        let descriptor = self.held.get(file)?.descriptor();
-        Some(FileCheck { whole: Whole::new(descriptor.birth), expected: descriptor.checksum })
+        let descriptor = self.pinned.get(file)?.descriptor();
+        Some(FileCheck {
+            hasher: FileChecksum::new(descriptor.birth),
+            expected: descriptor.checksum,
+        })
     }
 }
 
 /// Checks whether the bytes of a file, given in order, are those that were written.
 pub struct FileCheck {
-    whole: Whole,
+    hasher: FileChecksum,
     expected: u64,
 }
 
 impl FileCheck {
     /// Adds the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
-        self.whole.update(bytes);
+        self.hasher.update(bytes);
     }
 
     /// Whether the bytes so far are the whole file, as it was written.
     pub fn matches(&self) -> bool {
-        self.whole.digest() == self.expected
+        self.hasher.digest() == self.expected
     }
 }
 

@@ -1,7 +1,9 @@
-//! The span of the tree: the keys that still belong to it after a part of it moved away.
+//! The *span* of the tree: the keys that still belong to it after its range has split.
 //!
-//! Every table and blob file records the epoch of the span it was written with. A file of an
-//! earlier epoch is *foreign*: it may hold foreign records, and is rewritten in the background.
+//! A split halves the span and increments its *epoch*. Both halves start with the same files, so
+//! each still stores keys of the other, which are *foreign*. Every table and blob file records the
+//! epoch it was written with. After a split from epoch 1 to 2, all files of epoch 1 may hold
+//! foreign records, and are rewritten in the background.
 //!
 //! Invariants:
 //! * A foreign key is dropped only in a state that already knows it is foreign: a merge or flush

@@ -1,4 +1,4 @@
-//! Sizes, counters and pressure of an engine.
+//! Statistics of an engine, and the measure from which callers derive write stalls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -48,7 +48,7 @@ pub struct Stats {
     pub records: u64,
     /// Tombstones and shadowed versions of data keys in all tables.
     pub garbage_records: u64,
-    /// Pieces of range tombstones in all tables.
+    /// Fragments of range tombstones in all tables.
     pub range_tombstones: u64,
     /// Blob files.
     pub blob_files: u64,
@@ -56,13 +56,14 @@ pub struct Stats {
     pub blob_bytes: u64,
     /// Bytes of blob files that records refer to.
     pub blob_live_bytes: u64,
-    /// Bytes of the files and memtables from before the last split, which may hold foreign records.
-    /// It is 0 once all are rewritten, and for a range that never split.
+    /// Bytes of the files and memtables from before the last split, which may hold *foreign*
+    /// records, those of the other half. It is 0 once all are rewritten, and for a range that never
+    /// split.
     pub foreign_bytes: u64,
     /// The part of [`Stats::foreign_bytes`] that belongs to the engine, estimated: half for each
     /// split since a file was written.
     pub foreign_own_bytes: u64,
-    /// Bytes that compactions still have to rewrite until every level has its size.
+    /// Compaction debt: bytes to be rewritten until every level is within its target size.
     pub debt_bytes: u64,
     /// Memory of all filters, bytes.
     pub filter_bytes: u64,
@@ -97,7 +98,7 @@ pub struct Stats {
     pub scrub_rounds: u64,
     /// Jobs handed out and not yet done or dropped.
     pub running_jobs: u64,
-    /// Number of the generation; grows with every snapshot installed.
+    /// Number of the engine's current directory; grows with every snapshot installed.
     pub generation: u64,
 }
 
@@ -118,7 +119,7 @@ impl Stats {
         let version = &state.version;
         let load = |c: &AtomicU64| c.load(Ordering::Relaxed);
         let counters = &tree.counters;
-        let (filter_checks, filter_useful) = tree.home.graveyard.counts();
+        let (filter_checks, filter_useful) = tree.context.deletion_queue.counts();
         let blobs = version.blobs();
         let span = tree.span.load();
         let foreign = span.as_ref().map(|span| span.foreign_bytes(&state)).unwrap_or_default();

@@ -1,11 +1,13 @@
 //! Range tombstones, which delete all keys of an interval at once.
 //!
-//! A range tombstone `[start, end)` hides every older record of its family whose key is in the
-//! interval. If a record and a range tombstone have the same sequence number, the one with the
-//! smaller ordinal is older; if the ordinals are equal, too, the record counts as the later one.
-//! So a batch may clear an interval with ordinal 0 and fill it again with ordinal 0. A range
-//! tombstone is visible at a read point if its sequence number is covered, exactly like the record
-//! of a deletion.
+//! A range tombstone `[start, end)` hides every older record of its column family whose key is in
+//! the interval. If a record and a range tombstone have the same sequence number, the one with the
+//! smaller ordinal (position in the batch) is older; if the ordinals are equal, too, the record
+//! counts as the later one. So a batch may clear an interval with ordinal 0 and fill it again with
+//! ordinal 0. A range tombstone becomes visible by its sequence number, like any other deletion.
+//!
+//! Overlapping tombstones are cut into fragments, called *pieces*: `[a, k)` at 5 and `[c, z)` at 9
+//! become `[a, c)` at 5, `[c, k)` at 9 and 5, and `[k, z)` at 9.
 //!
 //! Invariants:
 //! * Pieces of one list have the same bounds or do not overlap: they are cut at every bound of
@@ -90,21 +92,22 @@ pub(crate) struct Fragments {
 
 impl Fragments {
     /// Cuts tombstones into pieces. Of those that cover a key, it keeps the ones at or above
-    /// `watermark`, because readers may still ask for these changes. It also keeps the newest one
-    /// below, unless there is one exactly at the watermark, which hides the same from every reader.
+    /// `watermark` (the oldest readable revision), because readers may still request these changes.
+    /// It also keeps the newest one below, unless there is one exactly at the watermark, which
+    /// hides the same from every reader.
     pub(crate) fn of(mut tombstones: Vec<RangeTombstone>, watermark: u64) -> Self {
         let mut edges: Vec<Bytes> =
             tombstones.iter().flat_map(|t| [t.start.clone(), t.end.clone()]).collect();
         edges.sort_unstable();
         edges.dedup();
         tombstones.sort_unstable_by(|a, b| a.start.cmp(&b.start));
-        let mut coming = tombstones.into_iter().peekable();
+        let mut upcoming = tombstones.into_iter().peekable();
         let mut open: BTreeMap<Reverse<Stamp>, Bytes> = BTreeMap::new();
         let mut cut = Self::default();
         for edge in edges.windows(2) {
             let [start, end] = edge else { continue };
             open.retain(|_, until| *until > *start);
-            while let Some(t) = coming.next_if(|t| t.start <= *start) {
+            while let Some(t) = upcoming.next_if(|t| t.start <= *start) {
                 let until = open.entry(Reverse(t.stamp())).or_default();
                 *until = t.end.clone().max(until.clone());
             }
@@ -143,9 +146,9 @@ impl Fragments {
         }
         let first = self.pieces.len() - self.last_group().count();
         let last = self.pieces.get_mut(first..).unwrap_or_default();
-        let goes_on = last.first().is_some_and(|p| p.end == *start)
+        let extends_last = last.first().is_some_and(|p| p.end == *start)
             && last.iter().map(RangeTombstone::stamp).eq(kept.iter().copied());
-        if goes_on {
+        if extends_last {
             last.iter_mut().for_each(|piece| piece.end = end.clone());
             return;
         }
@@ -193,13 +196,13 @@ impl Fragments {
 
     /// Returns the newest that covers `key` with a sequence number of at most `seq_max`.
     pub(crate) fn covering(&self, key: &[u8], seq_max: u64) -> Option<Stamp> {
-        let behind = self.pieces.partition_point(|p| p.start.as_ref() <= key);
-        let last = self.pieces.get(behind.checked_sub(1)?)?;
+        let after = self.pieces.partition_point(|p| p.start.as_ref() <= key);
+        let last = self.pieces.get(after.checked_sub(1)?)?;
         if key >= last.end.as_ref() {
             return None;
         }
         let first = self.pieces.partition_point(|p| p.start < last.start);
-        let group = self.pieces.get(first..behind)?;
+        let group = self.pieces.get(first..after)?;
         group.iter().find(|p| p.seq <= seq_max).map(RangeTombstone::stamp)
     }
 
@@ -207,17 +210,17 @@ impl Fragments {
     /// were spread evenly over the first eight bytes in which the two differ.
     pub(crate) fn share_milli(&self, first: &[u8], last: &[u8]) -> u64 {
         let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        let place = |key: &[u8]| {
+        let position = |key: &[u8]| {
             let within = key.max(first).min(last);
             let mut head = [0; 8];
             let rest = within.iter().skip(common);
             head.iter_mut().zip(rest).for_each(|(slot, byte)| *slot = *byte);
             u64::from_be_bytes(head)
         };
-        let whole = place(last).saturating_sub(place(first)).max(1);
+        let whole = position(last).saturating_sub(position(first)).max(1);
         let begin = self.pieces.partition_point(|p| p.end.as_ref() <= first);
-        let behind = self.pieces.partition_point(|p| p.start.as_ref() <= last);
-        let touching = self.pieces.get(begin..behind).unwrap_or_default();
+        let after = self.pieces.partition_point(|p| p.start.as_ref() <= last);
+        let touching = self.pieces.get(begin..after).unwrap_or_default();
         let mut covered = 0u64;
         for (at, piece) in touching.iter().enumerate() {
             let is_repeated = at
@@ -228,8 +231,8 @@ impl Fragments {
                 return 1_000;
             }
             if !is_repeated {
-                covered =
-                    covered.saturating_add(place(&piece.end).saturating_sub(place(&piece.start)));
+                covered = covered
+                    .saturating_add(position(&piece.end).saturating_sub(position(&piece.start)));
             }
         }
         let milli = u128::from(covered.min(whole)) * 1_000 / u128::from(whole);

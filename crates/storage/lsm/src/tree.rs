@@ -1,4 +1,10 @@
-//! The tree behind the engine: its state, the locks that guard it, and the commit of an edit.
+//! The LSM tree behind the engine: its state, the locks that guard it, the write path, and the
+//! commit of a flush or compaction.
+//!
+//! The state is the *active* memtable, the *sealed* (immutable) ones, and a *version*: the set of
+//! tables. Readers load it through one pointer, and every change replaces that pointer. A write
+//! becomes visible when its *read point* (revision and log index) is *published*. Its *gate* is the
+//! position up to which the journal, the write-ahead log, must be durable before it is flushed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +13,7 @@ use arc_swap::ArcSwapOption;
 use holdfast_env::Entropy;
 use holdfast_env::sync::Mutex;
 
-use crate::early::Unread;
+use crate::early::UnreadBytes;
 use crate::error::{Error, Result};
 use crate::generation::{Generation, MANIFEST_NAME};
 use crate::held::Holds;
@@ -20,7 +26,7 @@ use crate::rows::{self, RowSet};
 use crate::span::SpanFilter;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
-use crate::table::{Home, SeqRange, Table};
+use crate::table::{FileContext, SeqRange, Table};
 use crate::tombstone::{Fragments, RangeTombstone};
 use crate::types::{Batch, Family, ReadPoint};
 use crate::version::Version;
@@ -32,7 +38,7 @@ pub type Durable = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// The state that the engine, its jobs and its snapshots share.
 pub(crate) struct Tree {
     pub(crate) dir: PathBuf,
-    pub(crate) home: Home,
+    pub(crate) context: FileContext,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) options: EngineOptions,
     pub(crate) durable: Durable,
@@ -43,10 +49,10 @@ pub(crate) struct Tree {
     /// Serialises writers; a second writer is a mistake of the caller, but a harmless one.
     pub(crate) writer: Mutex<()>,
     pub(crate) watermarks: Watermarks,
-    /// The span of keys that belong to the tree, if one was set.
+    /// The keys that belong to the tree after splits of its range, if that was set.
     pub(crate) span: ArcSwapOption<SpanFilter>,
     pub(crate) counters: Counters,
-    pub(crate) unread: Unread,
+    pub(crate) unread: UnreadBytes,
     pub(crate) holds: Holds,
 }
 
@@ -147,7 +153,7 @@ impl TreeState {
 
 /// The changes that a job wants to commit to the tree.
 #[derive(Default)]
-pub(crate) struct Proposal {
+pub(crate) struct PendingEdit {
     /// The memtable whose content is in `added` from now on.
     pub(crate) flushed: Option<Arc<Memtable>>,
     pub(crate) removed: Vec<Arc<Table>>,
@@ -159,7 +165,7 @@ pub(crate) struct Proposal {
 impl Tree {
     pub(crate) fn write(&self, batch: &Batch, point: ReadPoint, gate: u64) -> Result<()> {
         let _writer = self.writer.lock();
-        if self.home.is_destroyed() {
+        if self.context.is_destroyed() {
             return Err(Error::Void);
         }
         let before = self.published.load();
@@ -177,9 +183,9 @@ impl Tree {
         }
         if rows::can_follow(batch, before.revision) {
             // A foreign key may be dropped from the tables at any time, and its row would stay.
-            self.home.shared.rows().write(state.rows, batch, owns);
+            self.context.shared.rows().write(state.rows, batch, owns);
         } else {
-            self.forget_rows();
+            self.invalidate_rows();
         }
         self.published.store(point);
         let bytes = state.active.bytes();
@@ -192,12 +198,12 @@ impl Tree {
     }
 
     /// Hides all cached rows from the readers that follow. The caller holds `writer`.
-    pub(crate) fn forget_rows(&self) {
+    pub(crate) fn invalidate_rows(&self) {
         let _swap = self.swap.lock();
         let state = self.state.load();
         let TreeState { active, sealed, version, .. } = &**state;
         let (active, sealed, version) = (active.clone(), sealed.clone(), version.clone());
-        let rows = self.home.shared.rows().new_set();
+        let rows = self.context.shared.rows().new_set();
         self.state.store(Arc::new(TreeState { active, sealed, version, rows }));
     }
 
@@ -213,18 +219,19 @@ impl Tree {
             return;
         }
         self.unread.count_sealed(state.active.bytes());
-        let active = Arc::new(Memtable::new(self.home.shared.clone(), seal, Some(&state.active)));
+        let active =
+            Arc::new(Memtable::new(self.context.shared.clone(), seal, Some(&state.active)));
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
         let version = state.version.clone();
         self.state.store(Arc::new(TreeState { active, sealed, version, rows: state.rows }));
     }
 
-    /// Makes `proposal` durable and visible.
+    /// Makes `pending` durable and visible.
     ///
     /// # Errors
     /// [`Error::Void`] if its generation has ended; environment errors.
-    pub(crate) fn commit(&self, generation: &Generation, proposal: Proposal) -> Result<()> {
+    pub(crate) fn commit(&self, generation: &Generation, pending: PendingEdit) -> Result<()> {
         let mut manifest = generation.manifest.lock();
         if !holdfast_env::defect!(VOID_JOB_COMMITS) {
             generation.check()?;
@@ -233,43 +240,43 @@ impl Tree {
         // until `install`.
         let state = self.state.load_full();
         let version = &state.version;
-        // Tables that were read may be gone before the next write looks at them.
+        // Tables that were read may be gone before the next write checks them.
         self.unread.notice_reads(&state);
-        if let Some(flushed) = &proposal.flushed {
+        if let Some(flushed) = &pending.flushed {
             let is_next = state.sealed.last().is_some_and(|oldest| Arc::ptr_eq(oldest, flushed));
             assert!(is_next, "memtables are flushed in the order in which they were sealed");
-            proposal.added.iter().for_each(|(_, table)| table.set_weight(flushed.weight()));
+            pending.added.iter().for_each(|(_, table)| table.set_weight(flushed.weight()));
         }
         let mut edit = Edit {
             is_base: false,
-            point: proposal.flushed.as_ref().map_or(version.point, |m| m.seal().point),
-            floor: version.floor.max(proposal.floor),
+            point: pending.flushed.as_ref().map_or(version.point, |m| m.seal().point),
+            floor: version.floor.max(pending.floor),
             next_file: generation.next_file(),
-            removed: proposal.removed.iter().map(|t| t.number()).collect(),
-            added: proposal.leveled(),
+            removed: pending.removed.iter().map(|t| t.number()).collect(),
+            added: pending.leveled(),
             ..Edit::default()
         };
         let before = version.point;
         let after = edit.point;
-        let goes_on = after.index >= before.index && after.revision >= before.revision;
-        assert!(goes_on, "the durable state never goes back");
-        let added: Vec<_> = proposal.added.iter().map(|(_, table)| table.clone()).collect();
+        let advances = after.index >= before.index && after.revision >= before.revision;
+        assert!(advances, "the durable state never goes back");
+        let added: Vec<_> = pending.added.iter().map(|(_, table)| table.clone()).collect();
         let next = Arc::new(version.after(&edit, &added));
-        let come = next.blobs().missing_in(version.blobs());
-        let go = version.blobs().missing_in(next.blobs());
-        edit.added_blobs = come.iter().map(|b| *b.descriptor()).collect();
-        edit.removed_blobs = go.iter().map(|b| b.number()).collect();
+        let added_blobs = next.blobs().missing_in(version.blobs());
+        let removed_blobs = version.blobs().missing_in(next.blobs());
+        edit.added_blobs = added_blobs.iter().map(|b| *b.descriptor()).collect();
+        edit.removed_blobs = removed_blobs.iter().map(|b| b.number()).collect();
         manifest.append(&edit)?;
-        let kept: Vec<_> = proposal.added.iter().map(|(_, t)| t.number()).collect();
-        for table in proposal.removed.iter().filter(|t| !kept.contains(&t.number())) {
+        let kept: Vec<_> = pending.added.iter().map(|(_, t)| t.number()).collect();
+        for table in pending.removed.iter().filter(|t| !kept.contains(&t.number())) {
             table.mark_obsolete();
-            self.home.graveyard.note_obsolete(table.path());
+            self.context.deletion_queue.note_obsolete(table.path());
         }
-        for blob in go {
+        for blob in removed_blobs {
             blob.mark_obsolete();
-            self.home.graveyard.note_obsolete(blob.path());
+            self.context.deletion_queue.note_obsolete(blob.path());
         }
-        self.install(next.clone(), proposal.flushed.as_ref());
+        self.install(next.clone(), pending.flushed.as_ref());
         if manifest.grown_bytes() > self.options.manifest_bytes_max {
             self.rewrite(generation, &mut manifest, &next)?;
         }
@@ -297,7 +304,7 @@ impl Tree {
     ) -> Result<()> {
         let path = generation.dir().join(MANIFEST_NAME);
         let base = version.to_base();
-        match ManifestLog::create(self.home.disk.as_ref(), self.entropy.as_ref(), &path, &base) {
+        match ManifestLog::create(self.context.disk.as_ref(), self.entropy.as_ref(), &path, &base) {
             Ok(fresh) => *manifest = fresh,
             Err(error) if error.is_no_space() => {}
             Err(error) => {
@@ -322,7 +329,13 @@ impl Tree {
 
 impl Drop for Tree {
     fn drop(&mut self) {
-        self.state.load().version.generation.take_splits().iter().for_each(|one| one.keep_files());
+        self.state
+            .load()
+            .version
+            .generation
+            .take_compactions()
+            .iter()
+            .for_each(|compaction| compaction.keep_files());
     }
 }
 
@@ -332,7 +345,7 @@ impl TreeState {
     }
 }
 
-impl Proposal {
+impl PendingEdit {
     fn leveled(&self) -> Vec<crate::manifest::LeveledTable> {
         let leveled = |(level, table): &(usize, Arc<Table>)| crate::manifest::LeveledTable {
             level: *level,

@@ -6,7 +6,7 @@ use holdfast_model::{LogIndex, Revision};
 use crate::limits::KEY_BYTES_MAX;
 use crate::tombstone::RangeTombstone;
 
-/// A group of records that share rules of retention and numbering.
+/// A column family: a separate key space whose records share rules of retention and numbering.
 ///
 /// Families follow each other in a table, never share a block and are read separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,7 +43,7 @@ impl Family {
         self as u8
     }
 
-    /// Returns its name for people to read.
+    /// Returns its name for display.
     pub fn name(self) -> &'static str {
         match self {
             Self::Data => "data",
@@ -55,7 +55,7 @@ impl Family {
         }
     }
 
-    /// Whether older versions of a key stay readable until the watermark passes them.
+    /// Whether older versions of a key stay readable until history is compacted past them.
     pub fn keeps_versions(self) -> bool {
         self == Self::Data
     }
@@ -93,15 +93,15 @@ impl ReadPoint {
 pub struct Record {
     /// Sequence number: the revision in [`Family::Data`], the log index elsewhere.
     pub seq: u64,
-    /// Place of the operation within its revision.
+    /// Position of the operation within its revision.
     pub ordinal: u32,
     /// The value; shares memory with the block or batch it comes from.
     pub value: Bytes,
 }
 
-/// A function that returns what a read has in place of a long value that it leaves on the disk. It
-/// is called with the time at which the value expires ([`ExpiresAt`](crate::ExpiresAt)), and with
-/// its length in bytes.
+/// A function that returns a placeholder for a blob value that a read leaves on the disk. It is
+/// called with the time at which the value expires ([`ExpiresAt`](crate::ExpiresAt)), and with its
+/// length in bytes.
 pub type StandIn = fn(Option<u64>, usize) -> Bytes;
 
 /// The result of a read that must not wait for a disk.
@@ -122,7 +122,7 @@ pub(crate) struct Operation {
     pub(crate) ordinal: u32,
     /// `None` is a tombstone.
     pub(crate) value: Option<Bytes>,
-    /// Whether the key was live before, if the writer has said so.
+    /// Whether the key had a value before, if the writer specified it.
     pub(crate) existed: Option<bool>,
 }
 
@@ -143,7 +143,7 @@ impl Batch {
         Self::default()
     }
 
-    /// An empty batch with room for `operations` operations.
+    /// An empty batch with capacity for `operations` operations.
     pub fn with_capacity(operations: usize) -> Self {
         Self { operations: Vec::with_capacity(operations), ..Self::default() }
     }
@@ -244,9 +244,8 @@ impl Batch {
 pub struct Change {
     /// The revision that made it.
     pub revision: Revision,
-    /// Place of the operation within its revision.
+    /// Position of the operation within its revision.
     pub ordinal: u32,
-    /// The key.
     pub key: Bytes,
     /// The value written; `None` if the key was deleted.
     pub value: Option<Bytes>,
@@ -258,7 +257,7 @@ pub struct Change {
 pub struct RangeDeletion {
     /// The revision that made it.
     pub revision: Revision,
-    /// Place of the operation within its revision.
+    /// Position of the operation within its revision.
     pub ordinal: u32,
     /// The first key of the interval.
     pub start: Bytes,

@@ -1,4 +1,5 @@
-//! The verdict on a file that was received: whether it is durable and what its manifest says.
+//! The verification of one received snapshot file: it is synced, then read back in steps and
+//! compared with its checksum in the manifest.
 
 use std::path::Path;
 
@@ -9,17 +10,17 @@ use crate::table::{FileDescriptor, Verifier};
 
 /// The state of the verification of one file.
 #[derive(Default)]
-pub(crate) enum Verdict {
+pub(crate) enum Verification {
     /// Nothing was read back since the last write.
     #[default]
     Unknown,
     /// The file is durable, and a part of it was read back.
-    Begun(Box<Verifier>),
+    InProgress(Box<Verifier>),
     Intact,
     Damaged,
 }
 
-impl Verdict {
+impl Verification {
     pub(crate) fn is_known(&self) -> bool {
         matches!(self, Self::Intact | Self::Damaged)
     }
@@ -37,21 +38,21 @@ impl Verdict {
         descriptor: &FileDescriptor,
         bytes: u64,
     ) -> Result<()> {
-        // After an error the file counts as damaged: if its sync has failed, it may look whole
+        // After an error the file counts as damaged: if its sync has failed, it may look intact
         // until the next power cut.
         let mut verifier = match std::mem::replace(self, Self::Damaged) {
             Self::Unknown => {
                 file.sync_all().map_err(|e| Error::unreferenced("sync", path, e))?;
                 Box::new(Verifier::new(descriptor))
             }
-            Self::Begun(verifier) => verifier,
+            Self::InProgress(verifier) => verifier,
             known => {
                 *self = known;
                 return Ok(());
             }
         };
         match verifier.read_some(disk, path, bytes) {
-            Ok(true) => *self = Self::Begun(verifier),
+            Ok(true) => *self = Self::InProgress(verifier),
             Ok(false) => *self = Self::Intact,
             Err(error) if error.is_corruption() => {}
             Err(error) => return Err(error),

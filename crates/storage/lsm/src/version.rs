@@ -1,11 +1,12 @@
-//! The tables of the tree at one moment. A version never changes; it is replaced as a whole.
+//! A version of the tree: its tables at one moment. It never changes; a flush or compaction
+//! installs a new one.
 //!
 //! Invariants:
 //! * Level 0 is ordered newest first and may overlap; below it tables are sorted and disjoint.
 //! * For any key, a higher level never holds an older version than a lower level, nor a range
 //!   tombstone over the key that is older than such a version.
-//! * `floor` is the highest watermark any table was ever written with, and at most the revision
-//!   of `point`: a read of the newest state is always possible.
+//! * `floor`, the oldest readable revision, is the highest that any table was ever written with. It
+//!   is at most the revision of `point`: a read of the newest state is always possible.
 
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ use crate::limits::LEVELS;
 use crate::manifest::{Edit, LeveledTable};
 use crate::read::{Direction, KeyRange, Source};
 use crate::table::{
-    FamilyProperties, Fill, LevelMap, LevelSource, Lookup, SeqRange, Spot, Table, TableSource,
-    key_hash,
+    FamilyProperties, KeyPosition, LevelMap, LevelSource, Lookup, ReadMode, SeqRange, Table,
+    TableSource, key_hash,
 };
 use crate::tombstone::RangeTombstone;
 use crate::types::{Family, ReadPoint};
@@ -30,14 +31,14 @@ pub(crate) struct Version {
     /// Counts the versions of the generation.
     number: u64,
     levels: [Arc<[Arc<Table>]>; LEVELS],
-    /// The sorted levels that have tables, each with what finds the table of a key. Most have none,
-    /// and a node has such a list for every range.
+    /// The sorted levels that have tables, each with the map from keys to tables. Most levels are
+    /// empty, and a node has such a list for every range.
     sorted: Box<[(usize, LevelMap)]>,
     /// Bytes of each level.
     level_bytes: [u64; LEVELS],
     blobs: Arc<BlobMap>,
     /// The tables that have range tombstones: there are hardly any, and every scan needs them.
-    ranged: Box<[Arc<Table>]>,
+    with_range_tombstones: Box<[Arc<Table>]>,
     /// The durable read point: everything up to it is in the tables.
     pub(crate) point: ReadPoint,
     pub(crate) floor: u64,
@@ -60,10 +61,10 @@ impl Version {
         let dir = generation.dir().to_path_buf();
         let blobs = BlobMap::of(levels.iter().flatten());
         let version = Self::of(generation, 0, levels, base, Arc::new(blobs));
-        match version.is_sound() {
-            true => Ok(version),
-            false => Err(Error::corrupt(&dir, 0, "tables of a level overlap")),
+        if !version.is_sound() {
+            return Err(Error::corrupt(&dir, 0, "tables of a level overlap"));
         }
+        Ok(version)
     }
 
     /// Returns the version after `edit`; `added` are the tables it adds, opened.
@@ -104,8 +105,18 @@ impl Version {
         let sorted = levels.iter().enumerate().skip(1).filter(|(_, level)| !level.is_empty());
         let sorted = sorted.map(|(number, level)| (number, LevelMap::new(level))).collect();
         let tables = levels.iter().flat_map(|level| level.iter());
-        let ranged = tables.filter(|t| t.properties().ranges > 0).cloned().collect();
-        Self { generation, number, levels, sorted, level_bytes, blobs, ranged, point, floor }
+        let with_range_tombstones = tables.filter(|t| t.properties().ranges > 0).cloned().collect();
+        Self {
+            generation,
+            number,
+            levels,
+            sorted,
+            level_bytes,
+            blobs,
+            with_range_tombstones,
+            point,
+            floor,
+        }
     }
 
     /// Whether the tables of each sorted level are disjoint, and the newest state can be read.
@@ -153,7 +164,7 @@ impl Version {
         self.level_bytes.iter().sum()
     }
 
-    /// Returns the bytes of all tables and of the long values that they refer to.
+    /// Returns the bytes of all tables and of the large values that they refer to.
     pub(crate) fn data_bytes(&self) -> u64 {
         self.bytes() + self.blobs.live_bytes()
     }
@@ -183,21 +194,21 @@ impl Version {
         key: &[u8],
         hash: u64,
         seq_max: u64,
-        fill: Fill,
+        mode: ReadMode,
     ) -> Result<Lookup> {
         for table in self.levels[0].iter().filter(|t| t.may_know(family, key)) {
-            let spot = table.spot(family, key, hash);
-            match get_unhidden(spot, family, key, hash, seq_max, fill)? {
+            let position = table.locate_key(family, key, hash);
+            match get_unhidden(position, family, key, hash, seq_max, mode)? {
                 Lookup::Absent => {}
                 decided => return Ok(decided),
             }
         }
-        let mut spots = [None; LEVELS];
-        for (spot, level) in spots.iter_mut().zip(&self.sorted) {
-            *spot = self.table_of(level, family, key).map(|t| t.spot(family, key, hash));
+        let mut positions = [None; LEVELS];
+        for (position, level) in positions.iter_mut().zip(&self.sorted) {
+            *position = self.table_of(level, family, key).map(|t| t.locate_key(family, key, hash));
         }
-        for spot in spots.into_iter().flatten() {
-            match get_unhidden(spot, family, key, hash, seq_max, fill)? {
+        for position in positions.into_iter().flatten() {
+            match get_unhidden(position, family, key, hash, seq_max, mode)? {
                 Lookup::Absent => {}
                 decided => return Ok(decided),
             }
@@ -207,7 +218,10 @@ impl Version {
 
     /// Iterates over the range tombstones of `family` in all tables.
     pub(crate) fn range_tombstones(&self, family: Family) -> impl Iterator<Item = &RangeTombstone> {
-        self.ranged.iter().filter_map(move |t| t.tombstones(family)).flat_map(|f| f.pieces())
+        self.with_range_tombstones
+            .iter()
+            .filter_map(move |t| t.tombstones(family))
+            .flat_map(|f| f.pieces())
     }
 
     /// Whether any table has a range tombstone over data.
@@ -222,8 +236,8 @@ impl Version {
         seq_max: u64,
         out: &mut Vec<Source>,
     ) -> Result<()> {
-        let concerns = |f: &FamilyProperties| range.touches(f) && f.seq_min <= seq_max;
-        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(concerns))
+        let may_match = |f: &FamilyProperties| range.touches(f) && f.seq_min <= seq_max;
+        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(may_match))
         {
             out.push(Source::Table(TableSource::newest(table.clone(), range, seq_max)?));
         }
@@ -243,9 +257,9 @@ impl Version {
         out: &mut Vec<Source>,
     ) -> Result<()> {
         for table in self.levels[0].iter() {
-            let concerns =
+            let may_match =
                 |f: &FamilyProperties| range.touches(f) && seqs.overlaps(f.seq_min, f.seq_max);
-            if table.family(family).is_some_and(concerns) {
+            if table.family(family).is_some_and(may_match) {
                 let table = table.clone();
                 let source = TableSource::new(table, family, range, direction, seqs)?;
                 out.push(Source::Table(source));
@@ -259,15 +273,15 @@ impl Version {
     }
 
     /// Adds streams of the records of `family` with these sequence numbers to `out`, newest tables
-    /// first, read past the cache.
+    /// first, bypassing the cache.
     pub(crate) fn sources_once(
         &self,
         family: Family,
         seqs: SeqRange,
         out: &mut Vec<Source>,
     ) -> Result<()> {
-        let concerns = |f: &FamilyProperties| seqs.overlaps(f.seq_min, f.seq_max);
-        for table in self.levels[0].iter().filter(|t| t.family(family).is_some_and(concerns)) {
+        let may_match = |f: &FamilyProperties| seqs.overlaps(f.seq_min, f.seq_max);
+        for table in self.levels[0].iter().filter(|t| t.family(family).is_some_and(may_match)) {
             out.push(Source::Table(TableSource::once(table.clone(), family, seqs)?));
         }
         for level in self.levels[1..].iter().filter(|level| !level.is_empty()) {
@@ -277,7 +291,7 @@ impl Version {
     }
 
     /// Adds streams of the data blocks that may have records of `range` in `seqs` to `out`, newest
-    /// tables first, read past the cache.
+    /// tables first, bypassing the cache.
     pub(crate) fn block_sources(
         &self,
         range: &KeyRange,
@@ -285,9 +299,9 @@ impl Version {
         seqs: SeqRange,
         out: &mut Vec<Source>,
     ) -> Result<()> {
-        let concerns =
+        let may_match =
             |f: &FamilyProperties| range.touches(f) && seqs.overlaps(f.seq_min, f.seq_max);
-        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(concerns))
+        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(may_match))
         {
             out.push(Source::Table(TableSource::blocks(table.clone(), range, direction, seqs)?));
         }
@@ -318,11 +332,11 @@ impl Version {
     /// Whether the newest record of a data key below `level` has a value. Waits for the disk.
     pub(crate) fn is_live_below(&self, level: usize, key: &[u8]) -> Result<bool> {
         let hash = key_hash(Family::Data, key);
-        let fill = Fill::SparingLong(|_, _| Bytes::new());
+        let mode = ReadMode::SkipBlobs(|_, _| Bytes::new());
         let below = self.sorted.iter().filter(|(number, _)| *number > level);
         for table in below.filter_map(|level| self.table_of(level, Family::Data, key)) {
-            let spot = table.spot(Family::Data, key, hash);
-            if let Lookup::Found(record) = spot.get(key, hash, u64::MAX, fill)? {
+            let position = table.locate_key(Family::Data, key, hash);
+            if let Lookup::Found(record) = position.get(key, hash, u64::MAX, mode)? {
                 return Ok(record.is_some());
             }
         }
@@ -359,19 +373,19 @@ impl Version {
 /// Looks up `key` in a table and applies the table's range tombstones.
 #[inline]
 fn get_unhidden(
-    spot: Spot<'_>,
+    position: KeyPosition<'_>,
     family: Family,
     key: &[u8],
     hash: u64,
     seq_max: u64,
-    fill: Fill,
+    mode: ReadMode,
 ) -> Result<Lookup> {
-    let ranges = spot.table().tombstones(family);
+    let ranges = position.table().tombstones(family);
     let Some(hidden_at) = ranges.and_then(|t| t.covering(key, seq_max)) else {
-        return spot.get(key, hash, seq_max, fill);
+        return position.get(key, hash, seq_max, mode);
     };
     // Everything further down is older than the tombstone.
-    Ok(match spot.get(key, hash, seq_max, fill)? {
+    Ok(match position.get(key, hash, seq_max, mode)? {
         Lookup::Found(Some(record)) if (record.seq, record.ordinal) < hidden_at => {
             Lookup::Found(None)
         }

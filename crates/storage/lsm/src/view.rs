@@ -1,4 +1,5 @@
-//! Several reads of one state, also in the families that keep no versions.
+//! A short-lived snapshot for several reads that must see the same state. It also covers the column
+//! families that keep no versions, which a read at an old revision cannot.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use crate::engine::search;
 use crate::error::Result;
 use crate::read::{Direction, KeyRange, Scan};
-use crate::table::{Fill, Lookup, SeqRange, key_hash};
+use crate::table::{Lookup, ReadMode, SeqRange, key_hash};
 use crate::tree::{Tree, TreeState};
 use crate::types::{Family, ReadPoint, Record};
 
@@ -39,7 +40,8 @@ impl StateView {
     /// Environment and corruption errors.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Record>> {
         let seq_max = self.point.seq_max(family);
-        match search(&self.state, family, key, key_hash(family, key), seq_max, Fill::FromDisk)? {
+        match search(&self.state, family, key, key_hash(family, key), seq_max, ReadMode::FromDisk)?
+        {
             Lookup::Found(record) => Ok(record),
             Lookup::Absent | Lookup::NeedsIo(_) => Ok(None),
         }

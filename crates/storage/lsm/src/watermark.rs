@@ -1,5 +1,9 @@
 //! Watermarks: revisions up to which history may be dropped, each with the log entry that set it.
 //!
+//! Example: entry 120 sets the watermark to revision 50, and the tables contain the entries up to
+//! 100. After a crash, the entries from 101 on are applied again and may read revision 40. So
+//! compactions keep using the previous watermark until a flush has covered entry 120.
+//!
 //! Invariants:
 //! * A version is dropped only from a state that no longer needs it: a merge or flush uses a
 //!   watermark if the durable state it results in covers the log entry that set it. Earlier entries
@@ -18,7 +22,7 @@ const WAITING_MAX: usize = 64;
 
 /// A watermark and the entry that set it.
 #[derive(Clone, Copy, Debug)]
-struct Given {
+struct Watermark {
     since: LogIndex,
     revision: u64,
 }
@@ -29,14 +33,14 @@ pub(crate) struct Watermarks {
     newest: AtomicU64,
     /// Ascending in both fields; the first one is durable. A lock guards the list because it is
     /// read and changed as a whole, a few times a second.
-    given: Mutex<Vec<Given>>,
+    list: Mutex<Vec<Watermark>>,
 }
 
 impl Watermarks {
     /// Creates the watermarks of a tree whose tables were written with `floor`.
     pub(crate) fn of_tables(floor: u64) -> Self {
-        let given = vec![Given { since: LogIndex(0), revision: floor }];
-        Self { newest: AtomicU64::new(floor), given: Mutex::new(given) }
+        let list = vec![Watermark { since: LogIndex(0), revision: floor }];
+        Self { newest: AtomicU64::new(floor), list: Mutex::new(list) }
     }
 
     /// Returns the watermark set last, durable or not.
@@ -46,18 +50,18 @@ impl Watermarks {
 
     /// Adds the watermark that the log entry at `since` set; the tables reach up to `durable`.
     pub(crate) fn set(&self, revision: u64, since: LogIndex, durable: ReadPoint) {
-        let mut given = self.given.lock();
-        let last = given.last().map_or(LogIndex(0), |last| last.since);
+        let mut list = self.list.lock();
+        let last = list.last().map_or(LogIndex(0), |last| last.since);
         if revision <= self.newest.fetch_max(revision, Ordering::Relaxed) {
             return;
         }
-        given.push(Given { since: since.max(last), revision });
-        let passed = given.iter().take_while(|g| g.since <= durable.index).count();
-        given.drain(..passed.saturating_sub(1));
-        if given.len() > WAITING_MAX {
+        list.push(Watermark { since: since.max(last), revision });
+        let passed = list.iter().take_while(|mark| mark.since <= durable.index).count();
+        list.drain(..passed.saturating_sub(1));
+        if list.len() > WAITING_MAX {
             // A point between two of the remaining ones uses the earlier one.
             let mut number = 0;
-            given.retain(|_| {
+            list.retain(|_| {
                 number += 1;
                 number % 2 == 1 || number > WAITING_MAX
             });
@@ -66,8 +70,8 @@ impl Watermarks {
 
     /// Begins again with the tables of another state; earlier watermarks are forgotten.
     pub(crate) fn replace(&self, floor: u64) {
-        let mut given = self.given.lock();
-        *given = vec![Given { since: LogIndex(0), revision: floor }];
+        let mut list = self.list.lock();
+        *list = vec![Watermark { since: LogIndex(0), revision: floor }];
         self.newest.store(floor, Ordering::Relaxed);
     }
 
@@ -77,8 +81,9 @@ impl Watermarks {
         if defect!(HISTORY_DROPPED_EARLY) {
             return self.newest().min(point.revision.0);
         }
-        let given = self.given.lock();
-        let known = given.iter().take_while(|g| g.since <= point.index).last().or(given.first());
+        let list = self.list.lock();
+        let known =
+            list.iter().take_while(|mark| mark.since <= point.index).last().or(list.first());
         known.map_or(0, |known| known.revision).min(point.revision.0)
     }
 }
@@ -114,7 +119,7 @@ mod tests {
             watermarks.set(n, LogIndex(n), point(0));
             assert_eq!(watermarks.at(point(n)), n);
         }
-        assert!(watermarks.given.lock().len() <= WAITING_MAX + 1);
+        assert!(watermarks.list.lock().len() <= WAITING_MAX + 1);
         let at: Vec<u64> = (0..=1_000).map(|n| watermarks.at(point(n))).collect();
         assert!((0..).zip(&at).all(|(n, revision)| *revision <= n));
         assert!(at.windows(2).all(|pair| pair[0] <= pair[1]));

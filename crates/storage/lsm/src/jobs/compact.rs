@@ -1,4 +1,9 @@
-//! Merges tables into the next level, or moves them if there is nothing to merge.
+//! Runs a compaction: merges tables into the next level, or moves them if nothing overlaps.
+//!
+//! A large compaction is divided by key into *parts* (subcompactions), each a job of its own.
+//! Versions that no reader at the *watermark* (the oldest readable revision) needs are dropped. So
+//! are *foreign* keys, which lie outside the range's *span* since a split. Each *family* (column
+//! family) is merged separately.
 
 use std::sync::Arc;
 
@@ -8,41 +13,42 @@ use crate::error::Result;
 use crate::jobs::output::Output;
 use crate::jobs::pick::{Input, Plan};
 use crate::jobs::retain::Retain;
-use crate::jobs::split::{Done, KeyInterval};
-use crate::jobs::{CompactWork, room};
+use crate::jobs::subcompaction::{KeyInterval, PartResult};
+use crate::jobs::{CompactWork, disk_space};
 use crate::read::{Direction, KeyRange, Merge, Source};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::stats::Counters;
-use crate::table::{LevelSource, Stored, Table, TableSource, Written};
+use crate::table::{LevelSource, Stored, Table, TableSource, WrittenWith};
 use crate::tombstone::Fragments;
-use crate::tree::{Proposal, Tree};
+use crate::tree::{PendingEdit, Tree};
 use crate::types::Family;
 
 /// Runs one part of a compaction; the last part commits the whole compaction.
 pub(crate) fn run(tree: &Tree, work: &CompactWork) -> Result<()> {
-    let outcome = match work.split.plan.is_move {
-        true => move_down(tree, work),
-        false => rewrite(tree, work).and_then(|done| match work.split.add(done) {
-            Some(all) => commit(tree, work, all),
+    let outcome = if work.compaction.plan.is_move {
+        move_down(tree, work)
+    } else {
+        rewrite(tree, work).and_then(|result| match work.compaction.add(result) {
+            Some(results) => commit(tree, work, results),
             None => Ok(()),
-        }),
+        })
     };
     outcome.inspect_err(|error| {
         if error.is_no_space() {
-            room::note_failure(tree, &work.generation, &work.split.plan);
+            disk_space::note_failure(tree, &work.generation, &work.compaction.plan);
         }
-        work.split.fail();
+        work.compaction.fail();
     })
 }
 
 fn move_down(tree: &Tree, work: &CompactWork) -> Result<()> {
-    let plan = &work.split.plan;
+    let plan = &work.compaction.plan;
     let tables: Vec<_> = plan.tables().cloned().collect();
     let count = tables.len() as u64;
     let level = plan.output_level;
     // Level 0 keeps filters and indexes in memory that deeper levels leave to the cache.
     let reopen = |table: &Arc<Table>| Ok((level, Arc::new(table.at_level(level)?)));
-    let proposal = Proposal {
+    let pending = PendingEdit {
         flushed: None,
         added: if plan.reads_level0() {
             tables.iter().map(reopen).collect::<Result<_>>()?
@@ -52,55 +58,57 @@ fn move_down(tree: &Tree, work: &CompactWork) -> Result<()> {
         removed: tables,
         floor: 0,
     };
-    tree.commit(&work.generation, proposal)?;
+    tree.commit(&work.generation, pending)?;
     holdfast_env::sometimes!(TABLE_MOVED);
     Counters::add(&tree.counters.moves, count);
     Ok(())
 }
 
 /// Writes the tables of a part.
-fn rewrite(tree: &Tree, work: &CompactWork) -> Result<Done> {
-    let plan = &work.split.plan;
+fn rewrite(tree: &Tree, work: &CompactWork) -> Result<PartResult> {
+    let plan = &work.compaction.plan;
     let table_bytes = tree.options.table_bytes;
-    // Without a span, as right after an opening, the output is still as clean as every input.
+    // Without a span, as right after opening, the output has no more foreign keys than the inputs.
     let inherited = plan.tables().map(|t| t.properties().span_epoch).min().unwrap_or(0);
     let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch).max(inherited);
-    let written = Written { floor: plan.watermark, span_epoch, can_wait: true };
+    let written = WrittenWith { floor: plan.watermark, span_epoch, can_wait: true };
     let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
-    output.spare(work.split.spared_bytes(|| room::spared_bytes(tree, plan.bytes())));
+    output.reserve_space(
+        work.compaction.reserved_bytes(|| disk_space::reserved_bytes(tree, plan.bytes())),
+    );
     if plan.is_for_span {
-        output.slow_down(work.split.start);
+        output.slow_down(work.compaction.start);
     }
     if plan.summarizes {
         output.summarize(plan.below.clone());
     }
-    let dropped = merge(plan, work.split.part(work.part), &mut output)?;
-    Ok(Done { made: output.finish()?, dropped })
+    let dropped = merge(plan, work.compaction.part(work.part), &mut output)?;
+    Ok(PartResult { produced: output.finish()?, dropped })
 }
 
 /// Replaces the tables that were read with those that all parts have written.
-fn commit(tree: &Tree, work: &CompactWork, mut all: Vec<Done>) -> Result<()> {
-    let plan = &work.split.plan;
-    let dropped = all.iter().map(|done| done.dropped).sum();
-    let tables = all.iter().flat_map(|done| &done.made.tables);
-    let proposal = Proposal {
+fn commit(tree: &Tree, work: &CompactWork, mut results: Vec<PartResult>) -> Result<()> {
+    let plan = &work.compaction.plan;
+    let dropped = results.iter().map(|result| result.dropped).sum();
+    let tables = results.iter().flat_map(|result| &result.produced.tables);
+    let pending = PendingEdit {
         flushed: None,
         removed: plan.tables().cloned().collect(),
         added: tables.map(|table| (plan.output_level, table.clone())).collect(),
         floor: if dropped == 0 { 0 } else { plan.watermark },
     };
-    let outcome = tree.commit(&work.generation, proposal);
-    all.iter_mut().for_each(|done| done.made.files.keep_after(&outcome));
+    let outcome = tree.commit(&work.generation, pending);
+    results.iter_mut().for_each(|result| result.produced.files.keep_after(&outcome));
     outcome?;
     if plan.is_for_span {
-        tree.home.graveyard.note_rewrite();
+        tree.context.deletion_queue.note_rewrite();
     }
     let counters = &tree.counters;
     Counters::add(&counters.compactions, 1);
-    Counters::add(&counters.compaction_parts, all.len() as u64);
+    Counters::add(&counters.compaction_parts, results.len() as u64);
     Counters::add(&counters.compacted_bytes_in, plan.bytes());
-    let bytes_out = all.iter().map(|done| done.made.bytes).sum();
+    let bytes_out = results.iter().map(|result| result.produced.bytes).sum();
     Counters::add(&counters.compacted_bytes_out, bytes_out);
     Counters::add(&counters.dropped_records, dropped);
     Ok(())
@@ -116,10 +124,10 @@ fn merge(plan: &Plan, part: &KeyInterval, output: &mut Output<'_>) -> Result<u64
     for family in Family::ALL {
         let Some(range) = part.range(family) else { continue };
         let ranges = ranges(plan, family, &range, retain.watermark(family));
-        retain.obey(&ranges);
+        retain.set_range_tombstones(&ranges);
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
-        let (ranges, gone) = without_needless(plan, family, ranges);
-        dropped += gone;
+        let (ranges, obsolete) = drop_obsolete_ranges(plan, family, ranges);
+        dropped += obsolete;
         output.begin_family(family, ranges);
         dropped += merge_family(plan, family, &range, &mut retain, output)?;
         output.end_family()?;
@@ -135,10 +143,11 @@ fn merge_family(
     output: &mut Output<'_>,
 ) -> Result<u64> {
     let mut dropped = 0;
-    let pace = output.pace();
-    let mut merge = Merge::new(sources(&plan.inputs, family, range, &pace)?, Direction::Forward);
+    let throttle = output.throttle();
+    let mut merge =
+        Merge::new(sources(&plan.inputs, family, range, &throttle)?, Direction::Forward);
     while let Some(head) = merge.head() {
-        pace.generation.check()?;
+        throttle.generation.check()?;
         let key = head.key();
         let seq = head.seq();
         let value = head.stored()?;
@@ -149,8 +158,8 @@ fn merge_family(
         let stamp = (seq, head.ordinal());
         let is_kept = retain.keeps(family, key, stamp, value.is_tombstone(), older_below);
         if is_kept {
-            let fetched = fetch(plan, head, value)?;
-            let value = fetched.as_deref().map_or(value, Stored::Inline);
+            let relocated = read_relocated_blob(plan, head, value)?;
+            let value = relocated.as_deref().map_or(value, Stored::Inline);
             let outlined = match (value, head.table()) {
                 (Stored::Blob(_), Some(table))
                     if family == Family::Data && output.wants_head(key) =>
@@ -174,7 +183,7 @@ fn merge_family(
     Ok(dropped)
 }
 
-/// Returns the range tombstones of the plan's tables in `range`, cut again.
+/// Returns the range tombstones of the plan's tables in `range`, fragmented again.
 fn ranges(plan: &Plan, family: Family, range: &KeyRange, watermark: u64) -> Fragments {
     let lower = range.lower.as_ref();
     let upper = range.upper.as_ref();
@@ -183,19 +192,20 @@ fn ranges(plan: &Plan, family: Family, range: &KeyRange, watermark: u64) -> Frag
     Fragments::of(within.collect(), watermark)
 }
 
-/// Leaves out range tombstones that no longer hide anything, and counts those of the data.
-fn without_needless(plan: &Plan, family: Family, ranges: Fragments) -> (Fragments, u64) {
+/// Drops range tombstones that no longer hide anything, and counts those of the data.
+fn drop_obsolete_ranges(plan: &Plan, family: Family, ranges: Fragments) -> (Fragments, u64) {
     let before = ranges.pieces().len();
     let kept = ranges.keeping(|piece| {
-        let may_go = !family.keeps_versions() || piece.seq < plan.watermark;
-        !may_go || plan.below.has_any_below(plan.output_level, family, &piece.start, &piece.end)
+        let is_droppable = !family.keeps_versions() || piece.seq < plan.watermark;
+        !is_droppable
+            || plan.below.has_any_below(plan.output_level, family, &piece.start, &piece.end)
     });
-    let gone = if family.keeps_versions() { before - kept.pieces().len() } else { 0 };
-    (kept, gone as u64)
+    let obsolete = if family.keeps_versions() { before - kept.pieces().len() } else { 0 };
+    (kept, obsolete as u64)
 }
 
 /// Returns the value of a record if its blob file is being collected; `None` if it can stay there.
-fn fetch(plan: &Plan, source: &Source, value: Stored<'_>) -> Result<Option<Bytes>> {
+fn read_relocated_blob(plan: &Plan, source: &Source, value: Stored<'_>) -> Result<Option<Bytes>> {
     match value {
         Stored::Blob(reference) if plan.collected_blobs.contains(&reference.file) => {
             holdfast_env::sometimes!(BLOB_FILE_COLLECTED);
@@ -210,17 +220,17 @@ pub(super) fn sources(
     inputs: &[Input],
     family: Family,
     range: &KeyRange,
-    pace: &Pace,
+    throttle: &Throttle,
 ) -> Result<Vec<Source>> {
     let mut sources = Vec::new();
     for input in inputs {
         if input.level == 0 {
             for table in input.tables.iter().filter(|t| t.family(family).is_some()) {
-                let source = TableSource::whole(table.clone(), family, range, pace.clone())?;
+                let source = TableSource::for_job(table.clone(), family, range, throttle.clone())?;
                 sources.push(Source::Table(source));
             }
         } else {
-            let source = LevelSource::whole(&input.tables, family, range, pace.clone())?;
+            let source = LevelSource::for_job(&input.tables, family, range, throttle.clone())?;
             sources.push(Source::Level(source));
         }
     }

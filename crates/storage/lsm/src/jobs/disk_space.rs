@@ -1,13 +1,19 @@
-//! Room for long merges: one that finds none is not begun again and again.
+//! Limits compactions when disk space is short, so that one that does not fit is not retried again
+//! and again.
 //!
-//! A merge frees space only when all of it is done, and how much it writes until then shows only
-//! while it runs: next to nothing, or all that it reads. So it is simply tried, but leaves some
-//! room to flushes and the journal. Once a long one has found too little, merges must fit by all
-//! that they read. Shorter ones go on, and a tiered tree leaves its longest runs out. After a while
-//! every merge may be tried again, because much of what it reads may be dead by then.
+//! A compaction frees space only when it finishes. Its output size is unknown beforehand: anything
+//! from nearly nothing to its whole input. So it is simply tried, but leaves some space for flushes
+//! and the write-ahead log. Once a large compaction has run out of space, a compaction starts only
+//! if its whole input fits. Smaller ones continue, and a tiered tree leaves out its largest runs.
+//! After a while every compaction may be tried again, because much of its input may be dead by
+//! then.
 //!
-//! While disk space is low, the limit covers short merges too, which would otherwise fill the disk
-//! twice a second. Data that a survey has found dead does not count, unless that has proved wrong.
+//! While the node reports low disk space, the limit covers small compactions too, which would
+//! otherwise fill the disk twice a second. Input that sampling has found dead does not count,
+//! unless that estimate has proved wrong.
+//!
+//! Sizes are measured in *parts* of `compaction_part_bytes`. Time is measured in *polls*: calls in
+//! which a worker thread asks for a job.
 
 use std::sync::Arc;
 
@@ -17,113 +23,114 @@ use crate::shared::Shared;
 use crate::sink::{RESERVE_BYTES, WRITE_BYTES};
 use crate::tree::Tree;
 
-/// A merge that reads fewer parts takes little room, and is tried at any time: it may free some.
-const LONG_PARTS: u64 = 2;
-/// Looks for work, for each part of a merge that found no room, until it may be tried again.
-/// Several threads look a few times a second each, so 1 GiB waits for about a minute.
-const LOOKS_PER_PART: u64 = 64;
-/// Maximum number of such looks: some minutes. Dead data gives its space back only with a merge.
-const LOOKS_MAX: u64 = 2_048;
-/// A long merge leaves one in this many of the bytes that are free when it begins. With a fixed
-/// amount, none would be done on a disk that has less, and some data is never freed without one.
-const SPARED_SHARE: u64 = 8;
+/// A compaction of fewer parts needs little space, and is tried at any time: it may free some.
+const LARGE_PARTS: u64 = 2;
+/// Scheduler polls to skip, per input part, before retrying a compaction that ran out of disk
+/// space. Several threads poll a few times a second each, so 1 GiB waits for about a minute.
+const POLLS_PER_PART: u64 = 64;
+/// Maximum number of such polls: some minutes. Only a compaction frees the space of dead data.
+const POLLS_MAX: u64 = 2_048;
+/// A large compaction leaves 1 / this of the bytes that are free when it begins. With a fixed
+/// amount, none would run on a disk that has less, and some data would never be freed.
+const RESERVED_DIVISOR: u64 = 8;
 
-/// The limit on merges after one has run out of disk space.
+/// The limit on compactions after one has run out of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Limit {
-    /// Maximum number of bytes that a merge may read.
+pub(crate) struct SpaceLimit {
+    /// Maximum number of bytes that a compaction may read.
     pub(crate) bytes_max: u64,
-    looks_left: u64,
+    polls_left: u64,
 }
 
-impl Limit {
-    /// Returns the limit after a merge of `bytes` has found no room; `None` if it was not long.
+impl SpaceLimit {
+    /// Returns the limit after a compaction of `bytes` ran out of space; `None` if it was small.
     fn after(bytes: u64, part_bytes: u64) -> Option<Self> {
-        let looks_left = (bytes / part_bytes.max(1)).saturating_mul(LOOKS_PER_PART).min(LOOKS_MAX);
-        // The next look finds out how much room there is.
-        is_long(bytes, part_bytes).then_some(Self { bytes_max: u64::MAX, looks_left })
+        let polls_left = (bytes / part_bytes.max(1)).saturating_mul(POLLS_PER_PART).min(POLLS_MAX);
+        // The next poll measures the free space.
+        is_large(bytes, part_bytes).then_some(Self { bytes_max: u64::MAX, polls_left })
     }
 
-    /// Returns the limit that holds from the next look for work on; `None` once it is over.
-    fn after_look(self, bytes_max: u64) -> Option<Self> {
-        let looks_left = self.looks_left.saturating_sub(1);
-        (looks_left > 0).then_some(Self { bytes_max, looks_left })
+    /// Returns the limit that applies from the next poll on; `None` once it has expired.
+    fn after_poll(self, bytes_max: u64) -> Option<Self> {
+        let polls_left = self.polls_left.saturating_sub(1);
+        (polls_left > 0).then_some(Self { bytes_max, polls_left })
     }
 }
 
-fn is_long(bytes: u64, part_bytes: u64) -> bool {
-    bytes / part_bytes.max(1) >= LONG_PARTS
+fn is_large(bytes: u64, part_bytes: u64) -> bool {
+    bytes / part_bytes.max(1) >= LARGE_PARTS
 }
 
-/// Limits further merges after `plan` has run out of disk space.
+/// Limits further compactions after `plan` has run out of disk space.
 pub(crate) fn note_failure(tree: &Tree, generation: &Generation, plan: &Plan) {
-    let limit = match tree.home.shared.is_disk_low() {
-        true => Some(Limit { bytes_max: u64::MAX, looks_left: LOOKS_MAX }),
-        false => Limit::after(plan.bytes(), tree.options.compaction_part_bytes),
+    let limit = if tree.context.shared.is_disk_low() {
+        Some(SpaceLimit { bytes_max: u64::MAX, polls_left: POLLS_MAX })
+    } else {
+        SpaceLimit::after(plan.bytes(), tree.options.compaction_part_bytes)
     };
-    let mut claims = generation.claims.lock();
-    claims.merge_limit = limit.or(claims.merge_limit);
+    let mut scheduler = generation.scheduler.lock();
+    scheduler.space_limit = limit.or(scheduler.space_limit);
     if plan.fits_by_estimate {
-        claims.misjudged_at = Some(plan.watermark);
+        scheduler.misjudged_at = Some(plan.watermark);
     }
 }
 
-/// Counts a look for a merge, and measures the room for it, if there is a limit.
-pub(crate) fn look(tree: &Tree, generation: &Generation) {
-    let Some(limit) = generation.claims.lock().merge_limit else { return };
-    // Without the lock, since the disk may not answer.
-    let next = limit.after_look(most_read(tree));
-    let mut claims = generation.claims.lock();
-    // A merge that has failed meanwhile has set another limit.
-    if claims.merge_limit != Some(limit) {
+/// Counts a poll and measures the free space, if there is a limit.
+pub(crate) fn poll(tree: &Tree, generation: &Generation) {
+    let Some(limit) = generation.scheduler.lock().space_limit else { return };
+    // Without the lock, since the disk may hang.
+    let next = limit.after_poll(input_bytes_max(tree));
+    let mut scheduler = generation.scheduler.lock();
+    // A compaction that has failed meanwhile has set another limit.
+    if scheduler.space_limit != Some(limit) {
         return;
     }
-    claims.merge_limit = next;
-    // What is due depends on the room.
-    (claims.idle_at, claims.free_at) = (None, None);
+    scheduler.space_limit = next;
+    // Which compactions are due depends on the free space.
+    (scheduler.idle_at, scheduler.free_at) = (None, None);
 }
 
-/// Returns the most bytes that a merge may read and still be sure of its room.
-fn most_read(tree: &Tree) -> u64 {
-    let room = free_bytes(tree).saturating_sub(tree.home.shared.merging_bytes());
-    let room = room - room / SPARED_SHARE;
-    if !tree.home.shared.is_disk_low() {
-        return room.max(tree.options.compaction_part_bytes.saturating_mul(LONG_PARTS));
+/// Returns the largest input with which a compaction is certain to fit, bytes.
+fn input_bytes_max(tree: &Tree) -> u64 {
+    let available = free_bytes(tree).saturating_sub(tree.context.shared.compacting_bytes());
+    let available = available - available / RESERVED_DIVISOR;
+    if !tree.context.shared.is_disk_low() {
+        return available.max(tree.options.compaction_part_bytes.saturating_mul(LARGE_PARTS));
     }
     // A table and a blob file each reserve space ahead, unless they are written in one piece.
-    room.saturating_sub(2 * RESERVE_BYTES).max(room.min(WRITE_BYTES as u64))
+    available.saturating_sub(2 * RESERVE_BYTES).max(available.min(WRITE_BYTES as u64))
 }
 
-/// Returns the free space that a merge of `bytes`, which is about to begin, leaves on the disk.
-pub(crate) fn spared_bytes(tree: &Tree, bytes: u64) -> u64 {
-    let reserve_bytes = tree.home.shared.reserve_bytes();
-    if reserve_bytes == 0 || !is_long(bytes, tree.options.compaction_part_bytes) {
+/// Returns the free space that a compaction of `bytes`, which is about to begin, must leave.
+pub(crate) fn reserved_bytes(tree: &Tree, bytes: u64) -> u64 {
+    let reserve_bytes = tree.context.shared.reserve_bytes();
+    if reserve_bytes == 0 || !is_large(bytes, tree.options.compaction_part_bytes) {
         return 0;
     }
-    reserve_bytes.min(free_bytes(tree) / SPARED_SHARE)
+    reserve_bytes.min(free_bytes(tree) / RESERVED_DIVISOR)
 }
 
 /// Returns the free space on the disk. If it is not known, writing will show whether there is any.
 fn free_bytes(tree: &Tree) -> u64 {
-    tree.home.disk.space(&tree.dir).map_or(u64::MAX, |space| space.available_bytes)
+    tree.context.disk.space(&tree.dir).map_or(u64::MAX, |space| space.available_bytes)
 }
 
-/// The room that a merge under way may need, which others must not count on.
-pub(crate) struct Merging {
+/// The disk space that a compaction in progress may need, which others must not count on.
+pub(crate) struct SpaceReservation {
     shared: Arc<Shared>,
     bytes: u64,
 }
 
-impl Merging {
+impl SpaceReservation {
     pub(crate) fn new(shared: Arc<Shared>, bytes: u64) -> Self {
-        shared.merge_begins(bytes);
+        shared.compaction_begins(bytes);
         Self { shared, bytes }
     }
 }
 
-impl Drop for Merging {
+impl Drop for SpaceReservation {
     fn drop(&mut self) {
-        self.shared.merge_ends(self.bytes);
+        self.shared.compaction_ends(self.bytes);
     }
 }
 
@@ -133,11 +140,11 @@ mod tests {
 
     #[test]
     fn a_limit_lasts_the_longer_the_longer_the_merge_and_short_ones_set_none() {
-        assert_eq!(Limit::after(19, 10), None);
-        let looks = |bytes| {
-            let first = Limit::after(bytes, 10);
-            std::iter::successors(first, |limit| limit.after_look(7)).count()
+        assert_eq!(SpaceLimit::after(19, 10), None);
+        let polls = |bytes| {
+            let first = SpaceLimit::after(bytes, 10);
+            std::iter::successors(first, |limit| limit.after_poll(7)).count()
         };
-        assert_eq!([20, 300, 1_000_000].map(looks), [128, 1_920, 2_048]);
+        assert_eq!([20, 300, 1_000_000].map(polls), [128, 1_920, 2_048]);
     }
 }

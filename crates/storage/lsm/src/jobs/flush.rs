@@ -1,75 +1,82 @@
-//! Writes a sealed memtable as a table of level 0.
+//! Runs a flush: writes a sealed (immutable) memtable as a table of level 0.
+//!
+//! Like a compaction, it drops the versions that no reader at the *watermark* (the oldest readable
+//! revision) needs, and keys that lie outside the range's *span* since a split.
 
 use std::sync::Arc;
 
 use crate::error::Result;
 use crate::jobs::FlushWork;
-use crate::jobs::output::{Made, Output};
+use crate::jobs::output::{JobOutput, Output};
 use crate::jobs::retain::Retain;
 use crate::memtable::Memtable;
 use crate::stats::Counters;
-use crate::table::{Stored, Written};
+use crate::table::{Stored, WrittenWith};
 use crate::tombstone::Fragments;
-use crate::tree::{Proposal, Tree};
+use crate::tree::{PendingEdit, Tree};
 use crate::types::Family;
 use crate::version::Version;
 
 pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
-    tree.home.shared.rewrites.note_flush();
+    tree.context.shared.rewrites.note_flush();
     let point = work.memtable.seal().point;
     let watermark = tree.watermarks.at(point);
     let span = tree.span_for(point);
     let span_epoch = span.as_ref().map_or(0, |span| span.epoch);
-    let written = Written { floor: watermark, span_epoch, can_wait: false };
-    // One table, whatever its size: of several in level 0 each would be searched.
+    let written = WrittenWith { floor: watermark, span_epoch, can_wait: false };
+    // One table, whatever its size: reads would have to search each of several in level 0.
     let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
-    if tree.home.shared.allows_summaries() && work.memtable.has_weights() {
+    if tree.context.shared.allows_summaries() && work.memtable.has_weights() {
         output.summarize(tree.state.load().version.clone());
     }
-    let dropped = write_out(work, Retain::new(watermark, span), &mut output)?;
-    let mut made = output.finish()?;
-    let proposal = Proposal {
+    let dropped = write_records(work, Retain::new(watermark, span), &mut output)?;
+    let mut produced = output.finish()?;
+    let pending = PendingEdit {
         flushed: Some(work.memtable.clone()),
         removed: Vec::new(),
-        added: made.tables.iter().map(|table| (0, table.clone())).collect(),
+        added: produced.tables.iter().map(|table| (0, table.clone())).collect(),
         floor: if dropped == 0 { 0 } else { watermark },
     };
-    let outcome = tree.commit(&work.generation, proposal);
-    made.files.keep_after(&outcome);
+    let outcome = tree.commit(&work.generation, pending);
+    produced.files.keep_after(&outcome);
     outcome?;
-    tree.home.graveyard.retire(&work.memtable);
+    tree.context.deletion_queue.retire(&work.memtable);
     Counters::add(&tree.counters.flushes, 1);
-    Counters::add(&tree.counters.flushed_bytes, made.bytes);
+    Counters::add(&tree.counters.flushed_bytes, produced.bytes);
     Counters::add(&tree.counters.dropped_records, dropped);
     Ok(())
 }
 
-/// Writes a memtable without data as a table that can follow `version` in level 0, but does not add
-/// it to the tree: its files are deleted with the result.
-pub(crate) fn write_aside(tree: &Tree, version: &Version, memtable: Arc<Memtable>) -> Result<Made> {
+/// Writes a memtable without client data as a table that can follow `version` in level 0, but does
+/// not add it to the tree: its files are deleted when the result is dropped.
+pub(crate) fn write_unlisted(
+    tree: &Tree,
+    version: &Version,
+    memtable: Arc<Memtable>,
+) -> Result<JobOutput> {
     let work = FlushWork { generation: version.generation.clone(), memtable };
     let span_epoch = tree.span_for(version.point).map_or(0, |span| span.epoch);
-    let written = Written { floor: version.floor, span_epoch, can_wait: false };
+    let written = WrittenWith { floor: version.floor, span_epoch, can_wait: false };
     let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
-    write_out(&work, Retain::new(version.floor, None), &mut output)?;
+    write_records(&work, Retain::new(version.floor, None), &mut output)?;
     output.finish()
 }
 
-/// Writes the records that readers may still need and returns how many were left out.
+/// Writes the records that readers may still need and returns how many were dropped.
 ///
-/// Blocks go to the cache unless it is full: those of the data only if it was read here, since what
-/// is only loaded would take memory that no reader uses; the others always, since a reactor scans
-/// some of them. A cache that is nearly full evicts for them. Tombstones stay in the table: what
-/// they hide may be in any table below.
-fn write_out(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> Result<u64> {
+/// The blocks are added to the block cache unless it is full; a nearly full cache evicts for them.
+/// Blocks of client data are added only if the memtable was read, since a bulk load would take
+/// memory that no reader uses. The other families are always added, since request threads scan some
+/// of them. Tombstones stay in the table, because what they hide may be in any table below.
+fn write_records(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> Result<u64> {
     let memtable = &work.memtable;
     let mut dropped = 0;
     for family in Family::ALL {
         let ranges = Fragments::of(memtable.range_tombstones(family), retain.watermark(family));
-        retain.obey(&ranges);
+        retain.set_range_tombstones(&ranges);
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
         output.begin_family(family, ranges);
-        let is_warm = (family != Family::Data || memtable.is_read()) && output.has_room_in_cache();
+        let is_warm = (family != Family::Data || memtable.is_read()) && output.has_cache_capacity();
         let mut cursor = memtable.forward(family, None);
         while let Some(entry) = cursor.entry() {
             work.generation.check()?;

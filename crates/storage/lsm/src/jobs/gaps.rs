@@ -1,11 +1,13 @@
-//! Finds the gaps of tables (`table/gaps.rs`), and flushes tombstones so that they become gaps.
+//! The background job that finds the *gaps* of tables: key intervals with many deleted keys and no
+//! live one, which scans skip (`table/gaps.rs`). Also flushes tombstones so that they become gaps.
 //!
 //! A search reads a table that has many tombstones. Where several follow each other, it *probes*:
-//! it merges the table with the older ones up to the next live key. Deletions that are scattered
+//! it merges the table with the older ones up to the next live key. If the jobs 1 to 900 of a queue
+//! are deleted and 901 is live, one probe finds the gap up to 901. Deletions that are scattered
 //! among older keys follow each other too, so probes become rarer while they find nothing.
 //!
 //! Invariants:
-//! * A table is searched at most once per opening, and a search writes nothing.
+//! * A table is searched at most once while it is open, and a search writes nothing.
 //! * Older tables are searched first, so that a probe can skip their gaps.
 
 use std::sync::Arc;
@@ -14,14 +16,14 @@ use bytes::Bytes;
 
 use crate::early::is_behind;
 use crate::error::Result;
-use crate::generation::{Claims, Generation};
+use crate::generation::{Generation, SchedulerState};
 use crate::jobs::compact::sources;
 use crate::jobs::level0_merge_bytes;
 use crate::jobs::pick::Input;
 use crate::limits::LEVELS;
 use crate::options::EngineOptions;
 use crate::read::{Direction, KeyRange, Merge};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::{FamilyProperties, Gap, Gaps, Table, TableSource};
 use crate::tombstone::successor;
 use crate::tree::{Tree, TreeState};
@@ -39,7 +41,7 @@ const SEARCHED_GAPS_MIN: u64 = 8;
 /// Fewer are enough if they are one in this many of its records: they may join older gaps.
 const SEARCHED_SHARE: u64 = 4;
 
-/// The searches of a generation.
+/// The scheduling state of the searches in one tree.
 #[derive(Default)]
 pub(crate) struct GapSearches {
     pub(super) is_running: bool,
@@ -48,8 +50,8 @@ pub(crate) struct GapSearches {
 }
 
 /// Claims a search if one is due.
-pub(super) fn claim(tree: &Tree, version: &Version, claims: &mut Claims) -> bool {
-    let searches = &mut claims.gap_searches;
+pub(super) fn claim(tree: &Tree, version: &Version, scheduler: &mut SchedulerState) -> bool {
+    let searches = &mut scheduler.gap_searches;
     if searches.is_running || searches.complete_at == Some(version.number()) {
         return false;
     }
@@ -58,8 +60,8 @@ pub(super) fn claim(tree: &Tree, version: &Version, claims: &mut Claims) -> bool
     searches.is_running
 }
 
-/// Whether scans have stepped over as many tombstones of the active memtable as its flush and its
-/// share of the next compaction would write bytes. That takes far longer than the writing.
+/// Whether scans have stepped over more tombstones of the active memtable than its flush and its
+/// share of the next compaction would write bytes. A step takes far longer than writing a byte.
 pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let (steps, options) = (state.active.tombstone_steps(), &tree.options);
     let merged = || level0_merge_bytes(&state.version, options) / options.level0_tables as u64;
@@ -71,17 +73,18 @@ pub(super) fn run(tree: &Tree, generation: &Arc<Generation>) -> Result<()> {
     let version = tree.state.load().version.clone();
     generation.check()?;
     let Some((level, table)) = next_table(&version, &tree.options) else { return Ok(()) };
-    let (shared, generation) = (tree.home.shared.clone(), generation.clone());
+    let (shared, generation) = (tree.context.shared.clone(), generation.clone());
     let search = Search {
         table,
         inputs: with_older(&version, level, table),
         revision: version.point.revision.0,
         version: version.number(),
         keys_min: gap_keys_min(&tree.options),
-        pace: Pace { shared, generation, can_wait: true, rewrite: None },
+        throttle: Throttle { shared, generation, can_wait: true, rewrite: None },
     };
     let mut gaps = Gaps::default();
-    let outcome = searched(table, &tree.options).try_for_each(|f| search.family(f, &mut gaps));
+    let outcome =
+        families_to_search(table, &tree.options).try_for_each(|f| search.family(f, &mut gaps));
     table.set_gaps(gaps);
     outcome
 }
@@ -96,12 +99,13 @@ fn next_table<'a>(
     version: &'a Version,
     options: &EngineOptions,
 ) -> Option<(usize, &'a Arc<Table>)> {
-    let is_left = |t: &&Arc<Table>| t.gaps().is_none() && searched(t, options).next().is_some();
+    let is_left =
+        |t: &&Arc<Table>| t.gaps().is_none() && families_to_search(t, options).next().is_some();
     (0..LEVELS).rev().find_map(|level| Some((level, version.level(level).iter().rfind(is_left)?)))
 }
 
 /// Returns the families of `table` that are worth a search.
-fn searched<'a>(
+fn families_to_search<'a>(
     table: &'a Table,
     options: &EngineOptions,
 ) -> impl Iterator<Item = &'a FamilyProperties> {
@@ -127,7 +131,7 @@ struct Search<'a> {
     revision: u64,
     version: u64,
     keys_min: u64,
-    pace: Pace,
+    throttle: Throttle,
 }
 
 impl Search<'_> {
@@ -135,8 +139,9 @@ impl Search<'_> {
     fn family(&self, properties: &FamilyProperties, gaps: &mut Gaps) -> Result<()> {
         let (family, end) = (properties.family, successor(&properties.key_max));
         let range = KeyRange { lower: Some(properties.key_min.clone()), upper: Some(end.clone()) };
-        let mut own = TableSource::whole(self.table.clone(), family, &range, self.pace.clone())?;
-        let all = sources(&self.inputs, family, &range, &self.pace)?;
+        let mut own =
+            TableSource::for_job(self.table.clone(), family, &range, self.throttle.clone())?;
+        let all = sources(&self.inputs, family, &range, &self.throttle)?;
         let mut all = Merge::new(all, Direction::Forward);
         let distance_min = self.keys_min.div_ceil(PROBE_SHARE);
         let (mut distance, mut consecutive, mut key) = (distance_min, 0, Vec::new());

@@ -1,4 +1,13 @@
-//! Work that needs the disk, handed out as jobs to the caller's threads.
+//! The scheduler of background jobs: flushes, compactions and deletions of files.
+//!
+//! The engine has no threads or timers. The caller's workers *poll* [`next_job`] a few times a
+//! second and run what it returns, so delays are counted in polls. A job *claims* its memtable or
+//! tables until it is dropped.
+//!
+//! A memtable is *sealed* when it becomes immutable. The *watermark* is the oldest revision that
+//! must stay readable; versions that it makes unnecessary are *dead*. A *survey* estimates the dead
+//! bytes, and a *gap* is a run of deleted keys that scans can skip. A *generation* is the tree's
+//! directory, which a Raft snapshot replaces.
 //!
 //! Owns: the choice of what to flush and compact and when; the flushes and compactions.
 //! Must never know: threads, queues, timers.
@@ -11,49 +20,49 @@
 
 mod compact;
 mod defragment;
+mod disk_space;
 mod flush;
 mod gaps;
 mod output;
 mod pick;
 mod retain;
-mod room;
-mod split;
+mod subcompaction;
 mod survey;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(crate) use defragment::Goal;
+pub(crate) use defragment::DefragmentGoal;
 pub use defragment::{DefragmentState, Defragmentation};
-pub(crate) use flush::write_aside;
+pub(crate) use flush::write_unlisted;
 pub(crate) use gaps::GapSearches;
-pub(crate) use output::Made;
+pub(crate) use output::JobOutput;
 pub(crate) use pick::{debt_bytes, level0_merge_bytes};
 pub(crate) use survey::Surveys;
 
+use crate::deletion_queue::Obsolete;
 use crate::early::is_level0_due;
 use crate::error::{Error, Result};
-use crate::generation::{Claims, Generation};
-use crate::graveyard::Grave;
+use crate::generation::{Generation, SchedulerState};
+pub(crate) use crate::jobs::disk_space::SpaceLimit;
 use crate::jobs::pick::{WANTED_SHARE, pick};
-pub(crate) use crate::jobs::room::Limit;
-pub(crate) use crate::jobs::split::Split;
+pub(crate) use crate::jobs::subcompaction::Compaction;
 use crate::memtable::Memtable;
 use crate::remains::{REWRITE_STEP_BYTES, Remains};
 use crate::stats::Counters;
 use crate::tree::{Tree, TreeState};
 
-/// Checks without a new entry after which a memtable counts as no longer written to. Several
-/// threads check a few times a second each.
-const QUIET_LOOKS: u32 = 16;
-/// Checks after which a watermark has waited long enough for a memtable that is still written to:
+/// Polls without a new log entry after which a memtable counts as no longer written to. Several
+/// threads poll a few times a second each.
+const QUIET_POLLS: u32 = 16;
+/// Polls after which a watermark has waited long enough for a memtable that is still written to:
 /// about a minute.
-const HELD_BACK_LOOKS: u32 = 512;
+const HELD_BACK_POLLS: u32 = 512;
 /// A compaction that is picked because of dead data frees at least one in this many bytes it reads.
 const DEAD_SHARE: u64 = 4;
-/// If space is wanted, a memtable from this size on, bytes, is flushed: it is smaller as a table.
-const MEMTABLE_LEFT_MAX: u64 = 1 << 20;
+/// If space is wanted, a memtable of at least this many bytes is flushed: it is smaller as a table.
+const RECLAIM_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
 /// The kind of work of a [`Job`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,9 +88,9 @@ enum Work {
     Compact(CompactWork),
     Survey(Arc<Generation>),
     FindGaps(Arc<Generation>),
-    Clean(Vec<Grave>),
-    /// Like `Clean`, in small steps and at the rate of rewrites.
-    Free(Vec<Grave>),
+    Clean(Vec<Obsolete>),
+    /// Like `Clean`, but truncates the files in small steps, at the rate limit of rewrites.
+    Free(Vec<Obsolete>),
 }
 
 pub(crate) struct FlushWork {
@@ -91,70 +100,72 @@ pub(crate) struct FlushWork {
 
 pub(crate) struct CompactWork {
     pub(crate) generation: Arc<Generation>,
-    pub(crate) split: Arc<Split>,
+    pub(crate) compaction: Arc<Compaction>,
     pub(crate) part: usize,
     was_run: bool,
 }
 
 /// Returns the most urgent work of `tree` that no job has taken yet.
 pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
-    if tree.home.is_destroyed() {
+    if tree.context.is_destroyed() {
         return None;
     }
     // Cleaning comes first: it takes milliseconds and frees disk and cache, and under steady
     // writing there is always something to compact.
-    let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, true));
+    let work = claim_cleaning(tree).or_else(|| claim_freeing(tree)).or_else(|| claim(tree, true));
     let work = work.or_else(|| if seal_for_space(tree) { claim(tree, true) } else { None });
-    work.or_else(|| surveying(tree)).map(|work| Job::new(tree, work))
+    work.or_else(|| claim_analysis(tree)).map(|work| Job::new(tree, work))
 }
 
 /// Like `next_job`, but without compactions.
 pub(crate) fn next_flush(tree: &Arc<Tree>) -> Option<Job> {
-    if tree.home.is_destroyed() {
+    if tree.context.is_destroyed() {
         return None;
     }
-    let work = cleaning(tree).or_else(|| {
+    let work = claim_cleaning(tree).or_else(|| {
         let generation = tree.state.load().version.generation.clone();
-        let mut claims = generation.claims.lock();
+        let mut scheduler = generation.scheduler.lock();
         let state = current(tree, &generation)?;
-        claim_flush(tree, &state, &mut claims)
+        claim_flush(tree, &state, &mut scheduler)
     });
     work.map(|work| Job::new(tree, work))
 }
 
 /// Like `next_job`, but without flushes.
 pub(crate) fn next_compaction(tree: &Arc<Tree>) -> Option<Job> {
-    if tree.home.is_destroyed() {
+    if tree.context.is_destroyed() {
         return None;
     }
-    let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, false));
-    work.or_else(|| surveying(tree)).map(|work| Job::new(tree, work))
+    let work = claim_cleaning(tree).or_else(|| claim_freeing(tree)).or_else(|| claim(tree, false));
+    work.or_else(|| claim_analysis(tree)).map(|work| Job::new(tree, work))
 }
 
-fn cleaning(tree: &Tree) -> Option<Work> {
-    Some(tree.home.graveyard.take()).filter(|graves| !graves.is_empty()).map(Work::Clean)
+fn claim_cleaning(tree: &Tree) -> Option<Work> {
+    Some(tree.context.deletion_queue.take()).filter(|items| !items.is_empty()).map(Work::Clean)
 }
 
-/// It takes seconds, so a worker that only flushes is not given this work.
-fn freeing(tree: &Tree) -> Option<Work> {
-    Some(tree.home.graveyard.take_rewritten()).filter(|graves| !graves.is_empty()).map(Work::Free)
+/// Claims the gradual deletion of files. It takes seconds, so the flush worker does not get it.
+fn claim_freeing(tree: &Tree) -> Option<Work> {
+    Some(tree.context.deletion_queue.take_rewritten())
+        .filter(|items| !items.is_empty())
+        .map(Work::Free)
 }
 
-fn surveying(tree: &Tree) -> Option<Work> {
+fn claim_analysis(tree: &Tree) -> Option<Work> {
     let state = tree.state.load();
     let generation = &state.version.generation;
-    let mut claims = generation.claims.lock();
-    if survey::claim(tree, &state, &mut claims) {
+    let mut scheduler = generation.scheduler.lock();
+    if survey::claim(tree, &state, &mut scheduler) {
         return Some(Work::Survey(generation.clone()));
     }
-    gaps::claim(tree, &state.version, &mut claims).then(|| Work::FindGaps(generation.clone()))
+    gaps::claim(tree, &state.version, &mut scheduler).then(|| Work::FindGaps(generation.clone()))
 }
 
-/// Counts a look that has found `now`. Returns how many looks in a row have found it before.
-fn count_look<T: PartialEq>(seen: &mut (T, u32), now: T) -> u32 {
-    let looks = if seen.0 == now { seen.1.saturating_add(1) } else { 0 };
-    *seen = (now, looks);
-    looks
+/// Counts a poll that observed `now`. Returns how many polls in a row observed it before.
+fn count_poll<T: PartialEq>(seen: &mut (T, u32), now: T) -> u32 {
+    let polls = if seen.0 == now { seen.1.saturating_add(1) } else { 0 };
+    *seen = (now, polls);
+    polls
 }
 
 /// Seals the active memtable if dead data can be dropped only after its flush, because it holds the
@@ -170,8 +181,8 @@ fn seal_for_space(tree: &Tree) -> bool {
             || defragment::awaits_flush(tree, &state)
             || survey::awaits_flush(tree, &state)
             || gaps::awaits_flush(tree, &state)
-            || keeps_wanted_space(tree, &state)
-            || is_held_back(tree, &state));
+            || flush_frees_space(tree, &state)
+            || compaction_awaits_flush(tree, &state));
     if is_due {
         let _writer = tree.writer.lock();
         tree.rotate();
@@ -188,67 +199,72 @@ fn holds_split(tree: &Tree, state: &TreeState) -> bool {
     })
 }
 
-/// Whether space is wanted and the memtable keeps some: it takes less as a table, and what is dead
-/// in it goes with the flush once that covers the entry that set the watermark. History may end
-/// several times a second, so such a flush has to wait, and to be worth it beside the tables.
-fn keeps_wanted_space(tree: &Tree, state: &TreeState) -> bool {
+/// Whether space is wanted and a flush would free some. The memtable is smaller as a table, and the
+/// flush drops its dead data once it covers the log entry that set the watermark. The watermark may
+/// advance several times a second, so such a flush is delayed, and needs a minimum size relative to
+/// the tables.
+fn flush_frees_space(tree: &Tree, state: &TreeState) -> bool {
     let version = &state.version;
-    let mut claims = version.generation.claims.lock();
-    if !claims.wants_space || state.active.is_empty() {
+    let mut scheduler = version.generation.scheduler.lock();
+    if !scheduler.wants_space || state.active.is_empty() {
         return false;
     }
-    count_look(&mut claims.unflushed, version.number());
-    let is_held_back = tree.watermarks.newest() > tree.watermarks.at(version.point);
+    count_poll(&mut scheduler.unflushed, version.number());
+    let is_watermark_unflushed = tree.watermarks.newest() > tree.watermarks.at(version.point);
     let bytes = state.active.bytes();
-    let may_be_worth = is_held_back && bytes.saturating_mul(WANTED_SHARE) >= version.bytes();
-    bytes >= MEMTABLE_LEFT_MAX || may_be_worth && claims.unflushed.1 >= QUIET_LOOKS
+    let may_be_worth =
+        is_watermark_unflushed && bytes.saturating_mul(WANTED_SHARE) >= version.bytes();
+    bytes >= RECLAIM_FLUSH_BYTES_MIN || may_be_worth && scheduler.unflushed.1 >= QUIET_POLLS
 }
 
 /// Whether a compaction waits only for the flush of the log entry that set the watermark, and is
-/// worth that flush. If nothing is written any more that would fill the memtable, the compaction
-/// has to read more than the flush would write. If a little is still written, it has to free more
-/// than that, and to have waited for long; otherwise a busy tree would be flushed all the time.
-fn is_held_back(tree: &Tree, state: &TreeState) -> bool {
+/// worth that flush. If writes have stopped, the compaction must read more than the flush would
+/// write. If a little is still written, it must free more than that, and must have waited for long;
+/// otherwise a busy tree would be flushed all the time.
+fn compaction_awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let version = &state.version;
     let point = state.version.point;
     let newest = tree.watermarks.newest().min(point.revision.0);
     if newest <= tree.watermarks.at(point) {
         return false;
     }
-    let mut claims = version.generation.claims.lock();
+    let mut scheduler = version.generation.scheduler.lock();
     let last = state.active.seal().point.index;
-    count_look(&mut claims.quiet, last);
-    count_look(&mut claims.held_back, version.number());
-    let is_quiet = claims.quiet.1 >= QUIET_LOOKS;
-    let looked_at = Some((version.number(), newest));
-    if !is_quiet && claims.held_back.1 < HELD_BACK_LOOKS || claims.free_at == looked_at {
+    count_poll(&mut scheduler.quiet, last);
+    count_poll(&mut scheduler.held_back, version.number());
+    let is_quiet = scheduler.quiet.1 >= QUIET_POLLS;
+    let observed = Some((version.number(), newest));
+    if !is_quiet && scheduler.held_back.1 < HELD_BACK_POLLS || scheduler.free_at == observed {
         return false;
     }
-    claims.held_back.1 = 0;
-    let plan = pick(version, &tree.options, newest, tree.span_for(point), &claims);
+    scheduler.held_back.1 = 0;
+    let plan = pick(version, &tree.options, newest, tree.span_for(point), &scheduler);
     let read = plan.map(|plan| plan.bytes());
     let written = state.active.bytes();
     let is_worth = |share| read.is_some_and(|read| read / share >= written);
-    claims.free_at = looked_at.filter(|_| !is_worth(1));
+    scheduler.free_at = if is_worth(1) { None } else { observed };
     is_worth(if is_quiet { 1 } else { DEAD_SHARE })
 }
 
-/// Claims the flush of the oldest sealed memtable, if its gate is passed.
-fn claim_flush(tree: &Tree, state: &TreeState, claims: &mut Claims) -> Option<Work> {
-    let memtable = state.sealed.last().filter(|_| !claims.is_flushing)?;
+/// Claims the flush of the oldest sealed memtable, if the journal is durable far enough for it.
+fn claim_flush(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerState) -> Option<Work> {
+    if scheduler.is_flushing {
+        return None;
+    }
+    let memtable = state.sealed.last()?;
     let may_flush =
         (tree.durable)() >= memtable.seal().gate || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     if !may_flush {
         return None;
     }
-    claims.is_flushing = true;
+    scheduler.is_flushing = true;
     let generation = state.version.generation.clone();
     Some(Work::Flush(FlushWork { generation, memtable: memtable.clone() }))
 }
 
-/// Returns the state if it still belongs to `generation`, whose claims the caller has locked. A job
-/// releases its claims after its commit, so a state loaded under the lock shows every commit whose
-/// claims are gone.
+/// Returns the state if it still belongs to `generation`, whose scheduler the caller has locked. A
+/// job releases its claims after its commit, so a state loaded under the lock includes the commit
+/// of every job that has released them.
 fn current(tree: &Tree, generation: &Arc<Generation>) -> Option<Arc<TreeState>> {
     let state = tree.state.load_full();
     let is_current = !generation.is_void() && Arc::ptr_eq(generation, &state.version.generation);
@@ -258,48 +274,49 @@ fn current(tree: &Tree, generation: &Arc<Generation>) -> Option<Arc<TreeState>> 
 /// Claims a compaction that is due; if `with_flush` is set, a flush goes first.
 fn claim(tree: &Arc<Tree>, with_flush: bool) -> Option<Work> {
     let generation = tree.state.load().version.generation.clone();
-    room::look(tree, &generation);
-    let mut claims = generation.claims.lock();
+    disk_space::poll(tree, &generation);
+    let mut scheduler = generation.scheduler.lock();
     let state = current(tree, &generation)?;
-    if with_flush && let Some(flush) = claim_flush(tree, &state, &mut claims) {
+    if with_flush && let Some(flush) = claim_flush(tree, &state, &mut scheduler) {
         return Some(flush);
     }
-    let work = |split: &Arc<Split>, part| {
+    let work = |compaction: &Arc<Compaction>, part| {
         let generation = generation.clone();
-        let split = split.clone();
-        Some(Work::Compact(CompactWork { generation, split, part, was_run: false }))
+        let compaction = compaction.clone();
+        Some(Work::Compact(CompactWork { generation, compaction, part, was_run: false }))
     };
-    let begun = claims.splits.iter().find_map(|split| Some((split, split.take()?)));
-    if let Some((split, part)) = begun {
-        return work(split, part);
+    let running =
+        scheduler.compactions.iter().find_map(|compaction| Some((compaction, compaction.take()?)));
+    if let Some((compaction, part)) = running {
+        return work(compaction, part);
     }
     let watermark = tree.watermarks.at(state.version.point);
     let span = tree.span_for(state.version.point);
     let epoch = span.as_ref().map_or(0, |span| span.epoch);
     let is_level0_due = is_level0_due(&state.version, &tree.options);
-    let looked_at = Some((state.version.number(), watermark, epoch, is_level0_due));
-    if !claims.allows_summaries && tree.home.shared.allows_summaries() {
-        (claims.allows_summaries, claims.idle_at) = (true, None);
+    let observed = Some((state.version.number(), watermark, epoch, is_level0_due));
+    if !scheduler.allows_summaries && tree.context.shared.allows_summaries() {
+        (scheduler.allows_summaries, scheduler.idle_at) = (true, None);
     }
-    if claims.is_disk_low != tree.home.shared.is_disk_low() {
-        (claims.is_disk_low, claims.idle_at) = (!claims.is_disk_low, None);
+    if scheduler.is_disk_low != tree.context.shared.is_disk_low() {
+        (scheduler.is_disk_low, scheduler.idle_at) = (!scheduler.is_disk_low, None);
     }
-    defragment::finish_if_reached(tree, &state.version, &mut claims);
-    if claims.idle_at == looked_at {
+    defragment::finish_if_reached(tree, &state.version, &mut scheduler);
+    if scheduler.idle_at == observed {
         return None;
     }
-    let Some(plan) = pick(&state.version, &tree.options, watermark, span, &claims) else {
-        claims.idle_at = looked_at;
-        defragment::note_idle(tree, &mut claims);
+    let Some(plan) = pick(&state.version, &tree.options, watermark, span, &scheduler) else {
+        scheduler.idle_at = observed;
+        defragment::note_idle(tree, &mut scheduler);
         return None;
     };
-    plan.claim(&mut claims);
+    plan.claim(&mut scheduler);
     let part_bytes = tree.options.compaction_part_bytes;
-    let shared = tree.home.shared.clone();
-    let split = Arc::new(Split::new(plan, part_bytes, shared));
-    let part = split.take()?;
-    claims.splits.push(split.clone());
-    work(&split, part)
+    let shared = tree.context.shared.clone();
+    let compaction = Arc::new(Compaction::new(plan, part_bytes, shared));
+    let part = compaction.take()?;
+    scheduler.compactions.push(compaction.clone());
+    work(&compaction, part)
 }
 
 impl Job {
@@ -317,7 +334,7 @@ impl Job {
             if job.kind() != JobKind::Compaction || holdfast_env::defect!(FLUSH_WAITS_ITS_TURN) {
                 return Some((owner, job));
             }
-            let can_wait = matches!(&job.work, Work::Compact(work) if work.split.can_wait());
+            let can_wait = matches!(&job.work, Work::Compact(work) if work.compaction.can_wait());
             let first = if can_wait { &mut rewrite } else { &mut compaction };
             first.get_or_insert((owner, job));
         }
@@ -337,8 +354,8 @@ impl Job {
     pub fn bytes(&self) -> u64 {
         match &self.work {
             Work::Flush(work) => work.memtable.bytes(),
-            Work::Compact(work) if work.split.plan.is_move => 0,
-            Work::Compact(work) => work.split.part_bytes(),
+            Work::Compact(work) if work.compaction.plan.is_move => 0,
+            Work::Compact(work) => work.compaction.part_bytes(),
             Work::Survey(_) | Work::FindGaps(_) | Work::Clean(_) | Work::Free(_) => 0,
         }
     }
@@ -346,7 +363,7 @@ impl Job {
     /// Does the work. Waits for the disk.
     ///
     /// # Errors
-    /// [`Error::NoSpace`]: nothing changed, wait for space before asking for jobs again.
+    /// [`Error::NoSpace`]: nothing changed, wait for space before polling for jobs again.
     /// [`Error::Void`]: the engine was destroyed or replaced meanwhile, and nothing is left to do.
     /// If [`is_fatal`](Error::is_fatal) returns true, the process must stop.
     pub fn run(mut self) -> Result<()> {
@@ -358,13 +375,13 @@ impl Job {
             }
             Work::Survey(generation) => survey::run(&self.tree, generation),
             Work::FindGaps(generation) => gaps::run(&self.tree, generation),
-            Work::Clean(graves) => clean(&self.tree, graves),
-            Work::Free(graves) => {
-                shorten(&self.tree, graves).and_then(|()| clean(&self.tree, graves))
+            Work::Clean(items) => clean(&self.tree, items),
+            Work::Free(items) => {
+                truncate_gradually(&self.tree, items).and_then(|()| clean(&self.tree, items))
             }
         };
         if let (Err(error), Some(generation)) = (&outcome, self.generation()) {
-            defragment::note_failure(&self.tree, &mut generation.claims.lock(), error);
+            defragment::note_failure(&self.tree, &mut generation.scheduler.lock(), error);
         }
         // Its files may have been moved or deleted meanwhile, which looks like a failing disk;
         // nothing depends on them any more.
@@ -378,7 +395,7 @@ impl Job {
     }
 
     fn is_void(&self) -> bool {
-        self.generation().map_or_else(|| self.tree.home.is_destroyed(), Generation::is_void)
+        self.generation().map_or_else(|| self.tree.context.is_destroyed(), Generation::is_void)
     }
 
     fn generation(&self) -> Option<&Generation> {
@@ -392,15 +409,17 @@ impl Job {
 }
 
 /// Frees the space of files step by step. A file for which that fails is left to [`clean`].
-fn shorten(tree: &Tree, graves: &[Grave]) -> Result<()> {
-    let (home, rewrites) = (&tree.home, &tree.home.shared.rewrites);
+fn truncate_gradually(tree: &Tree, items: &[Obsolete]) -> Result<()> {
+    let (context, rewrites) = (&tree.context, &tree.context.shared.rewrites);
     let start = rewrites.start();
-    for grave in graves {
-        let Grave::File(path) = grave else { continue };
-        let mut remains = Remains::of_rewritten(home.disk.clone(), path.clone());
-        while !home.is_destroyed() {
+    for item in items {
+        let Obsolete::File(path) = item else { continue };
+        let mut remains = Remains::of_rewritten(context.disk.clone(), path.clone());
+        while !context.is_destroyed() {
             match remains.shrink() {
-                Ok(true) => rewrites.wait_for(start, REWRITE_STEP_BYTES, &|| home.is_destroyed()),
+                Ok(true) => {
+                    rewrites.wait_for(start, REWRITE_STEP_BYTES, &|| context.is_destroyed())
+                }
                 Err(error) if error.is_fatal() => return Err(error),
                 Ok(false) | Err(_) => break,
             }
@@ -409,14 +428,14 @@ fn shorten(tree: &Tree, graves: &[Grave]) -> Result<()> {
     Ok(())
 }
 
-/// Deletes all graves that can be deleted; the others are set aside for a later job.
-fn clean(tree: &Tree, graves: &mut Vec<Grave>) -> Result<()> {
+/// Deletes all items that can be deleted; the others are retried by a later job.
+fn clean(tree: &Tree, items: &mut Vec<Obsolete>) -> Result<()> {
     let mut outcome = Ok(());
-    graves.retain(|grave| {
-        let cleared = grave.clear(tree.home.disk.as_ref(), &tree.home.shared);
+    items.retain(|item| {
+        let cleared = item.clear(tree.context.disk.as_ref(), &tree.context.shared);
         let is_left = cleared.is_err();
         if !is_left {
-            tree.home.graveyard.note_cleared(grave);
+            tree.context.deletion_queue.note_cleared(item);
         }
         // No other error may hide one after which the process must stop.
         if is_left && !outcome.as_ref().is_err_and(Error::is_fatal) {
@@ -425,7 +444,7 @@ fn clean(tree: &Tree, graves: &mut Vec<Grave>) -> Result<()> {
         is_left
     });
     if outcome.is_err() {
-        tree.home.graveyard.set_aside(std::mem::take(graves));
+        tree.context.deletion_queue.retry_later(std::mem::take(items));
     }
     outcome
 }
@@ -434,15 +453,17 @@ impl Drop for Job {
     fn drop(&mut self) {
         self.tree.counters.running_jobs.fetch_sub(1, Ordering::Relaxed);
         match &mut self.work {
-            Work::Flush(work) => work.generation.claims.lock().is_flushing = false,
-            Work::Compact(CompactWork { generation, split, part, was_run }) => {
-                split.leave(*part, *was_run, generation);
+            Work::Flush(work) => work.generation.scheduler.lock().is_flushing = false,
+            Work::Compact(CompactWork { generation, compaction, part, was_run }) => {
+                compaction.release_part(*part, *was_run, generation);
             }
-            Work::Survey(generation) => generation.claims.lock().surveys.is_running = false,
-            Work::FindGaps(generation) => generation.claims.lock().gap_searches.is_running = false,
-            Work::Clean(graves) | Work::Free(graves) => {
-                for grave in graves.drain(..) {
-                    self.tree.home.graveyard.bury(grave);
+            Work::Survey(generation) => generation.scheduler.lock().surveys.is_running = false,
+            Work::FindGaps(generation) => {
+                generation.scheduler.lock().gap_searches.is_running = false
+            }
+            Work::Clean(items) | Work::Free(items) => {
+                for item in items.drain(..) {
+                    self.tree.context.deletion_queue.push(item);
                 }
             }
         }

@@ -1,5 +1,9 @@
-//! The tables and blob files that a job writes: several if they grow long, deleted if the
-//! job fails.
+//! The output of a flush or compaction: tables and blob files, split at a target size, and deleted
+//! if the job fails.
+//!
+//! Tables of format 3 have two *summaries*. *Sums* count keys by means of a bit in each record that
+//! says whether its key `existed` before (`table/sum.rs`). The *outline* lists the newest record of
+//! each key with only the *head*, the first bytes, of its value (`table/outline.rs`).
 //!
 //! A flush adds its data to the block cache if the memtable was read, and always adds the records
 //! of leases, locks, sessions and expiry. A compaction replaces cached blocks with its output, but
@@ -17,17 +21,17 @@ use crate::budget::RewriteStart;
 use crate::error::{Error, Result};
 use crate::generation::Generation;
 use crate::options::{Compression, ExpiresAt};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::{
     FileDescriptor, Indexes, PIECES_MAX, Stored, Table, TableFile, TableWriter, WriterOptions,
-    Written,
+    WrittenWith,
 };
 use crate::tombstone::{Fragments, RangeTombstone, Stamp, successor};
 use crate::tree::Tree;
 use crate::types::Family;
 use crate::version::Version;
 
-/// Files that no manifest names yet: deleted when they are dropped, unless they are kept.
+/// Files that no manifest lists yet: deleted when they are dropped, unless they are kept.
 pub(crate) struct NewFiles {
     disk: Arc<dyn Disk>,
     paths: Vec<PathBuf>,
@@ -35,13 +39,13 @@ pub(crate) struct NewFiles {
 }
 
 impl NewFiles {
-    /// Leaves the files to the next opening, which deletes them.
+    /// Leaves the files on disk; they are deleted when the engine is next opened.
     pub(crate) fn keep(&mut self) {
         self.is_kept = true;
     }
 
-    /// Keeps the files if the edit that names them was committed. After a fatal error the edit may
-    /// or may not be on the disk, so the files stay, too.
+    /// Keeps the files if the manifest edit that lists them was committed. After a fatal error the
+    /// edit may or may not be on the disk, so the files stay, too.
     pub(crate) fn keep_after(&mut self, outcome: &Result<()>) {
         self.is_kept = outcome.as_ref().err().is_none_or(Error::is_fatal);
     }
@@ -53,15 +57,15 @@ impl Drop for NewFiles {
             return;
         }
         for path in &self.paths {
-            // A file that cannot be deleted now is found unreferenced and deleted at the
-            // next opening.
+            // A file that cannot be deleted now is deleted as unreferenced when the engine is next
+            // opened.
             let _ = self.disk.remove_file(path);
         }
     }
 }
 
 /// The finished files of a job.
-pub(crate) struct Made {
+pub(crate) struct JobOutput {
     pub(crate) tables: Vec<Arc<Table>>,
     /// Bytes of tables and blob files.
     pub(crate) bytes: u64,
@@ -75,26 +79,26 @@ pub(crate) struct Output<'a> {
     compression: Compression,
     table_bytes_max: u64,
     level: usize,
-    written: Written,
+    written: WrittenWith,
     writer: Option<TableWriter>,
     last_key: Option<(Family, Vec<u8>)>,
     /// The family being written, and those of its range tombstones that no table has yet.
     ranges: Option<(Family, VecDeque<RangeTombstone>)>,
-    /// Tables, each with the number of the opening that its blocks are cached under.
+    /// Finished tables, each with the id that its blocks are cached under.
     finished: Vec<(FileDescriptor, u64)>,
     blob_writer: Option<BlobWriter>,
     finished_blobs: Vec<FileDescriptor>,
     /// Blob files that records may keep their references to.
     kept_blobs: Vec<Arc<BlobFile>>,
-    /// See [`Output::spare`].
-    spared_bytes: u64,
+    /// See [`Output::reserve_space`].
+    reserved_bytes: u64,
     /// See [`Output::slow_down`].
     rewrite: Option<RewriteStart>,
     /// See [`Output::summarize`].
     below: Option<Arc<Version>>,
     /// Whether the `existed` bit of the last record has to be looked up, unless an older version of
     /// its key follows.
-    is_bit_open: bool,
+    is_existed_unknown: bool,
     files: NewFiles,
 }
 
@@ -104,7 +108,7 @@ impl<'a> Output<'a> {
         generation: &'a Arc<Generation>,
         level: usize,
         table_bytes_max: u64,
-        written: Written,
+        written: WrittenWith,
     ) -> Self {
         Self {
             tree,
@@ -120,11 +124,11 @@ impl<'a> Output<'a> {
             blob_writer: None,
             finished_blobs: Vec::new(),
             kept_blobs: Vec::new(),
-            spared_bytes: 0,
+            reserved_bytes: 0,
             rewrite: None,
             below: None,
-            is_bit_open: false,
-            files: NewFiles { disk: tree.home.disk.clone(), paths: Vec::new(), is_kept: false },
+            is_existed_unknown: false,
+            files: NewFiles { disk: tree.context.disk.clone(), paths: Vec::new(), is_kept: false },
         }
     }
 
@@ -133,10 +137,10 @@ impl<'a> Output<'a> {
         self.kept_blobs.extend(blobs.cloned());
     }
 
-    /// Lets the job begin no further file once less than `bytes` are free: it fails for lack of
-    /// room before the disk is full.
-    pub(crate) fn spare(&mut self, bytes: u64) {
-        self.spared_bytes = bytes;
+    /// Makes the job fail for lack of space, instead of beginning another file, once less than
+    /// `bytes` are free.
+    pub(crate) fn reserve_space(&mut self, bytes: u64) {
+        self.reserved_bytes = bytes;
     }
 
     /// Gives the tables sums and outlines. The job must then call [`Output::inherit`] for each data
@@ -155,7 +159,7 @@ impl<'a> Output<'a> {
 
     /// Gives the last record of `key` the `existed` bit of the data record that the job has just
     /// read. That is the record itself if it `was_added`, and otherwise an older version that is
-    /// dropped: the survivor takes the place of all of them, and so the bit of the oldest.
+    /// dropped. The surviving version replaces all dropped ones, so it takes the bit of the oldest.
     #[inline]
     pub(crate) fn inherit(&mut self, key: &[u8], was_added: bool, existed: Option<bool>) {
         let (Some(writer), Some(_)) = (&mut self.writer, &self.below) else { return };
@@ -165,15 +169,15 @@ impl<'a> Output<'a> {
                 && !holdfast_env::defect!(SURVIVOR_KEEPS_ITS_BIT)
         {
             writer.set_existed(existed == Some(true));
-            self.is_bit_open = existed.is_none();
+            self.is_existed_unknown = existed.is_none();
         }
     }
 
     /// Makes the `existed` bit of the last record final. `older` is the record that follows, if it
     /// has the same key.
     #[inline]
-    fn close_bit(&mut self, older: Option<Stored<'_>>) -> Result<()> {
-        if std::mem::take(&mut self.is_bit_open)
+    fn resolve_existed(&mut self, older: Option<Stored<'_>>) -> Result<()> {
+        if std::mem::take(&mut self.is_existed_unknown)
             && let (Some(writer), Some(below), Some((_, key))) =
                 (&mut self.writer, &self.below, &self.last_key)
         {
@@ -185,23 +189,23 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    fn check_room(&self) -> Result<()> {
-        if self.spared_bytes == 0 {
+    fn check_free_space(&self) -> Result<()> {
+        if self.reserved_bytes == 0 {
             return Ok(());
         }
         let dir = self.generation.dir();
-        match self.tree.home.disk.space(dir) {
-            Ok(space) if space.available_bytes < self.spared_bytes => {
+        match self.tree.context.disk.space(dir) {
+            Ok(space) if space.available_bytes < self.reserved_bytes => {
                 Err(Error::unreferenced("write", dir, io::ErrorKind::StorageFull.into()))
             }
-            // If it is not known, the files will show it.
+            // If the free space is unknown, a failing write will report a full disk.
             _ => Ok(()),
         }
     }
 
     /// Adds a record. Begins another table if the current one is full, but never between versions
-    /// of a key. A long value goes to a blob file. `head` has at least the head of a value that
-    /// is in one already, if that is known.
+    /// of a key. A large value goes to a blob file. For a value that is already in one, `head` has
+    /// at least its head, if that is known.
     pub(crate) fn add(
         &mut self,
         family: Family,
@@ -211,9 +215,9 @@ impl<'a> Output<'a> {
         head: Option<&[u8]>,
     ) -> Result<()> {
         let same_key = self.last_key.as_ref().is_some_and(|(f, k)| *f == family && k == key);
-        self.close_bit(same_key.then_some(value))?;
+        self.resolve_existed(same_key.then_some(value))?;
         if !same_key && self.is_full() {
-            self.cut()?;
+            self.split_table()?;
         }
         if !same_key {
             let (last_family, last_key) =
@@ -227,11 +231,11 @@ impl<'a> Output<'a> {
         }
         let expires = self.expires_at(family, value);
         let value_bytes = value.len();
-        let placed = self.place(value, expires)?;
+        let stored = self.separate_value(value, expires)?;
         // The writer is used in place: taking it out and putting it back for every record would
         // copy a kilobyte.
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        writer.add(family, key, seq, ordinal, placed)?;
+        writer.add(family, key, seq, ordinal, stored)?;
         if writer.has_outline()
             && family == Family::Data
             && !same_key
@@ -257,8 +261,8 @@ impl<'a> Output<'a> {
     }
 
     /// Whether the cache takes another block without evicting one.
-    pub(crate) fn has_room_in_cache(&self) -> bool {
-        self.tree.home.shared.has_room_in_cache()
+    pub(crate) fn has_cache_capacity(&self) -> bool {
+        self.tree.context.shared.has_cache_capacity()
     }
 
     /// Returns when a value expires, if it does.
@@ -279,16 +283,17 @@ impl<'a> Output<'a> {
     /// Ends the family. The rest of its range tombstones goes to the last table, and to further
     /// ones if there are many.
     pub(crate) fn end_family(&mut self) -> Result<()> {
-        self.close_bit(None)?;
-        let Some((family, mut left)) = self.ranges.take() else { return Ok(()) };
-        while !left.is_empty() {
+        self.resolve_existed(None)?;
+        let Some((family, mut remaining)) = self.ranges.take() else { return Ok(()) };
+        while !remaining.is_empty() {
             let mut writer = match self.writer.take() {
                 Some(writer) => writer,
                 None => self.begin_table()?,
             };
             let mut taken = 0;
-            while let Some(piece) = left.pop_front() {
-                let goes_on = left.front().is_some_and(|next| next.start == piece.start);
+            while let Some(piece) = remaining.pop_front() {
+                let has_same_bounds =
+                    remaining.front().is_some_and(|next| next.start == piece.start);
                 let largest = piece.largest();
                 writer.add_range(family, piece);
                 taken += 1;
@@ -297,15 +302,15 @@ impl<'a> Output<'a> {
                     let last_key = self.last_key.as_ref().filter(|(last, _)| *last == family);
                     last_key.is_none_or(|(_, key)| start > &key[..])
                 };
-                let is_apart = left
+                let is_apart = remaining
                     .front()
                     .is_some_and(|next| next.start > largest && is_behind_records(&next.start));
-                if taken >= pieces_max() && !goes_on && is_apart {
+                if taken >= pieces_max() && !has_same_bounds && is_apart {
                     break;
                 }
             }
             self.writer = Some(writer);
-            if !left.is_empty() {
+            if !remaining.is_empty() {
                 self.finish_table()?;
             }
         }
@@ -316,42 +321,46 @@ impl<'a> Output<'a> {
     fn is_full(&self) -> bool {
         let Some(writer) = &self.writer else { return false };
         let many_ranges = || {
-            let (Some((family, left)), Some((last_family, last_key))) =
+            let (Some((family, remaining)), Some((last_family, last_key))) =
                 (&self.ranges, &self.last_key)
             else {
                 return false;
             };
-            let nth = left.get(pieces_max());
+            let nth = remaining.get(pieces_max());
             family == last_family && nth.is_some_and(|piece| piece.start <= *last_key)
         };
         writer.bytes() >= self.table_bytes_max || many_ranges()
     }
 
-    /// Ends the table after the last key. Range tombstones are cut there, too: a table's bounds
+    /// Ends the table after the last key. Range tombstones are split there, too: a table's bounds
     /// include the keys it hides, and tables of a level must not overlap.
-    fn cut(&mut self) -> Result<()> {
-        if let (Some((family, left)), Some((last_family, last_key)), Some(writer)) =
+    fn split_table(&mut self) -> Result<()> {
+        if let (Some((family, remaining)), Some((last_family, last_key)), Some(writer)) =
             (&mut self.ranges, &self.last_key, &mut self.writer)
             && family == last_family
         {
-            let behind = successor(last_key);
+            let next_key = successor(last_key);
             let mut rest = Vec::new();
-            while left.front().is_some_and(|piece| piece.start < behind) {
-                let Some(piece) = left.pop_front() else { break };
-                if piece.end > behind {
-                    rest.push(RangeTombstone { start: behind.clone(), ..piece.clone() });
+            while remaining.front().is_some_and(|piece| piece.start < next_key) {
+                let Some(piece) = remaining.pop_front() else { break };
+                if piece.end > next_key {
+                    rest.push(RangeTombstone { start: next_key.clone(), ..piece.clone() });
                 }
-                let end = piece.end.clone().min(behind.clone());
+                let end = piece.end.clone().min(next_key.clone());
                 writer.add_range(*family, RangeTombstone { end, ..piece });
             }
-            rest.into_iter().rev().for_each(|piece| left.push_front(piece));
+            rest.into_iter().rev().for_each(|piece| remaining.push_front(piece));
         }
         self.finish_table()
     }
 
-    /// Writes a long value to a blob file and returns its reference; a short value is returned as
+    /// Writes a large value to a blob file and returns its reference; a short value is returned as
     /// it is.
-    fn place<'v>(&mut self, value: Stored<'v>, expires: Option<u64>) -> Result<Stored<'v>> {
+    fn separate_value<'v>(
+        &mut self,
+        value: Stored<'v>,
+        expires: Option<u64>,
+    ) -> Result<Stored<'v>> {
         let Stored::Inline(bytes) = value else { return Ok(value) };
         let options = &self.tree.options;
         if bytes.len() < options.blob_bytes_min {
@@ -370,14 +379,14 @@ impl<'a> Output<'a> {
     }
 
     fn begin_blob(&mut self) -> Result<BlobWriter> {
-        self.check_room()?;
+        self.check_free_space()?;
         let number = self.generation.take_file_number();
         let path = self.generation.blob_path(number);
         self.files.paths.push(path.clone());
-        let disk = self.tree.home.disk.as_ref();
+        let disk = self.tree.context.disk.as_ref();
         let birth = self.tree.entropy.u128();
         let epoch = self.written.span_epoch;
-        BlobWriter::create(disk, &path, number, birth, epoch, self.compression, self.pace())
+        BlobWriter::create(disk, &path, number, birth, epoch, self.compression, self.throttle())
     }
 
     fn finish_blob(&mut self) -> Result<()> {
@@ -388,7 +397,7 @@ impl<'a> Output<'a> {
     }
 
     fn begin_table(&mut self) -> Result<TableWriter> {
-        self.check_room()?;
+        self.check_free_space()?;
         let number = self.generation.take_file_number();
         let path = self.generation.table_path(number);
         self.files.paths.push(path.clone());
@@ -402,57 +411,56 @@ impl<'a> Output<'a> {
             has_sums: self.below.is_some(),
         };
         let birth = self.tree.entropy.u128();
-        let disk = self.tree.home.disk.as_ref();
-        TableWriter::create(disk, &path, number, birth, options, self.pace())
+        let disk = self.tree.context.disk.as_ref();
+        TableWriter::create(disk, &path, number, birth, options, self.throttle())
     }
 
-    /// Makes the job keep to the rate of rewrites after a split, as a part of the one at `start`.
+    /// Applies the rate limit of rewrites after a split, as a part of the rewrite begun at `start`.
     pub(crate) fn slow_down(&mut self, start: RewriteStart) {
         self.rewrite = Some(start);
     }
 
-    /// Returns the pace of the job that writes.
-    pub(crate) fn pace(&self) -> Pace {
-        let shared = self.tree.home.shared.clone();
+    pub(crate) fn throttle(&self) -> Throttle {
+        let shared = self.tree.context.shared.clone();
         let generation = self.generation.clone();
-        Pace { shared, generation, can_wait: self.written.can_wait, rewrite: self.rewrite }
+        Throttle { shared, generation, can_wait: self.written.can_wait, rewrite: self.rewrite }
     }
 
     fn finish_table(&mut self) -> Result<()> {
         if let Some(writer) = self.writer.take() {
-            let opened_as = writer.opened_as();
-            self.finished.push((writer.finish(self.written)?, opened_as));
+            let cache_id = writer.cache_id();
+            self.finished.push((writer.finish(self.written)?, cache_id));
         }
         Ok(())
     }
 
     /// Makes all files and their names durable and opens them.
-    pub(crate) fn finish(mut self) -> Result<Made> {
+    pub(crate) fn finish(mut self) -> Result<JobOutput> {
         self.finish_table()?;
         self.finish_blob()?;
         if self.finished.is_empty() {
-            return Ok(Made { tables: Vec::new(), bytes: 0, files: self.files });
+            return Ok(JobOutput { tables: Vec::new(), bytes: 0, files: self.files });
         }
         let dir = self.generation.dir();
         if !holdfast_env::defect!(SKIP_DIRECTORY_FSYNC) {
-            self.tree.home.disk.sync_dir(dir).map_err(|e| Error::durable("sync", dir, e))?;
+            self.tree.context.disk.sync_dir(dir).map_err(|e| Error::durable("sync", dir, e))?;
         }
         let mut blobs = std::mem::take(&mut self.kept_blobs);
         for descriptor in &self.finished_blobs {
             let path = self.generation.blob_path(descriptor.number);
-            let blob = BlobFile::open(self.tree.home.clone(), path, *descriptor)?;
+            let blob = BlobFile::open(self.tree.context.clone(), path, *descriptor)?;
             blobs.push(Arc::new(blob));
         }
         let blob = |number| blobs.iter().find(|b| b.number() == number).cloned();
-        let open = |(descriptor, opened_as): &(FileDescriptor, u64)| {
+        let open = |(descriptor, cache_id): &(FileDescriptor, u64)| {
             let path = self.generation.table_path(descriptor.number);
-            let file = TableFile::new(self.tree.home.clone(), path, *opened_as);
+            let file = TableFile::new(self.tree.context.clone(), path, *cache_id);
             Table::open(file, *descriptor, self.level, &blob, Indexes::Eager).map(Arc::new)
         };
         let tables = self.finished.iter().map(open).collect::<Result<Vec<_>>>()?;
         let all = self.finished.iter().map(|(table, _)| table).chain(&self.finished_blobs);
         let bytes = all.map(|descriptor| descriptor.bytes).sum();
-        Ok(Made { tables, bytes, files: self.files })
+        Ok(JobOutput { tables, bytes, files: self.files })
     }
 }
 

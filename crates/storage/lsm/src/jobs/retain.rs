@@ -1,12 +1,16 @@
 //! Decides which records survive a flush or a compaction.
 //!
+//! The *watermark* is the oldest revision that must stay readable. Example: with a watermark of 50,
+//! a key with versions 90, 40 and 5 keeps 90 and 40, because a read at 50 returns 40. The rules
+//! depend on the *family* (column family); only the data family keeps versions.
+//!
 //! * Data: every version above the watermark, and the newest of the others of each key, because
 //!   readers at the watermark see it. If that one is a tombstone below the watermark with nothing
 //!   older beneath it, it is dropped, too; one exactly at the watermark stays, because it is the
 //!   change of that revision.
 //! * Data hidden by a range tombstone at or below the watermark is dropped; in other families,
 //!   whatever a range tombstone hides.
-//! * Keys that left the tree with a part of its span are dropped, in every family.
+//! * Keys that moved to another range in a split (*foreign* keys) are dropped, in every family.
 //! * Other families: the newest record of each key; a tombstone only while something older is
 //!   beneath it.
 
@@ -43,7 +47,7 @@ impl Retain {
     }
 
     /// Applies these range tombstones to the family whose records come next.
-    pub(crate) fn obey(&mut self, ranges: &Fragments) {
+    pub(crate) fn set_range_tombstones(&mut self, ranges: &Fragments) {
         self.ranges.clone_from(ranges);
     }
 
@@ -65,7 +69,7 @@ impl Retain {
             self.is_foreign = self.span.as_ref().is_some_and(|span| span.drops(family, key));
         }
         let watermark = self.watermark(family);
-        // A record exactly at the watermark is a change that a reader may still ask for.
+        // A record exactly at the watermark is a change that a reader may still request.
         let is_hidden = seq < watermark && self.ranges.hides(key, (seq, ordinal), watermark);
         if self.is_covered || self.is_foreign || is_hidden {
             return false;
@@ -76,8 +80,8 @@ impl Retain {
             return !is_tombstone || older_below();
         }
         self.is_covered = seq <= self.watermark;
-        let may_go = is_tombstone && seq < self.watermark;
-        !may_go || older_below()
+        let is_droppable = is_tombstone && seq < self.watermark;
+        !is_droppable || older_below()
     }
 }
 
@@ -131,7 +135,10 @@ mod tests {
         let range = RangeTombstone { start: "a".into(), end: "m".into(), seq: 6, ordinal: 2 };
         let kept = |watermark, family, key: &[u8]| {
             let mut retain = Retain::new(watermark, None);
-            retain.obey(&Fragments::of(vec![range.clone()], retain.watermark(family)));
+            retain.set_range_tombstones(&Fragments::of(
+                vec![range.clone()],
+                retain.watermark(family),
+            ));
             let stamps = [(9, 0), (6, 2), (6, 1), (3, 0)];
             let mut keeps = |s: &&Stamp| retain.keeps(family, key, **s, false, || true);
             stamps.iter().filter(&mut keeps).copied().collect::<Vec<_>>()

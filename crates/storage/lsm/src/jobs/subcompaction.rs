@@ -1,11 +1,12 @@
-//! Splits a compaction by key into parts that may run at the same time and become one edit.
+//! Divides a compaction by key into *parts* (subcompactions). They may run on several threads at
+//! once, and are committed together as one edit of the manifest.
 //!
 //! Invariants:
 //! * A key belongs to one part, with all its versions; range tombstones are cut at the bounds of
 //!   a part.
 //! * Nothing of a part is visible before all are done; if the compaction fails, finished parts
 //!   are deleted.
-//! * The tables are claimed from the first part taken until the last one has ended.
+//! * The input tables are reserved from the first part taken until the last one has ended.
 //!
 //! Source: RocksDB's subcompactions.
 
@@ -15,9 +16,9 @@ use holdfast_env::sync::Mutex;
 
 use crate::budget::RewriteStart;
 use crate::generation::Generation;
-use crate::jobs::output::Made;
+use crate::jobs::disk_space::SpaceReservation;
+use crate::jobs::output::JobOutput;
 use crate::jobs::pick::Plan;
-use crate::jobs::room::Merging;
 use crate::read::KeyRange;
 use crate::shared::Shared;
 use crate::table::FamilyKey;
@@ -53,20 +54,20 @@ impl KeyInterval {
 }
 
 /// The result of one part.
-pub(crate) struct Done {
-    pub(crate) made: Made,
+pub(crate) struct PartResult {
+    pub(crate) produced: JobOutput,
     pub(crate) dropped: u64,
 }
 
 /// A compaction and the progress of its parts.
-pub(crate) struct Split {
+pub(crate) struct Compaction {
     pub(crate) plan: Plan,
     pub(crate) start: RewriteStart,
     parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
-    _merging: Merging,
-    /// The free space that it leaves on the disk, once its first part has begun.
-    spared_bytes: OnceLock<u64>,
+    _reservation: SpaceReservation,
+    /// The free space that it must leave on the disk, measured when its first part begins.
+    reserved_bytes: OnceLock<u64>,
 }
 
 #[derive(Default)]
@@ -74,26 +75,34 @@ struct Progress {
     /// Parts that no job has taken.
     waiting: Vec<usize>,
     running: usize,
-    done: Vec<Done>,
+    results: Vec<PartResult>,
     has_failed: bool,
     /// Whether all results were handed out to become one edit.
     is_complete: bool,
 }
 
-impl Split {
+impl Compaction {
     /// Cuts `plan` into parts that read about `part_bytes` each.
     pub(crate) fn new(plan: Plan, part_bytes: u64, shared: Arc<Shared>) -> Self {
         let parts = parts_of(&plan, part_bytes);
         let waiting = (0..parts.len()).rev().collect();
         let progress = Mutex::new(Progress { waiting, ..Progress::default() });
         let start = shared.rewrites.start();
-        let merging = Merging::new(shared, if plan.is_move { 0 } else { plan.bytes() });
-        Self { plan, start, parts, progress, _merging: merging, spared_bytes: OnceLock::new() }
+        let reservation =
+            SpaceReservation::new(shared, if plan.is_move { 0 } else { plan.bytes() });
+        Self {
+            plan,
+            start,
+            parts,
+            progress,
+            _reservation: reservation,
+            reserved_bytes: OnceLock::new(),
+        }
     }
 
     /// Returns the free space that all parts leave on the disk; the first one measures it.
-    pub(crate) fn spared_bytes(&self, measure: impl FnOnce() -> u64) -> u64 {
-        *self.spared_bytes.get_or_init(measure)
+    pub(crate) fn reserved_bytes(&self, measure: impl FnOnce() -> u64) -> u64 {
+        *self.reserved_bytes.get_or_init(measure)
     }
 
     /// Takes a part that no job has taken yet.
@@ -104,8 +113,8 @@ impl Split {
         Some(part)
     }
 
-    /// Whether the part that was just taken should give way to other compactions. Once other parts
-    /// have begun it must not, because the tables would stay claimed meanwhile.
+    /// Whether the part that was just taken should yield to other compactions. Once other parts
+    /// have begun it must not, because the tables would stay reserved meanwhile.
     pub(crate) fn can_wait(&self) -> bool {
         self.plan.is_for_span && self.progress.lock().waiting.len() + 1 == self.parts.len()
     }
@@ -120,14 +129,14 @@ impl Split {
     }
 
     /// Adds the result of a part; with the last one, returns all results.
-    pub(crate) fn add(&self, done: Done) -> Option<Vec<Done>> {
+    pub(crate) fn add(&self, result: PartResult) -> Option<Vec<PartResult>> {
         let mut progress = self.progress.lock();
-        progress.done.push(done);
-        progress.is_complete = progress.done.len() == self.parts.len();
-        progress.is_complete.then(|| std::mem::take(&mut progress.done))
+        progress.results.push(result);
+        progress.is_complete = progress.results.len() == self.parts.len();
+        progress.is_complete.then(|| std::mem::take(&mut progress.results))
     }
 
-    /// Gives the compaction up: its waiting parts will not run.
+    /// Aborts the compaction: its waiting parts will not run.
     pub(crate) fn fail(&self) {
         let mut progress = self.progress.lock();
         progress.has_failed = true;
@@ -137,24 +146,30 @@ impl Split {
     /// Keeps the files of the finished parts when the tree is closed. It may be open again
     /// already, and have reused their names.
     pub(crate) fn keep_files(&self) {
-        self.progress.lock().done.iter_mut().for_each(|done| done.made.files.keep());
+        self.progress.lock().results.iter_mut().for_each(|result| result.produced.files.keep());
     }
 
-    /// Ends a taken part, which goes back if it was not run. With the last one the tables are
-    /// free again.
-    pub(crate) fn leave(self: &Arc<Self>, part: usize, was_run: bool, generation: &Generation) {
-        let mut claims = generation.claims.lock();
+    /// Releases a part that was taken, and queues it again if it was not run. Releasing the last
+    /// one frees the input tables for other compactions.
+    pub(crate) fn release_part(
+        self: &Arc<Self>,
+        part: usize,
+        was_run: bool,
+        generation: &Generation,
+    ) {
+        let mut scheduler = generation.scheduler.lock();
         let mut progress = self.progress.lock();
         progress.running -= 1;
         if !was_run && !progress.has_failed {
             progress.waiting.push(part);
         }
-        let is_untouched = progress.done.is_empty() && progress.waiting.len() == self.parts.len();
+        let is_untouched =
+            progress.results.is_empty() && progress.waiting.len() == self.parts.len();
         let is_moved = was_run && self.plan.is_move;
         let is_over = progress.has_failed || progress.is_complete || is_moved || is_untouched;
         if progress.running == 0 && is_over {
-            claims.splits.retain(|split| !Arc::ptr_eq(split, self));
-            self.plan.release(&mut claims);
+            scheduler.compactions.retain(|compaction| !Arc::ptr_eq(compaction, self));
+            self.plan.release(&mut scheduler);
         }
     }
 }

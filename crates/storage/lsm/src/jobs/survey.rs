@@ -1,12 +1,16 @@
-//! Estimates how many bytes are dead, and which tables have to be merged to free them.
+//! Estimates how many bytes are dead, and which tables have to be merged to free them. A version is
+//! *dead* once the *watermark* (the oldest readable revision) has reached a later change of its
+//! key.
 //!
-//! Counts of records cannot show that: one tombstone or short value may hide a megabyte among
-//! thousands of small keys. So a *survey* takes samples of each table, weighted by bytes, and looks
-//! for a later change of each that the watermark has reached. It needs nothing from writers or from
-//! the format, and so works alike after a restart and for the files of any version.
+//! Counts of records cannot show that: one tombstone or small value may hide a megabyte among
+//! thousands of small keys. So a *survey* samples each table, weighted by bytes, and looks up a
+//! later change of each sample. If 16 of the 64 samples of a 32 MiB table are dead, about 8 MiB
+//! are. A survey needs nothing from writers or from the format, so it also works after a restart
+//! and for the files of any release.
 //!
 //! Invariants:
-//! * A table is sampled once per opening, and surveys stop while tables and watermark are the same.
+//! * A table is sampled once while it is open. Surveys stop while tables and watermark are the
+//!   same.
 //! * A sample that is reported as dead is dead. Merging it with its later change drops it, so the
 //!   compactions that surveys cause are finite.
 
@@ -14,24 +18,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::error::Result;
-use crate::generation::{Claims, Generation};
+use crate::generation::{Generation, SchedulerState};
 use crate::jobs::pick::{WANTED_SHARE, dead_bytes_min, dead_share};
-use crate::jobs::{HELD_BACK_LOOKS, QUIET_LOOKS, count_look};
+use crate::jobs::{HELD_BACK_POLLS, QUIET_POLLS, count_poll};
 use crate::limits::LEVELS;
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::{Sample, SeqRange, Table};
 use crate::tree::{Tree, TreeState};
 use crate::types::Family;
 
-/// Looks for work between two surveys: a few seconds. While space is short, an eighth of the pause.
-const PAUSE_LOOKS: usize = 24;
+/// Scheduler polls between two surveys: a few seconds. While space is short, an eighth of that.
+const PAUSE_POLLS: usize = 24;
 const SHORT_PAUSE_SHARE: usize = 8;
-/// The pause is one look longer for this many samples, which bounds the share of CPU time.
-const SAMPLES_PER_LOOK: usize = 128;
+/// The pause is one poll longer for this many samples, which bounds the share of CPU time.
+const SAMPLES_PER_POLL: usize = 128;
 /// A sample represents at least this many blocks.
 const STRIDE_BLOCKS_MIN: u64 = 2;
 
-/// The surveys of a generation.
+/// The state of the surveys of one tree.
 #[derive(Default)]
 pub(crate) struct Surveys {
     /// The result of the last one.
@@ -41,11 +45,11 @@ pub(crate) struct Surveys {
     probes: BTreeMap<u64, Vec<Probe>>,
     /// Version and watermark of the last one, if it covered all tables.
     complete_at: Option<(u64, u64)>,
-    /// Looks for work since the last one, and the number of its samples.
-    looks: usize,
+    /// Polls since the last survey, and the number of its samples.
+    polls: usize,
     samples: usize,
-    /// The last applied and the last durable entry, each with the number of looks that found it
-    /// while dead data waited for a flush.
+    /// The last applied and the last durable log entry, each with the number of polls that observed
+    /// it while dead data waited for a flush.
     applied: (u64, u32),
     durable: (u64, u32),
 }
@@ -54,7 +58,7 @@ pub(crate) struct Surveys {
 #[derive(Default)]
 pub(crate) struct DeadData {
     /// By the number of the table that has the later change.
-    by_table: BTreeMap<u64, Vec<Dead>>,
+    by_table: BTreeMap<u64, Vec<DeadSample>>,
     /// Bytes of all of them, including those whose later change is in a memtable.
     pub(crate) bytes: u64,
     /// Bytes that can be dropped only after a flush, and the watermark that they need.
@@ -63,7 +67,7 @@ pub(crate) struct DeadData {
 }
 
 /// A dead sample.
-pub(crate) struct Dead {
+pub(crate) struct DeadSample {
     /// Number of the table that has it.
     pub(crate) table: u64,
     pub(crate) bytes: u64,
@@ -90,7 +94,11 @@ struct Change {
 
 impl DeadData {
     /// Returns the samples that changes in `table` hide from all readers at `watermark` or later.
-    pub(crate) fn hidden_by(&self, table: &Table, watermark: u64) -> impl Iterator<Item = &Dead> {
+    pub(crate) fn hidden_by(
+        &self,
+        table: &Table,
+        watermark: u64,
+    ) -> impl Iterator<Item = &DeadSample> {
         let all = self.by_table.get(&table.number()).into_iter().flatten();
         all.filter(move |dead| dead.since <= watermark)
     }
@@ -104,25 +112,25 @@ impl DeadData {
             self.unflushed_seq = self.unflushed_seq.max(change.seq);
         }
         if let Some(hiding) = change.table {
-            let dead = Dead { table, bytes, is_blob, since: change.seq };
+            let dead = DeadSample { table, bytes, is_blob, since: change.seq };
             self.by_table.entry(hiding).or_default().push(dead);
         }
     }
 }
 
-/// Counts a look for work, and claims a survey if one is due.
-pub(super) fn claim(tree: &Tree, state: &TreeState, claims: &mut Claims) -> bool {
+/// Counts a poll, and claims a survey if one is due.
+pub(super) fn claim(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerState) -> bool {
     let watermark = tree.newest_watermark();
-    if watermark == 0 || state.version.data_bytes() < dead_bytes_min(&tree.options, claims) {
-        claims.surveys.dead = DeadData::default();
+    if watermark == 0 || state.version.data_bytes() < dead_bytes_min(&tree.options, scheduler) {
+        scheduler.surveys.dead = DeadData::default();
         return false;
     }
-    let share = if claims.lacks_space() { SHORT_PAUSE_SHARE } else { 1 };
-    let surveys = &mut claims.surveys;
-    surveys.looks = surveys.looks.saturating_add(1);
+    let share = if scheduler.lacks_space() { SHORT_PAUSE_SHARE } else { 1 };
+    let surveys = &mut scheduler.surveys;
+    surveys.polls = surveys.polls.saturating_add(1);
     let is_due = !surveys.is_running
         && surveys.complete_at != Some((state.version.number(), watermark))
-        && surveys.looks >= (PAUSE_LOOKS + surveys.samples / SAMPLES_PER_LOOK) / share;
+        && surveys.polls >= (PAUSE_POLLS + surveys.samples / SAMPLES_PER_POLL) / share;
     surveys.is_running |= is_due;
     is_due
 }
@@ -131,18 +139,19 @@ pub(super) fn claim(tree: &Tree, state: &TreeState, claims: &mut Claims) -> bool
 /// With enough space, one that is written to gets some time to fill up by itself.
 pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let point = state.version.point;
-    let mut claims = state.version.generation.claims.lock();
-    let DeadData { unflushed_bytes, unflushed_seq, .. } = claims.surveys.dead;
+    let mut scheduler = state.version.generation.scheduler.lock();
+    let DeadData { unflushed_bytes, unflushed_seq, .. } = scheduler.surveys.dead;
     // A few scattered changes make a table that overlaps all others, and may be merged with them.
-    let notable = (state.version.bytes() / WANTED_SHARE).min(tree.options.compaction_part_bytes);
-    let is_worth = unflushed_bytes >= dead_bytes_min(&tree.options, &claims).max(notable)
+    let significant =
+        (state.version.bytes() / WANTED_SHARE).min(tree.options.compaction_part_bytes);
+    let is_worth = unflushed_bytes >= dead_bytes_min(&tree.options, &scheduler).max(significant)
         && (tree.watermarks.at(point) + 1..=tree.watermarks.newest()).contains(&unflushed_seq)
-        && unflushed_bytes.saturating_mul(dead_share(&claims)) >= state.active.bytes();
+        && unflushed_bytes.saturating_mul(dead_share(&scheduler)) >= state.active.bytes();
     is_worth
-        && (claims.lacks_space()
-            || count_look(&mut claims.surveys.applied, tree.published.load().index.0)
-                >= QUIET_LOOKS
-            || count_look(&mut claims.surveys.durable, point.index.0) >= HELD_BACK_LOOKS)
+        && (scheduler.lacks_space()
+            || count_poll(&mut scheduler.surveys.applied, tree.published.load().index.0)
+                >= QUIET_POLLS
+            || count_poll(&mut scheduler.surveys.durable, point.index.0) >= HELD_BACK_POLLS)
 }
 
 /// Runs a survey that was claimed.
@@ -151,16 +160,17 @@ pub(super) fn run(tree: &Tree, generation: &Arc<Generation>) -> Result<()> {
     let watermark = tree.newest_watermark();
     let state = tree.state.load_full();
     generation.check()?;
-    let mut probes = std::mem::take(&mut generation.claims.lock().surveys.probes);
+    let mut probes = std::mem::take(&mut generation.scheduler.lock().surveys.probes);
     let tables: BTreeSet<u64> = state.version.tables().map(|table| table.number()).collect();
     probes.retain(|number, _| tables.contains(number));
     let survey = Survey { tree, state: &state, watermark, tables };
-    let outcome = survey.sample(&mut probes).and_then(|all| Ok((all, survey.judge(&mut probes)?)));
-    let mut claims = generation.claims.lock();
-    (claims.idle_at, claims.free_at) = (None, None);
-    let surveys = &mut claims.surveys;
+    let outcome =
+        survey.sample(&mut probes).and_then(|all| Ok((all, survey.find_dead(&mut probes)?)));
+    let mut scheduler = generation.scheduler.lock();
+    (scheduler.idle_at, scheduler.free_at) = (None, None);
+    let surveys = &mut scheduler.surveys;
     surveys.samples = probes.values().map(Vec::len).sum();
-    (surveys.probes, surveys.looks) = (probes, 0);
+    (surveys.probes, surveys.polls) = (probes, 0);
     let (is_complete, dead) = outcome?;
     surveys.dead = dead;
     surveys.complete_at = is_complete.then_some((state.version.number(), watermark));
@@ -180,9 +190,9 @@ impl Survey<'_> {
     /// if some are left, because it has read as much as a part of a compaction.
     fn sample(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<bool> {
         let options = &self.tree.options;
-        let shared = self.tree.home.shared.clone();
+        let shared = self.tree.context.shared.clone();
         let generation = self.state.version.generation.clone();
-        let pace = Pace { shared, generation, can_wait: true, rewrite: None };
+        let throttle = Throttle { shared, generation, can_wait: true, rewrite: None };
         let mut read_bytes = 0;
         for table in self.state.version.tables() {
             let is_old = table.family(Family::Data).is_some_and(|f| f.seq_min < self.watermark);
@@ -193,7 +203,7 @@ impl Survey<'_> {
                 return Ok(false);
             }
             let stride_min = options.block_bytes as u64 * STRIDE_BLOCKS_MIN;
-            let (samples, bytes) = table.samples(stride_min, &pace)?;
+            let (samples, bytes) = table.samples(stride_min, &throttle)?;
             read_bytes += bytes;
             let probe = |sample: Sample| Probe { live_at: sample.seq, sample, change: None };
             probes.insert(table.number(), samples.into_iter().map(probe).collect());
@@ -202,7 +212,7 @@ impl Survey<'_> {
     }
 
     /// Finds the samples that are dead.
-    fn judge(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<DeadData> {
+    fn find_dead(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<DeadData> {
         let version = &self.state.version;
         let durable = self.tree.watermarks.at(version.point);
         let mut dead = DeadData::default();
@@ -219,10 +229,11 @@ impl Survey<'_> {
         Ok(dead)
     }
 
-    /// Looks for a later change of a sample of `table`, unless its place is known.
+    /// Looks up a later change of a sample of `table`, unless the table with that change is known.
     fn update(&self, level: usize, table: &Table, probe: &mut Probe) -> Result<()> {
-        let place = probe.change.and_then(|change| change.table);
-        if place.is_some_and(|t| self.tables.contains(&t)) || probe.live_at >= self.watermark {
+        let known_table = probe.change.and_then(|change| change.table);
+        if known_table.is_some_and(|t| self.tables.contains(&t)) || probe.live_at >= self.watermark
+        {
             return Ok(());
         }
         let seqs = SeqRange { min: probe.live_at + 1, max: self.watermark };

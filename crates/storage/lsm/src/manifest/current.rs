@@ -1,4 +1,5 @@
-//! The `CURRENT` file, which names the current generation of the engine.
+//! The `CURRENT` file, which identifies the generation in use: the directory with the engine's
+//! manifest and tables. Installing a Raft snapshot switches to a new one by replacing this file.
 //!
 //! ```text
 //!   0  magic       8 bytes
@@ -33,8 +34,8 @@ pub(crate) fn read_current(disk: &dyn Disk, path: &Path) -> Result<Option<u64>> 
         .map_err(|what| newer(path, &bytes).unwrap_or_else(|| Error::corrupt(path, 0, what)))
 }
 
-/// Returns an error if a newer program wrote the file. Magic, version and checksum keep their
-/// places in every version of the format.
+/// Returns an error if a newer binary wrote the file. Magic, version and checksum keep their
+/// offsets in every version of the format.
 fn newer(path: &Path, bytes: &[u8]) -> Option<Error> {
     let covered = bytes.get(..24).filter(|covered| covered.starts_with(MAGIC))?;
     let found = Decoder::new(bytes.get(8..)?).u32()?;
@@ -86,11 +87,13 @@ pub(crate) fn decode(bytes: &[u8]) -> std::result::Result<u64, &'static str> {
         Some((version, decoder.u64()?, decoder.u64()?))
     };
     let (version, generation, sum) = read().ok_or("wrong length")?;
-    match () {
-        () if sum != checksum::at(0, 0, covered) => Err("checksum"),
-        () if version != VERSION => Err("unknown version"),
-        () => Ok(generation),
+    if sum != checksum::at(0, 0, covered) {
+        return Err("checksum");
     }
+    if version != VERSION {
+        return Err("unknown version");
+    }
+    Ok(generation)
 }
 
 #[cfg(test)]

@@ -1,4 +1,9 @@
-//! One change of the tree.
+//! A record of the manifest: the files that a flush or compaction adds and removes (a version
+//! edit).
+//!
+//! The first record is a *base*, which lists all files. The *read point* is the last applied log
+//! entry that the tables contain, and `floor` is the oldest revision that they can serve. `birth`
+//! is the random id of a file.
 //!
 //! ```text
 //! payload of a manifest record:
@@ -115,7 +120,7 @@ impl Edit {
     }
 
     /// Applies `edit` to this base; false if `edit` contradicts it.
-    pub(crate) fn absorb(&mut self, edit: &Self) -> bool {
+    pub(crate) fn apply(&mut self, edit: &Self) -> bool {
         for number in &edit.removed {
             let before = self.added.len();
             self.added.retain(|t| t.table.number != *number);

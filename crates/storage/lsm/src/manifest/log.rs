@@ -1,4 +1,6 @@
-//! The manifest file.
+//! The manifest file: an append-only log whose first record (the *base*) lists all files of the
+//! tree, and whose later records (*edits*) add and remove files. `birth` is a random id of the
+//! file.
 //!
 //! ```text
 //! header:
@@ -72,9 +74,8 @@ impl ManifestLog {
         file.set_len(0)
             .and_then(|()| file.allocate(reserved))
             .and_then(|()| file.write_all_at(&content, 0))
-            .and_then(|()| match holdfast_env::defect!(RENAME_BEFORE_SYNC) {
-                true => Ok(()),
-                false => file.sync_all(),
+            .and_then(|()| {
+                if holdfast_env::defect!(RENAME_BEFORE_SYNC) { Ok(()) } else { file.sync_all() }
             })
             .map_err(unreferenced("write"))?;
         let directory = path.parent().unwrap_or(path);
@@ -89,8 +90,8 @@ impl ManifestLog {
     /// content, and `read` is what [`read_manifest`] made of it.
     ///
     /// Everything up to there is written again, and the length is set. If a sync failed before the
-    /// last process ended, the page cache may hold pages that read well and count as clean, but
-    /// never reached the disk; the next sync writes back only pages that were written again.
+    /// previous process exited, the page cache may hold pages that are readable and count as clean,
+    /// but never reached the disk. The next sync writes back only pages that were written again.
     ///
     /// # Errors
     /// [`Error::Unsynced`]: nothing may rely on what was read.
@@ -122,7 +123,7 @@ impl ManifestLog {
     ///
     /// # Errors
     /// [`Error::NoSpace`]: nothing was written. A failed write or sync is fatal: whether the edit
-    /// is on the disk is unknown, and every further append is refused.
+    /// is on the disk is unknown, and every further append is rejected.
     pub(crate) fn append(&mut self, edit: &Edit) -> Result<()> {
         assert!(!edit.is_base, "a manifest has one base");
         if self.is_poisoned {
@@ -148,7 +149,7 @@ impl ManifestLog {
         Ok(())
     }
 
-    /// Refuses every further append, because the content on the disk is no longer known.
+    /// Rejects every further append, because the content on the disk is no longer known.
     pub(crate) fn poison(&mut self) {
         self.is_poisoned = true;
     }
@@ -216,12 +217,12 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
     let mut end = base_end;
     while let Some((payload, next)) = record_at(bytes, end, birth) {
         let edit = Edit::decode(payload).filter(|e| !e.is_base);
-        if !edit.is_some_and(|edit| base.absorb(&edit)) {
+        if !edit.is_some_and(|edit| base.apply(&edit)) {
             return Err(Error::corrupt(path, end as u64, "manifest is inconsistent"));
         }
         end = next;
     }
-    if record_behind(bytes, end, birth) {
+    if has_record_after(bytes, end, birth) {
         return Err(Error::corrupt(
             path,
             end as u64,
@@ -245,7 +246,7 @@ pub(crate) fn edits_of(bytes: &[u8]) -> Vec<(u64, u64, Edit)> {
     edits
 }
 
-/// Returns an error if a newer program wrote the manifest.
+/// Returns an error if a newer binary wrote the manifest.
 pub(crate) fn newer(path: &Path, bytes: &[u8]) -> Option<Error> {
     let rest = bytes.strip_prefix(MAGIC)?;
     let found = Decoder::new(rest).u32().filter(|found| *found > VERSION && is_version(*found))?;
@@ -285,7 +286,7 @@ fn record_at(bytes: &[u8], offset: usize, birth: BirthId) -> Option<(&[u8], usiz
 }
 
 /// Whether any good record begins after `offset`.
-fn record_behind(bytes: &[u8], offset: usize, birth: BirthId) -> bool {
+fn has_record_after(bytes: &[u8], offset: usize, birth: BirthId) -> bool {
     let marker = MARKER.to_le_bytes();
     let rest = bytes.get(offset + 1..).unwrap_or_default();
     rest.windows(marker.len())

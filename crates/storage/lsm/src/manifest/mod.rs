@@ -1,4 +1,7 @@
-//! The manifest: a generation's append-only log of edits, which define the tables of the tree.
+//! The manifest: an append-only log of *edits*, which define the tables of the tree.
+//!
+//! Each edit also records the *read point* (the last applied log entry that the tables contain) and
+//! the *floor* (the oldest revision that they can serve).
 //!
 //! Owns: the manifest file, the `CURRENT` file, the meaning of an edit.
 //! Must never know: the content of a table.
@@ -11,8 +14,9 @@
 //!   relies on them: after a failed sync the page cache may show data that is not on the disk.
 //! * Read points and floors never go back.
 //!
-//! The manifest cannot tell a damaged *last* edit from a torn one. The journal can: it knows up to
-//! which entry it was purged, and that is never beyond the engine's durable point.
+//! The manifest cannot distinguish a damaged *last* edit from a torn one. The journal (the Raft
+//! log) can: it knows up to which entry it was purged, and that is never beyond the engine's
+//! durable point.
 
 mod current;
 mod edit;

@@ -1,11 +1,10 @@
-//! Memory for nodes: chunks of growing size, handed out piece by piece and freed together.
+//! The arena allocator for a memtable's skip list nodes: chunks of growing size, freed together.
 //!
 //! Fresh memory costs a page fault and the kernel's zeroing of the page. That was a tenth of the
 //! cost of a write, and a large piece of it stalls the writer: with huge pages in a virtual
 //! machine, 5 ms for each 2 MiB were measured. So when a memtable is dropped, its full-size chunks
-//! and the tables of its index are kept for the next one, as far as the node's memtable budget has
-//! room beside the memtables themselves. Memory that no memtable has needed for some time is freed
-//! after all.
+//! and the hash tables of its index go to a pool for the next one, as far as the node's memtable
+//! budget allows. Memory that no memtable has needed for some time is freed.
 //!
 //! Invariants:
 //! * Every piece is 8-byte aligned, inside one chunk, and overlaps no other piece.
@@ -82,7 +81,7 @@ impl Drop for Chunk {
 /// Chunks of [`CHUNK_BYTES_MAX`] that wait for the next arena, and tables for the next index.
 #[derive(Debug)]
 pub(crate) struct ChunkPool {
-    kept: Mutex<Kept>,
+    pooled: Mutex<Pooled>,
     /// Memory that all memtables hold.
     used: Arc<AtomicU64>,
     /// The most bytes that `used` and the memory kept here may have together.
@@ -91,7 +90,7 @@ pub(crate) struct ChunkPool {
 
 /// The memory of a pool. The newest chunk is taken first, so unneeded ones gather at the front.
 #[derive(Debug, Default)]
-struct Kept {
+struct Pooled {
     chunks: Vec<Chunk>,
     /// All zeros.
     tables: Vec<Chunk>,
@@ -105,76 +104,76 @@ struct Kept {
 impl ChunkPool {
     /// Creates a pool that keeps at most what `used` leaves of `budget`, bytes.
     pub(crate) fn new(budget: u64, used: Arc<AtomicU64>) -> Self {
-        Self { kept: Mutex::default(), used, budget }
+        Self { pooled: Mutex::default(), used, budget }
     }
 
     /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.kept.lock().bytes
+        self.pooled.lock().bytes
     }
 
     fn take(&self) -> Chunk {
-        let mut kept = self.kept.lock();
-        let chunk = kept.chunks.pop();
-        kept.bytes -= chunk.as_ref().map_or(0, |c| c.bytes() as u64);
-        kept.chunks_min = kept.chunks_min.min(kept.chunks.len());
-        drop(kept);
+        let mut pooled = self.pooled.lock();
+        let chunk = pooled.chunks.pop();
+        pooled.bytes -= chunk.as_ref().map_or(0, |c| c.bytes() as u64);
+        pooled.chunks_min = pooled.chunks_min.min(pooled.chunks.len());
+        drop(pooled);
         chunk.unwrap_or_else(|| Chunk::new(CHUNK_BYTES_MAX))
     }
 
     /// Returns a table of `bytes` zeros.
     pub(super) fn take_table(&self, bytes: usize) -> Chunk {
-        let mut kept = self.kept.lock();
-        let at = kept.tables.iter().rposition(|t| t.bytes() == bytes);
-        let table = at.map(|at| kept.tables.remove(at));
-        kept.bytes -= table.as_ref().map_or(0, |t| t.bytes() as u64);
-        kept.tables_min = kept.tables_min.min(kept.tables.len());
-        drop(kept);
+        let mut pooled = self.pooled.lock();
+        let at = pooled.tables.iter().rposition(|t| t.bytes() == bytes);
+        let table = at.map(|at| pooled.tables.remove(at));
+        pooled.bytes -= table.as_ref().map_or(0, |t| t.bytes() as u64);
+        pooled.tables_min = pooled.tables_min.min(pooled.tables.len());
+        drop(pooled);
         table.unwrap_or_else(|| Chunk::zeroed(bytes))
     }
 
-    fn room(&self, kept: &Kept) -> u64 {
-        let used = self.used.load(Ordering::Relaxed).saturating_add(kept.bytes);
+    fn available(&self, pooled: &Pooled) -> u64 {
+        let used = self.used.load(Ordering::Relaxed).saturating_add(pooled.bytes);
         self.budget.saturating_sub(used)
     }
 
-    /// Keeps as many full-size chunks as the budget has room for; the rest is freed.
-    fn give(&self, mut chunks: Vec<Chunk>) {
+    /// Keeps as many full-size chunks as the budget allows; the rest is freed.
+    fn recycle(&self, mut chunks: Vec<Chunk>) {
         chunks.retain(|c| c.bytes() == CHUNK_BYTES_MAX);
-        let mut kept = self.kept.lock();
-        let room = self.room(&kept) / CHUNK_BYTES_MAX as u64;
-        let room = usize::try_from(room).unwrap_or(usize::MAX);
-        let excess = chunks.split_off(room.min(chunks.len()));
-        kept.bytes += (chunks.len() * CHUNK_BYTES_MAX) as u64;
-        kept.chunks.append(&mut chunks);
-        drop(kept);
+        let mut pooled = self.pooled.lock();
+        let available = self.available(&pooled) / CHUNK_BYTES_MAX as u64;
+        let available = usize::try_from(available).unwrap_or(usize::MAX);
+        let excess = chunks.split_off(available.min(chunks.len()));
+        pooled.bytes += (chunks.len() * CHUNK_BYTES_MAX) as u64;
+        pooled.chunks.append(&mut chunks);
+        drop(pooled);
         drop(excess);
     }
 
-    /// Keeps a table if the budget has room for it.
-    pub(super) fn give_table(&self, mut table: Chunk) {
+    /// Keeps a hash table if the budget allows it.
+    pub(super) fn recycle_table(&self, mut table: Chunk) {
         let bytes = table.bytes() as u64;
-        if self.room(&self.kept.lock()) < bytes {
+        if self.available(&self.pooled.lock()) < bytes {
             return;
         }
         table.fill_with_zeros();
-        let mut kept = self.kept.lock();
-        kept.bytes += bytes;
-        kept.tables.push(table);
+        let mut pooled = self.pooled.lock();
+        pooled.bytes += bytes;
+        pooled.tables.push(table);
     }
 
-    /// Frees the memory that no memtable has wanted since the last call.
+    /// Frees the memory that no memtable has needed since the last call.
     pub(crate) fn free_unwanted(&self) {
-        let mut kept = self.kept.lock();
-        let chunks = kept.chunks_min;
-        let tables = kept.tables_min;
-        let mut unwanted: Vec<Chunk> = kept.chunks.drain(..chunks).collect();
-        unwanted.extend(kept.tables.drain(..tables));
-        kept.bytes -= unwanted.iter().map(|c| c.bytes() as u64).sum::<u64>();
-        (kept.chunks_min, kept.tables_min) = (kept.chunks.len(), kept.tables.len());
-        drop(kept);
+        let mut pooled = self.pooled.lock();
+        let chunks = pooled.chunks_min;
+        let tables = pooled.tables_min;
+        let mut unused: Vec<Chunk> = pooled.chunks.drain(..chunks).collect();
+        unused.extend(pooled.tables.drain(..tables));
+        pooled.bytes -= unused.iter().map(|c| c.bytes() as u64).sum::<u64>();
+        (pooled.chunks_min, pooled.tables_min) = (pooled.chunks.len(), pooled.tables.len());
+        drop(pooled);
         // Writers that need a chunk do not wait for this.
-        drop(unwanted);
+        drop(unused);
     }
 }
 
@@ -231,7 +230,7 @@ unsafe impl Send for Arena {}
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        self.pool.give(std::mem::take(&mut self.chunks));
+        self.pool.recycle(std::mem::take(&mut self.chunks));
     }
 }
 
@@ -257,12 +256,12 @@ mod tests {
     fn full_chunks_of_a_dropped_arena_serve_the_next_one() {
         let pool = pool(64 << 20);
         drop(filled(&pool, 8 << 20));
-        let kept = pool.bytes();
-        assert!((6 << 20..=8 << 20).contains(&kept), "{kept} bytes are kept");
+        let pooled = pool.bytes();
+        assert!((6 << 20..=8 << 20).contains(&pooled), "{pooled} bytes are kept");
         let next = filled(&pool, 8 << 20);
         assert!(pool.bytes() <= 1 << 20, "the next arena of the size took them");
         drop(next);
-        assert!(pool.bytes() >= kept);
+        assert!(pool.bytes() >= pooled);
     }
 
     #[test]
@@ -270,7 +269,7 @@ mod tests {
         let small = pool(3 << 20);
         drop([filled(&small, 8 << 20), filled(&small, 8 << 20)]);
         assert_eq!(small.bytes(), 3 << 20);
-        small.give_table(Chunk::zeroed(1 << 20));
+        small.recycle_table(Chunk::zeroed(1 << 20));
         assert_eq!(small.bytes(), 3 << 20);
         let none = pool(1000);
         drop(filled(&none, 8 << 20));
@@ -284,17 +283,17 @@ mod tests {
     fn memory_that_nothing_wants_is_freed_and_the_rest_stays() {
         let pool = pool(64 << 20);
         drop(filled(&pool, 16 << 20));
-        pool.give_table(Chunk::zeroed(1 << 20));
-        let kept = pool.bytes();
+        pool.recycle_table(Chunk::zeroed(1 << 20));
+        let pooled = pool.bytes();
         pool.free_unwanted();
-        assert_eq!(pool.bytes(), kept, "it has just come");
+        assert_eq!(pool.bytes(), pooled, "it has just come");
         drop(filled(&pool, 6 << 20));
         pool.free_unwanted();
         let left = pool.bytes();
         assert!((4 << 20..=6 << 20).contains(&left), "{left} bytes were wanted");
         let table = pool.take_table(1 << 20);
         assert_eq!(pool.bytes(), left, "the table is gone");
-        pool.give_table(table);
+        pool.recycle_table(table);
         pool.free_unwanted();
         assert_eq!(pool.bytes(), 1 << 20, "only the table was wanted");
         pool.free_unwanted();
@@ -308,7 +307,7 @@ mod tests {
         // SAFETY: the chunk has that many bytes.
         unsafe { table.memory().write_bytes(0xab, 1 << 20) };
         let memory = table.memory();
-        pool.give_table(table);
+        pool.recycle_table(table);
         assert_eq!(pool.bytes(), 1 << 20);
         let again = pool.take_table(1 << 20);
         assert_eq!((again.memory(), pool.bytes()), (memory, 0));

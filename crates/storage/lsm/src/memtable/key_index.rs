@@ -1,7 +1,7 @@
-//! A hash index that finds the newest node of a key in one step.
+//! A hash index over a memtable's skip list, which finds the newest node of a key in one step.
 //!
-//! A search of the list visits some twenty nodes, each a cache miss. Most reads ask the memtable
-//! first, and most of them find nothing there. The index answers both kinds with about one miss.
+//! A search of the list visits some twenty nodes, each a cache miss. Most reads check the memtable
+//! first, and most of them find nothing there. With the index, both outcomes cost about one miss.
 //!
 //! Invariants:
 //! * Open addressing with linear probing; at most half of the slots are taken, none is ever freed.
@@ -9,7 +9,7 @@
 //! * Tables only grow. A larger one is filled before it is published, with some nodes at every
 //!   insert, so that no single insert has to fill it. The smaller ones stay until the list is
 //!   dropped. A reader that still uses a smaller one misses only keys inserted after it loaded the
-//!   table, which its read point does not cover.
+//!   table, which are too new to be visible to it.
 #![allow(unsafe_code)]
 
 use std::ops::Deref;
@@ -47,7 +47,8 @@ pub(super) struct KeyIndex {
     current: AtomicUsize,
     /// The smallest table that takes the expected keys.
     expected: usize,
-    /// Memory of all tables. Every insert asks for it, and the tables take many cache lines.
+    /// Memory of all tables. Cached, because every insert needs it and the tables span many cache
+    /// lines.
     bytes: std::sync::atomic::AtomicUsize,
 }
 
@@ -69,7 +70,7 @@ impl Deref for Slots {
 /// Progress in filling the next table, kept by the list's one writer.
 #[derive(Default)]
 pub(super) struct Growth {
-    is_under_way: bool,
+    is_active: bool,
     /// The first node that may be missing in that table.
     rest: NodeId,
 }
@@ -120,14 +121,14 @@ impl KeyIndex {
     }
 
     /// Makes `node` the newest of its key, if it is; true if the key was not in the index. Only the
-    /// list's one writer may call this, and must call [`KeyIndex::make_room`] first.
+    /// list's one writer may call this, and must call [`KeyIndex::reserve`] first.
     ///
     /// # Safety
     /// `node` must be a node of the list this index belongs to.
     pub(super) unsafe fn put(&self, growth: &Growth, node: NodeRef<'_>) -> bool {
         let current = self.current.load(Sync::Relaxed);
         let Some(table) = self.table(current) else { return false };
-        if growth.is_under_way
+        if growth.is_active
             && let Some(next) = self.table(self.following(current))
         {
             // SAFETY: the caller's promise.
@@ -137,12 +138,12 @@ impl KeyIndex {
         unsafe { put_into(table, node, true) }
     }
 
-    /// Makes room for one more key than `keys`: begins a larger table early enough, and fills a
-    /// part of it. The list has `nodes` nodes, of which `first` is the first.
+    /// Reserves capacity for one more key than `keys`: begins a larger table early enough, and
+    /// fills a part of it. The list has `nodes` nodes, of which `first` is the first.
     ///
     /// # Safety
     /// `first` must be a node of the list this index belongs to.
-    pub(super) unsafe fn make_room(
+    pub(super) unsafe fn reserve(
         &self,
         growth: &mut Growth,
         (keys, nodes): (usize, usize),
@@ -156,8 +157,8 @@ impl KeyIndex {
         }
         let following = self.following(current);
         let Some(next) = self.table(following) else { return };
-        if !growth.is_under_way {
-            *growth = Growth { is_under_way: true, rest: NodeId::of(first) };
+        if !growth.is_active {
+            *growth = Growth { is_active: true, rest: NodeId::of(first) };
         }
         // There are so many versions of so few keys that the rest must be copied at once.
         let is_full = keys >= slots(current) / 2;
@@ -194,7 +195,7 @@ impl Drop for KeyIndex {
     fn drop(&mut self) {
         for table in self.tables.iter_mut().filter_map(OnceLock::take) {
             if table.0.bytes() >= POOLED_BYTES_MIN {
-                self.pool.give_table(table.0);
+                self.pool.recycle_table(table.0);
             }
         }
     }

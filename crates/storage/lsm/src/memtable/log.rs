@@ -1,4 +1,4 @@
-//! The nodes of a list in the order they were inserted.
+//! The nodes of a memtable's skip list in insertion order, for reading changes by sequence number.
 //!
 //! The log is stored in pieces: growing one long vector would copy megabytes while a writer waits.
 //!

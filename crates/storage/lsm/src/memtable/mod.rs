@@ -1,5 +1,9 @@
-//! The memtable: batches that were applied and are not in tables yet. It has one skip list per
-//! family, and the family's range tombstones.
+//! The memtable: batches that were applied and are not in tables yet. For each *family* (column
+//! family) it has one skip list and the range tombstones.
+//!
+//! A memtable is *sealed* when it becomes immutable. Its *read point* is the revision and log index
+//! of its last batch. Its *gate* is the position up to which the journal (the write-ahead log) must
+//! be durable before it is flushed. The *watermark* is the oldest revision that must stay readable.
 //!
 //! Owns: insertion of batches, the read point and gate of its content, its share of the budget.
 //! Must never know: files, when it is flushed.
@@ -27,7 +31,7 @@ pub(crate) use node::Entry;
 use ranges::Ranges;
 pub(crate) use skiplist::{Cursor, Logged, SkipList};
 use tombstones::Tombstones;
-use weights::Doubts;
+use weights::CountObstacles;
 
 use crate::early::FULL_WEIGHT;
 use crate::replay::Lookups;
@@ -55,21 +59,21 @@ const RANGE_DELETIONS: u64 = 64;
 /// A count of deletions of one kind.
 #[derive(Default)]
 struct Deletions {
-    many: AtomicU64,
+    amount: AtomicU64,
     /// The newest revision when the last of them was inserted.
     newest: AtomicU64,
 }
 
 impl Deletions {
-    fn count(&self, many: u64, point: ReadPoint) {
-        self.many.fetch_add(many, Ordering::Relaxed);
+    fn count(&self, amount: u64, point: ReadPoint) {
+        self.amount.fetch_add(amount, Ordering::Relaxed);
         self.newest.store(point.revision.0, Ordering::Relaxed);
     }
 
     /// Returns their number if none is above `watermark`, else 0.
     fn reached(&self, watermark: u64) -> u64 {
         let is_reached = self.newest.load(Ordering::Relaxed) <= watermark;
-        if is_reached { self.many.load(Ordering::Relaxed) } else { 0 }
+        if is_reached { self.amount.load(Ordering::Relaxed) } else { 0 }
     }
 }
 
@@ -81,17 +85,17 @@ pub(crate) struct Seal {
     pub(crate) gate: u64,
 }
 
-/// Operations whose index slots and places in the list are prefetched before the first of them is
-/// inserted: each has cache misses of its own, and so the misses overlap.
+/// Operations whose index slots and list positions are prefetched before the first of them is
+/// inserted, so that their cache misses overlap.
 const HASHES_AHEAD: usize = skiplist::SEARCHES_MAX;
 
-/// Log entries between two looks up to which a memtable counts as quiet.
+/// Maximum number of log entries between two checks for which a memtable counts as quiet.
 const QUIET_ENTRIES: u64 = 50;
 
-/// Answered reads from which a memtable counts as read from.
+/// Number of hits from which a memtable counts as read.
 const HITS_READ: u64 = 32;
 
-/// Reads that a memtable answered, up to [`HITS_READ`]. Readers on all cores write here at first,
+/// Reads that a memtable has served, up to [`HITS_READ`]. Readers on all cores write here at first,
 /// so nothing else may share these cache lines.
 #[derive(Default)]
 #[repr(align(128))]
@@ -121,10 +125,10 @@ pub(crate) struct Memtable {
     tombstones: Tombstones,
     lookups: Lookups,
     hits: Hits,
-    doubts: Doubts,
+    count_obstacles: CountObstacles,
     seal: Mutex<Seal>,
     /// The last log entry at the last call of [`Memtable::is_quiet`].
-    looked_at: AtomicU64,
+    last_checked_index: AtomicU64,
     /// See [`Memtable::weight`].
     weight: AtomicU64,
     charged: Mutex<u64>,
@@ -149,9 +153,9 @@ impl Memtable {
             tombstones: Tombstones::after(before),
             lookups: Lookups::default(),
             hits: Hits::default(),
-            doubts: Doubts::default(),
+            count_obstacles: CountObstacles::default(),
             seal: Mutex::new(seal),
-            looked_at: AtomicU64::new(0),
+            last_checked_index: AtomicU64::new(0),
             weight: AtomicU64::new(FULL_WEIGHT),
             charged: Mutex::new(0),
             shared,
@@ -179,11 +183,11 @@ impl Memtable {
             let mut writer = list.writer();
             // The other families are written at a few places, which the list remembers.
             if family.keeps_versions() {
-                writer.prefetch_places(now.iter().map(|o| (&o.key[..], o.seq)));
+                writer.prefetch_positions(now.iter().map(|o| (&o.key[..], o.seq)));
             }
             for (o, hash) in now.iter().zip(hashes) {
                 if family.keeps_versions() && o.existed.is_none() {
-                    self.doubts.note_unweighted();
+                    self.count_obstacles.note_unweighted();
                 }
                 let value = o.value.as_ref();
                 let is_twice = writer.insert(&o.key, hash, o.seq, o.ordinal, value, o.existed);
@@ -205,10 +209,10 @@ impl Memtable {
 
     fn count_deletions(&self, batch: &Batch, point: ReadPoint) {
         let single = batch.operations().iter().filter(|o| o.value.is_none());
-        let many = single.clone().count() as u64;
-        let many = many + RANGE_DELETIONS * batch.range_tombstones().len() as u64;
-        if many >= BULK_MIN {
-            self.bulk_deletions.count(many, point);
+        let amount = single.clone().count() as u64;
+        let amount = amount + RANGE_DELETIONS * batch.range_tombstones().len() as u64;
+        if amount >= BULK_MIN {
+            self.bulk_deletions.count(amount, point);
         }
         let of_data = single.filter(|o| o.family.keeps_versions()).count() as u64;
         if of_data > 0 {
@@ -246,16 +250,16 @@ impl Memtable {
         Family::ALL.iter().any(is_full)
     }
 
-    /// Whether it holds so many deletions, none above `watermark`, that it should be sealed to free
-    /// the space they give back; `record_bytes` returns the average length of a record.
+    /// Whether it holds so many deletions, none above `watermark`, that it should be sealed to
+    /// reclaim the deleted data; `record_bytes` returns the average length of a record.
     pub(crate) fn is_worth_reclaiming(
         &self,
         watermark: u64,
         record_bytes: impl FnOnce() -> u64,
     ) -> bool {
-        let many = self.deletions.reached(watermark);
-        many.max(self.bulk_deletions.reached(watermark)) >= DELETIONS_MIN
-            || (many > 0 && many.saturating_mul(record_bytes()) >= DELETED_BYTES_MIN)
+        let amount = self.deletions.reached(watermark);
+        amount.max(self.bulk_deletions.reached(watermark)) >= DELETIONS_MIN
+            || (amount > 0 && amount.saturating_mul(record_bytes()) >= DELETED_BYTES_MIN)
     }
 
     /// Returns the newest range tombstone over `key` with at most this sequence number.
@@ -325,8 +329,8 @@ impl Memtable {
         self.hits.count();
     }
 
-    /// Whether reads have found data here, which does not happen while it is only loaded, or while
-    /// the row cache answers.
+    /// Whether reads have found data here, which does not happen during a bulk load, or while the
+    /// row cache serves all reads.
     pub(crate) fn is_read(&self) -> bool {
         self.hits.0.load(Ordering::Relaxed) >= HITS_READ
     }
@@ -343,7 +347,7 @@ impl Memtable {
     /// Whether hardly anything was written since the last call, or the start of the log.
     pub(crate) fn is_quiet(&self) -> bool {
         let last = self.seal().point.index.0;
-        let before = self.looked_at.swap(last, Ordering::Relaxed);
+        let before = self.last_checked_index.swap(last, Ordering::Relaxed);
         last.saturating_sub(before) <= QUIET_ENTRIES
     }
 

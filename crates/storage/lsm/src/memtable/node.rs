@@ -1,4 +1,4 @@
-//! Nodes of a skip list: their layout in the arena, and links between them.
+//! The nodes of a memtable's skip list: their layout in the arena, and the links between them.
 //!
 //! Invariants:
 //! * A node is fully written before a link to it is stored with `Release`; readers follow links
@@ -35,7 +35,7 @@ use crate::memtable::arena::{ALIGN, Arena, ChunkPool};
 use crate::prefetch::prefetch;
 use crate::table::weight;
 
-/// Length of a line of the processor's cache.
+/// Length of a line of the CPU cache.
 const LINE_BYTES: usize = 64;
 
 const KIND_TOMBSTONE: u8 = 0;
@@ -66,7 +66,7 @@ pub(crate) struct Entry<'a> {
     pub(crate) seq: u64,
     pub(crate) ordinal: u32,
     pub(crate) value: Value<'a>,
-    /// Whether the key was live before; false if the writer has not said so.
+    /// Whether the key had a value before this entry; false if the writer did not specify it.
     pub(crate) existed: bool,
 }
 
@@ -303,7 +303,7 @@ pub(super) struct Prefix {
 
 impl Prefix {
     /// Creates the prefix for a list in which most keys will begin with `common`.
-    pub(super) fn behind(common: &[u8]) -> Self {
+    pub(super) fn after(common: &[u8]) -> Self {
         Self { common: common.into() }
     }
 

@@ -1,8 +1,8 @@
-//! The range tombstones of a memtable.
+//! The range tombstones of a memtable: deletions of whole key intervals.
 //!
 //! There are few of them, and usually none: then a read costs one load. Readers of the newest state
-//! use a list of pieces that is replaced as a whole. Readers of an older state are rare; they
-//! search the log of inserted tombstones.
+//! use a list of non-overlapping fragments (*pieces*) that is replaced as a whole. Readers of an
+//! older state are rare; they search the log of inserted tombstones.
 //!
 //! Invariants:
 //! * Only the engine's one writer inserts.
@@ -73,8 +73,7 @@ impl Ranges {
         log.iter().filter(covers).map(RangeTombstone::stamp).max()
     }
 
-    /// Returns the newest over every key, cut into pieces; enough for a family that keeps
-    /// no versions.
+    /// Returns the newest over every key, as fragments; enough for a family that keeps no versions.
     pub(super) fn latest(&self) -> Vec<RangeTombstone> {
         self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.pieces().to_vec())
     }
@@ -88,7 +87,7 @@ impl Ranges {
         self.log.lock().iter().filter(is_wanted).cloned().collect()
     }
 
-    /// Returns the tombstones that readers at `seq_max` need, cut or not.
+    /// Returns the tombstones that readers at `seq_max` need, fragmented or not.
     pub(super) fn visible(&self, seq_max: u64) -> Vec<RangeTombstone> {
         let latest = self.latest();
         if latest.iter().all(|piece| piece.seq <= seq_max) {

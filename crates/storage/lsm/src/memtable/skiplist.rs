@@ -1,13 +1,16 @@
-//! A skip list on an arena: one writer, many readers, nothing ever removed.
+//! The memtable's skip list, on an arena: one writer, many readers, nothing ever removed.
+//!
+//! A hash index serves point reads. Inserts start from a *finger*, the position of an earlier
+//! insert of a similar key, which usually saves the search from the top.
 //!
 //! Owns: order of the nodes, their publication to readers.
-//! Must never know: families, read points, files.
+//! Must never know: column families, which entries are visible, files.
 //! Invariants:
 //! * Nodes are sorted by key ascending, then sequence number descending, then newest insert first.
 //! * Memory of a node is freed only when the list is dropped; cursors own the list.
 //! * Only the holder of the writer's mutex stores links or creates nodes.
 //!
-//! Measured beside crossbeam's skip list (200,000 keys of 20 bytes, one thread): inserts in order
+//! Compared with crossbeam's skip list (200,000 keys of 20 bytes, one thread): inserts in order
 //! take a fifth of its time, in random order two thirds; searches take the same.
 //! Source: LevelDB's and Pebble's arena skip lists.
 #![allow(unsafe_code)]
@@ -29,9 +32,9 @@ const HEIGHT_MAX: usize = 12;
 const FINGERS_LOG2: u32 = 7;
 /// A list has one finger until it holds this many nodes: all of them take 13 KB.
 const FINGERS_FROM_NODES: usize = 2_048;
-/// The most keys whose places are looked for at once.
+/// Maximum number of keys whose positions are searched at once.
 pub(super) const SEARCHES_MAX: usize = 32;
-/// Nodes from which on a list is unlikely to be in the processor's cache, which the lists of all
+/// Nodes from which on a list is unlikely to be in the CPU cache, which the lists of all
 /// ranges share.
 const COLD_FROM_NODES: usize = 256;
 /// Cache lines that hold what a search reads of a node, and a whole record of usual length.
@@ -53,8 +56,8 @@ pub(crate) struct SkipList {
     inner: Mutex<Inner>,
 }
 
-/// The place where a node of some kind was inserted last: its predecessor at every level, none
-/// for the head. The higher the level, the earlier the predecessor. Other nodes may have been
+/// The position at which a node of some kind was last inserted: its predecessor at every level,
+/// none for the head. The higher the level, the earlier the predecessor. Other nodes may have been
 /// inserted since.
 #[derive(Clone, Default)]
 struct Finger {
@@ -65,7 +68,7 @@ struct Finger {
 
 /// Returns the tag that chooses the finger for an insert. Keys of one length that begin alike have
 /// equal tags, separately for puts and deletions: such records are often inserted next to each
-/// other. Client sessions, for example, grow at many places in turn.
+/// other. The records of client sessions, for example, are appended at many positions in rotation.
 fn finger_tag(target: &Target<'_>, is_tombstone: bool) -> u64 {
     const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
     let shape = (target.key.len() as u64) << 1 | u64::from(is_tombstone);
@@ -76,7 +79,7 @@ fn finger_tag(target: &Target<'_>, is_tombstone: bool) -> u64 {
 struct Inner {
     nodes: Nodes,
     random: u64,
-    /// The places of earlier inserts: the next node often belongs right after one of them.
+    /// The positions of earlier inserts: the next node often belongs right after one of them.
     fingers: Vec<Finger>,
     /// The finger of the last insert.
     last: usize,
@@ -90,7 +93,7 @@ impl SkipList {
     /// Creates an empty list that expects to become like `before`.
     pub(crate) fn new(pool: Arc<ChunkPool>, before: Option<&Self>) -> Self {
         let keys_expected = before.map_or(0, Self::keys);
-        let prefix = before.map_or_else(Prefix::default, |b| Prefix::behind(b.common_bytes()));
+        let prefix = before.map_or_else(Prefix::default, |b| Prefix::after(b.common_bytes()));
         let inner = Inner {
             nodes: Nodes::new(pool.clone()),
             random: 0x9e37_79b9_7f4a_7c15,
@@ -133,7 +136,7 @@ impl SkipList {
         let (first, last) =
             (first.map_or(&[][..], NodeRef::key), last.map_or(&[][..], NodeRef::key));
         let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        // With a single key, the common prefix cannot be told from the rest of the key.
+        // With a single key, the common prefix cannot be distinguished from the rest of the key.
         if self.keys() < 2 { &[] } else { &first[..shared] }
     }
 
@@ -239,7 +242,7 @@ pub(crate) struct Writer<'a> {
     inner: MutexGuard<'a, Inner>,
 }
 
-/// A search that is carried out step by step, in turns with others.
+/// A search that is carried out step by step, interleaved with others.
 struct Search<'a> {
     target: Target<'a>,
     /// The last node known to be before the target, none for the head.
@@ -249,7 +252,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Passes one node or goes down one level, and prefetches the node of the next step. Returns
-    /// false once the place of the target is found.
+    /// false once the position of the target is found.
     #[inline]
     fn step(&mut self, list: &'a SkipList) -> bool {
         let next = list.link(self.before, self.level).load();
@@ -266,12 +269,15 @@ impl<'a> Search<'a> {
 }
 
 impl Writer<'_> {
-    /// Brings the nodes into the processor's cache that inserts of these keys and sequence numbers
-    /// will pass; looks at no more than [`SEARCHES_MAX`] of them, and changes nothing.
+    /// Prefetches the nodes that inserts of these keys and sequence numbers will pass. Handles at
+    /// most [`SEARCHES_MAX`] keys, and changes nothing.
     ///
-    /// A search waits for memory at almost every node, and cannot know the next node before. Many
-    /// searches that take their steps in turns wait at the same time.
-    pub(crate) fn prefetch_places<'k>(&self, keys: impl ExactSizeIterator<Item = (&'k [u8], u64)>) {
+    /// A search has a cache miss at almost every node, and cannot know the next node beforehand.
+    /// Interleaving many searches makes their misses overlap.
+    pub(crate) fn prefetch_positions<'k>(
+        &self,
+        keys: impl ExactSizeIterator<Item = (&'k [u8], u64)>,
+    ) {
         let list = self.list;
         if keys.len() < 2 || self.inner.log.len() < COLD_FROM_NODES {
             return;
@@ -291,7 +297,8 @@ impl Writer<'_> {
     }
 
     /// Inserts an entry; of equal key and sequence number the newest comes first. `hash` is the
-    /// hash of the key. The entry has a weight only if it is known whether the key `existed`.
+    /// hash of the key. The entry contributes to key counts only if it is known whether the key
+    /// `existed`.
     ///
     /// Returns whether an entry of the same key and sequence number existed.
     pub(crate) fn insert(
@@ -347,13 +354,13 @@ impl Writer<'_> {
         is_duplicate
     }
 
-    /// Makes room in the index for one more key.
+    /// Reserves capacity in the index for one more key.
     fn reserve(&mut self) {
         let list = self.list;
         let first = list.head[0].load();
-        let held = (list.keys(), self.inner.log.len());
+        let counts = (list.keys(), self.inner.log.len());
         // SAFETY: it is a node of the list the index belongs to.
-        unsafe { list.index.make_room(&mut self.inner.growth, held, first) };
+        unsafe { list.index.reserve(&mut self.inner.growth, counts, first) };
     }
 
     /// Makes `last` a finger whose splice holds the predecessors of `target` below `height`.
@@ -483,7 +490,7 @@ impl Cursor {
         let target = before.map(|(key, seq)| list.target(key, seq));
         let node = NodeId::of(list.seek_before(target.as_ref()));
         let mut cursor = Self { list, node };
-        cursor.settle();
+        cursor.move_to_newest_duplicate();
         cursor
     }
 
@@ -525,11 +532,11 @@ impl Cursor {
         let Some(node) = self.node() else { return };
         let target = self.list.target(node.key(), node.seq());
         self.node = NodeId::of(self.list.seek_before(Some(&target)));
-        self.settle();
+        self.move_to_newest_duplicate();
     }
 
     /// Moves from the oldest of equal entries, where a backward search ends, to the newest.
-    fn settle(&mut self) {
+    fn move_to_newest_duplicate(&mut self) {
         if !self.list.has_duplicates.load(Sync::Relaxed) {
             return;
         }

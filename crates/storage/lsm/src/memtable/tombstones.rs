@@ -1,25 +1,27 @@
-//! The cost of a memtable's tombstones for scans, which can skip only those of tables.
+//! Tracks what a memtable's tombstones cost scans. Scans can skip runs of deleted keys (*gaps*)
+//! only in tables, so a memtable with many tombstones is flushed early.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::memtable::{BULK_MIN, DELETIONS_MIN, Memtable};
 use crate::types::{Batch, Family};
 
-/// The tombstones of a memtable that may be in the way of scans.
+/// Counts of the tombstones of a memtable that scans may have to step over.
 pub(super) struct Tombstones {
     written: AtomicU64,
-    /// The number of them that makes a quiet memtable worth a flush.
-    many: u64,
+    /// The number of tombstones that makes an idle memtable worth a flush.
+    flush_threshold: u64,
     steps: AtomicU64,
 }
 
 impl Tombstones {
-    /// The last few deletions of a large number count as many: if they are scattered, their keys
-    /// cut the gap of all others into short pieces.
+    /// Creates the counters of the memtable that follows `before`. After a mass deletion, a few
+    /// more tombstones justify a flush: if they are scattered, their keys break up the gap of all
+    /// others.
     pub(super) fn after(before: Option<&Memtable>) -> Self {
         let before = before.map_or(0, |before| before.tombstones.written.load(Ordering::Relaxed));
-        let many = if before >= DELETIONS_MIN { BULK_MIN } else { DELETIONS_MIN };
-        Self { written: AtomicU64::new(0), many, steps: AtomicU64::new(0) }
+        let flush_threshold = if before >= DELETIONS_MIN { BULK_MIN } else { DELETIONS_MIN };
+        Self { written: AtomicU64::new(0), flush_threshold, steps: AtomicU64::new(0) }
     }
 
     /// Counts those of a batch, in the families that clients can list.
@@ -36,7 +38,7 @@ impl Tombstones {
 impl Memtable {
     /// Whether it has so many tombstones that it should be flushed once it is quiet.
     pub(crate) fn has_many_tombstones(&self) -> bool {
-        self.tombstones.written.load(Ordering::Relaxed) >= self.tombstones.many
+        self.tombstones.written.load(Ordering::Relaxed) >= self.tombstones.flush_threshold
     }
 
     /// Returns how often scans have stepped over one of its tombstones.

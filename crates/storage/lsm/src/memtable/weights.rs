@@ -1,4 +1,9 @@
-//! A memtable's part of a count: the sum of the weights of its data (`table/sum.rs`).
+//! A memtable's contribution to a count of keys.
+//!
+//! A record has the *weight* +1 if it creates its key, −1 if it deletes it, and 0 otherwise. The
+//! weights of all memtables and tables add up to the number of live keys (`table/sum.rs`). That
+//! fails if a record has no weight, or if a key is *foreign*: outside the range's span since a
+//! split.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,19 +11,19 @@ use crate::memtable::Memtable;
 use crate::read::{Direction, KeyRange};
 use crate::types::{Batch, Family};
 
-/// A step along the list costs about as much as this many along the log, whose nodes are
-/// prefetched.
+/// A step along the skip list costs about as much as this many along the insertion log, whose nodes
+/// are prefetched.
 const STEP_COST: usize = 8;
 
 /// The reasons why the weights of a memtable may not add up to its keys. They are set before the
 /// read point that they concern is published.
 #[derive(Default)]
-pub(super) struct Doubts {
+pub(super) struct CountObstacles {
     has_unweighted: AtomicBool,
     has_foreign: AtomicBool,
 }
 
-impl Doubts {
+impl CountObstacles {
     pub(super) fn note_unweighted(&self) {
         self.has_unweighted.store(true, Ordering::Relaxed);
     }
@@ -27,13 +32,13 @@ impl Doubts {
 impl Memtable {
     /// Whether all its changes of data have a weight.
     pub(crate) fn has_weights(&self) -> bool {
-        !self.doubts.has_unweighted.load(Ordering::Relaxed)
+        !self.count_obstacles.has_unweighted.load(Ordering::Relaxed)
             && self.ranges[Family::Data.index()].is_empty()
     }
 
     /// Whether [`Memtable::sum`] may be part of a count.
     pub(crate) fn can_count(&self) -> bool {
-        self.has_weights() && !self.doubts.has_foreign.load(Ordering::Relaxed)
+        self.has_weights() && !self.count_obstacles.has_foreign.load(Ordering::Relaxed)
     }
 
     /// Notes whether it holds a data key outside a new span. Cost: a walk over all its data.
@@ -42,13 +47,13 @@ impl Memtable {
         while cursor.entry().is_some_and(|entry| owns(entry.key)) {
             cursor.next();
         }
-        self.doubts.has_foreign.fetch_or(cursor.entry().is_some(), Ordering::Relaxed);
+        self.count_obstacles.has_foreign.fetch_or(cursor.entry().is_some(), Ordering::Relaxed);
     }
 
     /// Notes whether a batch that was inserted has a data key outside the span.
     pub(crate) fn note_batch(&self, batch: &Batch, owns: &dyn Fn(&[u8]) -> bool) {
         let mut data = batch.operations().iter().filter(|o| o.family == Family::Data);
-        self.doubts.has_foreign.fetch_or(data.any(|o| !owns(&o.key)), Ordering::Relaxed);
+        self.count_obstacles.has_foreign.fetch_or(data.any(|o| !owns(&o.key)), Ordering::Relaxed);
     }
 
     /// Returns the sum of the weights of the data in `range` up to `seq_max`.

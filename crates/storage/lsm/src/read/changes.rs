@@ -1,4 +1,5 @@
-//! Changes of the data family in the order they were made, in bounded memory.
+//! Collects the changes of client data between two revisions, in the order they were made and in
+//! bounded memory. Watches that catch up read these.
 
 use std::collections::BTreeMap;
 
@@ -29,18 +30,18 @@ pub(crate) fn collect_changes(
     bytes_max: usize,
     count_max: usize,
 ) -> Result<Changes> {
-    let mut kept = Kept { upto: upto.0, count_max, ..Kept::default() };
+    let mut collected = Collected { upto: upto.0, count_max, ..Collected::default() };
     // Oldest source first: once memory is full, newer revisions are skipped without a copy.
     for mut source in sources.into_iter().rev() {
         while source.is_valid() {
-            if source.seq() > since.0 && source.seq() <= kept.upto {
-                kept.add(&source, bytes_max)?;
+            if source.seq() > since.0 && source.seq() <= collected.upto {
+                collected.add(&source, bytes_max)?;
             }
             source.advance()?;
         }
     }
     let mut changes = Vec::new();
-    for mut revision in kept.revisions.into_values() {
+    for mut revision in collected.revisions.into_values() {
         revision.sort_unstable_by(|a, b| (a.ordinal, &a.key).cmp(&(b.ordinal, &b.key)));
         revision.dedup_by(|a, b| (a.ordinal, &a.key) == (b.ordinal, &b.key));
         // Only the first revision can exceed `bytes_max`, so it is not copied.
@@ -50,8 +51,8 @@ pub(crate) fn collect_changes(
             changes.append(&mut revision);
         }
     }
-    let range_deletions = join(ranges, kept.upto);
-    Ok(Changes { changes, range_deletions, complete_to: Revision(kept.upto) })
+    let range_deletions = join(ranges, collected.upto);
+    Ok(Changes { changes, range_deletions, complete_to: Revision(collected.upto) })
 }
 
 /// Joins pieces of range tombstones, as tables store them, into deletions of revisions up
@@ -59,23 +60,23 @@ pub(crate) fn collect_changes(
 fn join(mut pieces: Vec<RangeTombstone>, upto: u64) -> Vec<RangeDeletion> {
     pieces.retain(|piece| piece.seq <= upto);
     pieces.sort_unstable_by(|a, b| (a.stamp(), &a.start).cmp(&(b.stamp(), &b.start)));
-    let mut whole: Vec<RangeDeletion> = Vec::with_capacity(pieces.len());
+    let mut joined: Vec<RangeDeletion> = Vec::with_capacity(pieces.len());
     for RangeTombstone { start, end, seq, ordinal } in pieces {
         let revision = Revision(seq);
-        match whole.last_mut() {
+        match joined.last_mut() {
             Some(last)
                 if (last.revision, last.ordinal) == (revision, ordinal) && last.end >= start =>
             {
                 last.end = end.max(last.end.clone());
             }
-            _ => whole.push(RangeDeletion { revision, ordinal, start, end }),
+            _ => joined.push(RangeDeletion { revision, ordinal, start, end }),
         }
     }
-    whole
+    joined
 }
 
 #[derive(Default)]
-struct Kept {
+struct Collected {
     /// The changes of each revision, in the order in which they were found.
     revisions: BTreeMap<u64, Vec<Change>>,
     bytes: usize,
@@ -83,7 +84,7 @@ struct Kept {
     count_max: usize,
 }
 
-impl Kept {
+impl Collected {
     fn add(&mut self, source: &Source, bytes_max: usize) -> Result<()> {
         let key = Bytes::copy_from_slice(source.key());
         let value = owned_value(source)?;
@@ -92,12 +93,12 @@ impl Kept {
         let ordinal = source.ordinal();
         let change = Change { revision: Revision(revision), ordinal, key, value };
         self.revisions.entry(revision).or_insert_with(|| Vec::with_capacity(1)).push(change);
-        while self.bytes > bytes_max && self.give_up_newest() {}
+        while self.bytes > bytes_max && self.drop_newest() {}
         Ok(())
     }
 
     /// Drops all changes of the newest revision held; false if it must be kept.
-    fn give_up_newest(&mut self) -> bool {
+    fn drop_newest(&mut self) -> bool {
         if self.revisions.len() < 2
             && self.revisions.values().all(|only| only.len() <= self.count_max)
         {

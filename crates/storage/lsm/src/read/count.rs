@@ -1,13 +1,16 @@
-//! The number of live data keys in an interval, from the weights of records (`table/sum.rs`).
+//! Counts the live keys of an interval without scanning them.
+//!
+//! Each record has a *weight*: +1 if it creates its key, −1 if it deletes it, else 0. Tables store
+//! the sums of their blocks (`table/sum.rs`), so the count is a sum over memtables and tables.
 
 use crate::error::Result;
-use crate::read::scan::{IsWanted, KeyRange, Passed};
+use crate::read::scan::{IsWanted, KeyRange, ReadProgress};
 use crate::table::{Table, Tally};
 use crate::tree::TreeState;
 use crate::types::Family;
 
 /// Returns the number of keys of `range` that are live at `seq_max`; `None` if the weights do not
-/// add up to it. `span_epoch` is that of the tree's span.
+/// add up to it. `span_epoch` increases with each split of the range.
 pub(crate) fn count_keys(
     state: &TreeState,
     range: &KeyRange,
@@ -20,7 +23,7 @@ pub(crate) fn count_keys(
     }
     let is_touched = |table: &&Table| table.family(Family::Data).is_some_and(|f| range.touches(f));
     let tables = || state.version.tables().map(AsRef::as_ref).filter(is_touched);
-    // Range tombstones have no weight, and foreign keys are dropped table by table.
+    // Range tombstones have no weight, and keys that left in a split are dropped table by table.
     let is_known = state.memtables().all(|memtable| memtable.can_count())
         && !state.version.hides_data_ranges()
         && tables().all(|table| table.has_sums() && table.properties().span_epoch == span_epoch);
@@ -28,7 +31,7 @@ pub(crate) fn count_keys(
         return Ok(None);
     }
     let mut keys: i64 = state.memtables().map(|memtable| memtable.sum(range, seq_max)).sum();
-    let mut passed = Passed { records: 0, is_wanted };
+    let mut passed = ReadProgress { records: 0, is_wanted };
     let mut tally = Tally { range, seq_max, passed: &mut passed };
     for table in tables() {
         keys += tally.table(table)?;

@@ -1,4 +1,6 @@
-//! The records of a list: a scan whose sources may be outlines (`table/outline.rs`).
+//! Produces the records of a *list*: a scan that reads the outlines of tables where it can. An
+//! *outline* has the newest record of each key without its value (`table/outline.rs`), so the value
+//! comes from the row cache or from a separate lookup.
 
 use std::sync::Arc;
 

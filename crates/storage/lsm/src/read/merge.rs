@@ -1,4 +1,4 @@
-//! Merges many sorted streams into one.
+//! The merging iterator: combines the sorted streams of memtables and tables into one.
 
 use std::cmp::Ordering;
 
@@ -20,15 +20,15 @@ pub(crate) struct Merge {
     /// Newest first.
     sources: Vec<Source>,
     /// The sources that have a current record, the one with the next record last.
-    order: Vec<Place>,
+    order: Vec<Slot>,
     direction: Direction,
 }
 
-/// The place of a source in the order.
+/// An item of the sorted list of sources.
 #[derive(Clone, Copy)]
-struct Place {
+struct Slot {
     number: u32,
-    /// Whether the source at the place before this one has the same key.
+    /// Whether the preceding source in the list has the same key.
     is_tied: bool,
 }
 
@@ -49,14 +49,14 @@ impl Merge {
     /// Moves past the record at the head.
     #[inline]
     pub(crate) fn advance(&mut self) -> Result<()> {
-        let Some(place) = self.order.last() else { return Ok(()) };
-        let Some(source) = self.sources.get_mut(place.number as usize) else { return Ok(()) };
+        let Some(slot) = self.order.last() else { return Ok(()) };
+        let Some(source) = self.sources.get_mut(slot.number as usize) else { return Ok(()) };
         source.advance()?;
         if !source.is_valid() {
             self.order.pop();
             return Ok(());
         }
-        self.sink(self.order.len() - 1);
+        self.sift(self.order.len() - 1);
         Ok(())
     }
 
@@ -66,14 +66,14 @@ impl Merge {
     /// The oldest source moves first. If they have the next key in common too, they then keep their
     /// order, whereas one by one each would have to pass all others.
     pub(crate) fn pass_key(&mut self, key: &mut Vec<u8>) -> Result<usize> {
-        let first = self.order.iter().rposition(|place| !place.is_tied).unwrap_or(0);
+        let first = self.order.iter().rposition(|slot| !slot.is_tied).unwrap_or(0);
         let end = self.order.len();
         let mut sorted = first;
         for at in first..end {
-            let place = self.order[at];
-            if self.sources[place.number as usize].pass_key(key)? {
-                self.order[sorted] = place;
-                self.sink(sorted);
+            let slot = self.order[at];
+            if self.sources[slot.number as usize].pass_key(key)? {
+                self.order[sorted] = slot;
+                self.sift(sorted);
                 sorted += 1;
             }
         }
@@ -83,7 +83,7 @@ impl Merge {
 
     /// Whether the record at the head is from the newest source.
     pub(crate) fn is_head_newest(&self) -> bool {
-        self.order.last().is_some_and(|place| place.number == 0)
+        self.order.last().is_some_and(|slot| slot.number == 0)
     }
 
     /// Moves past the keys that the merge meets [before](Direction::is_before) `edge`.
@@ -91,8 +91,9 @@ impl Merge {
         self.skip_from(0, edge)
     }
 
-    /// If the head is in a gap of its table, moves that source and all older ones past the gap, and
-    /// returns its number of keys. Newer sources may have live keys there, and stay where they are.
+    /// If the head is in a gap (a run of deleted keys) of its table, moves that source and all
+    /// older ones past the gap, and returns its number of keys. Newer sources may have live keys
+    /// there, and stay where they are.
     pub(crate) fn skip_gap(
         &mut self,
         family: Family,
@@ -101,9 +102,9 @@ impl Merge {
     ) -> Result<Option<u64>> {
         let gap = self.head().and_then(|head| head.table()?.gap(family, seq_max));
         let gap = gap.filter(|gap| gap.version_min <= version);
-        let (Some(gap), Some(place)) = (gap, self.order.last()) else { return Ok(None) };
+        let (Some(gap), Some(slot)) = (gap, self.order.last()) else { return Ok(None) };
         let edge = if self.direction == Direction::Forward { &gap.end } else { &gap.start };
-        let (first, edge, keys) = (place.number as usize, edge.clone(), gap.keys);
+        let (first, edge, keys) = (slot.number as usize, edge.clone(), gap.keys);
         self.skip_from(first, &edge)?;
         Ok(Some(keys))
     }
@@ -119,15 +120,15 @@ impl Merge {
         // Oldest first, so that sources with the same key arrive in their order.
         for number in (0..self.sources.len() as u32).rev() {
             if self.sources[number as usize].is_valid() {
-                self.order.push(Place { number, is_tied: false });
-                self.sink(self.order.len() - 1);
+                self.order.push(Slot { number, is_tied: false });
+                self.sift(self.order.len() - 1);
             }
         }
     }
 
-    /// Moves the source `at` this place in `order` to its place among those before it.
+    /// Moves the source at index `at` of `order` to its sorted position among those before it.
     #[inline(always)]
-    fn sink(&mut self, mut at: usize) {
+    fn sift(&mut self, mut at: usize) {
         let number = self.order[at].number;
         let one = &self.sources[number as usize];
         let mut is_tied = false;
@@ -146,7 +147,7 @@ impl Merge {
             self.order[at] = before;
             (at, was_tied) = (at - 1, Some(keys.is_eq()));
         }
-        self.order[at] = Place { number, is_tied };
+        self.order[at] = Slot { number, is_tied };
         if let Some(was_tied) = was_tied {
             self.order[at + 1].is_tied = was_tied;
         }

@@ -18,7 +18,7 @@ pub(crate) use merge::Merge;
 pub(crate) use multi::get_many;
 pub(crate) use sample::sample_keys;
 pub use scan::{IsWanted, Scan};
-pub(crate) use scan::{KeyRange, Passed};
+pub(crate) use scan::{KeyRange, ReadProgress};
 pub(crate) use source::{Direction, MemorySource, STEPS_BEFORE_SEEK, Source};
 pub use version_cursor::{VersionCursor, VersionPosition, VersionQuery};
 pub(crate) use versions::collect_versions;

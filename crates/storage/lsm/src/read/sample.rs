@@ -1,10 +1,10 @@
-//! A sample of the data keys, spread about evenly over the stored bytes.
+//! Samples the keys of client data, spread about evenly over the stored bytes.
 
 use bytes::Bytes;
 
 use crate::error::Result;
 use crate::memtable::{Entry, Memtable};
-use crate::table::{BlockWalk, Fill, Stored, Table};
+use crate::table::{BlockWalk, ReadMode, Stored, Table};
 use crate::tree::TreeState;
 use crate::types::Family;
 
@@ -38,8 +38,8 @@ impl Spread {
 /// See [`Engine::sample_keys`](crate::Engine::sample_keys).
 pub(crate) fn sample_keys(state: &TreeState, count: usize) -> Result<Vec<Bytes>> {
     let in_files: u64 = state.version.tables().map(|table| table_bytes(table)).sum();
-    let held: u64 = state.memtables().map(|memtable| memtable.bytes()).sum();
-    let memtables = state.memtables().filter(|_| held >= in_files / MEMTABLE_SHARE);
+    let memtable_total: u64 = state.memtables().map(|memtable| memtable.bytes()).sum();
+    let memtables = state.memtables().filter(|_| memtable_total >= in_files / MEMTABLE_SHARE);
     let memtables: Vec<_> = memtables.map(|m| (m, memtable_bytes(m))).collect();
     let in_memory: u64 = memtables.iter().map(|(_, bytes)| bytes).sum();
     let mut spread = Spread::new(count, in_files + in_memory);
@@ -57,10 +57,10 @@ pub(crate) fn sample_keys(state: &TreeState, count: usize) -> Result<Vec<Bytes>>
     Ok(keys)
 }
 
-/// Returns the bytes of the data of a table before compression, with its long values.
+/// Returns the bytes of the data of a table before compression, with its large values.
 fn table_bytes(table: &Table) -> u64 {
-    let long: u64 = table.properties().blobs.iter().map(|used| used.bytes).sum();
-    table.family(Family::Data).map_or(0, |data| data.raw_bytes + long)
+    let blob_bytes: u64 = table.properties().blobs.iter().map(|used| used.bytes).sum();
+    table.family(Family::Data).map_or(0, |data| data.raw_bytes + blob_bytes)
 }
 
 fn memtable_bytes(memtable: &Memtable) -> u64 {
@@ -103,13 +103,13 @@ fn sample_table(table: &Table, count: usize, keys: &mut Vec<Bytes>) -> Result<()
 
 /// Returns the key and the length of each record of the block with this number.
 fn block_records(table: &Table, number: usize) -> Result<Vec<(Bytes, u64)>> {
-    let partition = table.partition(table.top().part_of(number), Fill::FromDisk)?;
+    let partition = table.partition(table.top().part_of(number), ReadMode::FromDisk)?;
     let mut records = Vec::new();
     let Some((handle, _)) = partition.and_then(|partition| partition.block(number)) else {
         return Ok(records);
     };
     let damaged = || table.damaged(handle);
-    let block = table.block(handle, Fill::FromDisk)?.ok_or_else(damaged)?;
+    let block = table.block(handle, ReadMode::FromDisk)?.ok_or_else(damaged)?;
     let mut walk = BlockWalk::new();
     walk.enter_forward(block, None).ok_or_else(damaged)?;
     while walk.forward().ok_or_else(damaged)? {

@@ -1,4 +1,9 @@
-//! Live records of a key range, in order.
+//! A range scan: iterates over the live records of a key range, in either direction.
+//!
+//! It merges the streams of all memtables and tables, and returns the newest visible version of
+//! each key. It skips *gaps*, known runs of deleted keys. A *list* is a scan that may read the
+//! *outline* of a table: the newest record of each key, with only the head (first bytes) of its
+//! value.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -10,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::read::list::List;
 use crate::read::merge::Merge;
 use crate::read::source::{Direction, STEPS_BEFORE_SEEK, Source};
-use crate::table::{FamilyProperties, Fill, Lookup, Stored, key_hash};
+use crate::table::{FamilyProperties, Lookup, ReadMode, Stored, key_hash};
 use crate::tombstone::{Fragments, successor};
 use crate::tree::TreeState;
 use crate::types::{Family, Record};
@@ -71,14 +76,14 @@ impl KeyRange {
     }
 }
 
-/// The number of records read, and the check whether to go on.
+/// Counts the records read, and periodically checks whether the read was canceled.
 #[derive(Default)]
-pub(crate) struct Passed {
+pub(crate) struct ReadProgress {
     pub(super) records: usize,
     pub(super) is_wanted: Option<IsWanted>,
 }
 
-impl Passed {
+impl ReadProgress {
     pub(crate) fn count(&mut self) -> Result<()> {
         self.add(1)
     }
@@ -105,14 +110,14 @@ pub struct Scan {
     /// A buffer for the key that is being passed.
     key: Vec<u8>,
     failed: bool,
-    passed: Passed,
+    passed: ReadProgress,
     /// Steps over tombstones of the active memtable.
     tombstone_steps: u64,
     /// Range tombstones that apply to the scan; usually none.
     ranges: Fragments,
     /// Set for a list, whose sources may be outlines.
     list: Option<List>,
-    /// Keeps tables and memtables of the version in place.
+    /// Keeps the tables and memtables alive.
     state: Arc<TreeState>,
 }
 
@@ -139,7 +144,7 @@ impl Scan {
             direction,
             key: Vec::new(),
             failed: false,
-            passed: Passed::default(),
+            passed: ReadProgress::default(),
             ranges,
             list: None,
             state,
@@ -213,7 +218,7 @@ impl Scan {
             let is_hidden = self.ranges.hides(key, (seq, head.ordinal()), u64::MAX);
             let stored = head.stored()?;
             let is_live = !stored.is_tombstone();
-            let goes_on = match stored {
+            let continues = match stored {
                 _ if is_hidden => true,
                 Stored::Tombstone => true,
                 Stored::Inline(value) => visit(list.copy(key), seq, value),
@@ -221,7 +226,7 @@ impl Scan {
                     head.value_bytes()?.is_none_or(|value| visit(list.copy(key), seq, &value))
                 }
             };
-            if !goes_on {
+            if !continues {
                 break;
             }
             self.pass_key(is_live)?;
@@ -230,8 +235,8 @@ impl Scan {
     }
 
     /// Visits the live keys in order, each with the length of its value, until `visit` returns
-    /// false; the next call goes on behind that key. Returns false once there are no more keys.
-    /// Reads no long value.
+    /// false; the next call continues after that key. Returns false once there are no more keys.
+    /// Reads no blob value.
     ///
     /// # Panics
     /// On a scan that runs backward, and on a list.
@@ -245,8 +250,8 @@ impl Scan {
             "only a forward scan meets new versions first"
         );
         assert!(self.list.is_none(), "an outline does not know the lengths of values");
-        let mut goes_on = true;
-        while let Some(head) = self.merge.head().filter(|_| goes_on) {
+        let mut continues = true;
+        while continues && let Some(head) = self.merge.head() {
             let key = head.key();
             if self.range.is_passed(key, self.direction) {
                 return Ok(false);
@@ -258,10 +263,10 @@ impl Scan {
                 Stored::Inline(value) => Some(value.len()),
                 Stored::Blob(reference) => Some(reference.raw as usize),
             };
-            goes_on = bytes.is_none_or(|bytes| visit(key, bytes));
+            continues = bytes.is_none_or(|bytes| visit(key, bytes));
             self.pass_key(bytes.is_some())?;
         }
-        Ok(!goes_on)
+        Ok(!continues)
     }
 
     fn forward(&mut self) -> Result<Option<(Bytes, Record)>> {
@@ -327,7 +332,7 @@ impl Scan {
         }
         self.merge.skip_to(&key)?;
         let hash = key_hash(self.family, &key);
-        Ok(match search(&self.state, self.family, &key, hash, self.seq_max, Fill::FromDisk)? {
+        Ok(match search(&self.state, self.family, &key, hash, self.seq_max, ReadMode::FromDisk)? {
             Lookup::Found(newest) => newest.map(|record| (key, record)),
             Lookup::Absent | Lookup::NeedsIo(_) => None,
         })

@@ -1,4 +1,5 @@
-//! A sorted stream of the records of one family, from a memtable, a table or a level.
+//! A sorted stream (iterator) of the records of one column family, from a memtable, a table or a
+//! level. Scans and compactions merge several of them.
 //!
 //! Forward streams are sorted by key ascending, then sequence number descending; backward ones are
 //! in exactly the reverse order.
@@ -60,7 +61,7 @@ impl Source {
         self.table().map_or_else(|| self.entry().map_or(0, |e| e.ordinal), TableSource::ordinal)
     }
 
-    /// Returns the record if it is in a memtable. As a call, it keeps the code for tables short.
+    /// Returns the record if it is in a memtable. Not inlined, to keep the code for tables short.
     #[inline(never)]
     fn entry(&self) -> Option<Entry<'_>> {
         match self {
@@ -86,12 +87,14 @@ impl Source {
         }
     }
 
-    /// Whether the block of the record, which is of `family`, was read lately, as far as is known.
+    /// Whether the block of the record, which is of `family`, was read recently, as far as is
+    /// known.
     pub(crate) fn is_warm(&self, family: Family) -> bool {
         self.table().is_some_and(|s| s.is_warm(family))
     }
 
-    /// Returns the value as it is stored, without a copy. An outline stores only its head.
+    /// Returns the value as it is stored, without a copy. The outline (key summary) of a table
+    /// stores only its first bytes.
     #[inline]
     pub(crate) fn stored(&self) -> Result<Stored<'_>> {
         if let Some(table) = self.table() {
@@ -191,11 +194,11 @@ impl MemorySource {
     }
 
     fn pass_key(&mut self, key: &[u8]) {
-        let is_behind = (0..STEPS_BEFORE_SEEK).any(|_| {
+        let has_passed = (0..STEPS_BEFORE_SEEK).any(|_| {
             self.cursor.next();
             self.entry().is_none_or(|e| e.key != key)
         });
-        if !is_behind {
+        if !has_passed {
             self.cursor.seek(&successor(key));
         }
         self.skip_invisible();

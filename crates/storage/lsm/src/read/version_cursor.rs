@@ -1,4 +1,5 @@
-//! All versions of many keys, by key and then by revision, both ascending: what a backup reads.
+//! A cursor over all versions of many keys, by key and then by revision, both ascending. Backups
+//! read with it.
 //!
 //! Memtables and tables have the versions of a key in descending order. Most keys have few, so the
 //! cursor collects them on its way forward and returns them in reverse. A key with too many is read
@@ -7,7 +8,7 @@
 //! Invariants:
 //! * The work and memory of each step are bounded, however many versions a key has.
 //! * A position consists of a key and a revision, so it is valid in any engine with the same data.
-//! * No block or long value enters a cache, and no table counts as read from.
+//! * No block or large value enters a cache, and no table counts as read from.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use holdfast_model::Revision;
 use crate::error::Result;
 use crate::read::changes::owned_value;
 use crate::read::merge::Merge;
-use crate::read::scan::{IsWanted, KeyRange, Passed};
+use crate::read::scan::{IsWanted, KeyRange, ReadProgress};
 use crate::read::source::{Direction, MemorySource, Source};
 use crate::table::SeqRange;
 use crate::tree::TreeState;
@@ -29,7 +30,7 @@ const RUN_RECORDS_MAX: usize = 1_024;
 /// Bytes of values of one key after which no more are collected on the way forward.
 const RUN_BYTES_MAX: usize = 1 << 20;
 
-/// A place in the order of a [`VersionCursor`].
+/// A position in the order of a [`VersionCursor`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VersionPosition {
     /// The first key that is left. It need not exist.
@@ -41,7 +42,7 @@ pub struct VersionPosition {
 /// The versions that a [`VersionCursor`] returns.
 #[derive(Clone, Debug)]
 pub struct VersionQuery {
-    /// The place at which it begins.
+    /// The position at which it begins.
     pub from: VersionPosition,
     /// The last key.
     pub end: Bound<Bytes>,
@@ -75,13 +76,13 @@ pub struct VersionCursor<'a> {
     since: u64,
     upto: u64,
     with_base: bool,
-    /// The position behind `run`.
+    /// The position after the versions in `run`.
     key: Vec<u8>,
     after: u64,
     /// Versions of one key that are ready to be returned, the next one last.
     run: Vec<Change>,
     phase: Phase,
-    passed: Passed,
+    passed: ReadProgress,
     records_max: usize,
     /// Whether the position has moved. Until then the cursor does not pause.
     has_moved: bool,
@@ -107,7 +108,7 @@ impl<'a> VersionCursor<'a> {
             after: from.after.0,
             run: Vec::new(),
             phase: if is_empty { Phase::End } else { Phase::Seek },
-            passed: Passed::default(),
+            passed: ReadProgress::default(),
             records_max,
             has_moved: false,
         }

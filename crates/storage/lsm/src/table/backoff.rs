@@ -1,4 +1,4 @@
-//! Skips the compression of data that does not shrink.
+//! Skips the compression of a table's blocks while their data does not shrink.
 //!
 //! Encrypted or compressed values fail in every block, and in every compaction again. The attempts
 //! would be a third of its time. So they become rarer the longer they have failed. The gaps between
@@ -22,7 +22,7 @@ const CREDIT_BYTES_MAX: usize = 4 << 20;
 
 /// The choice of the blocks of a table that are compressed.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct CompressionBackoff {
     /// Bytes that may fail to shrink before any block is skipped.
     credit: usize,
     /// Bytes beyond the credit since the last block that shrank.
@@ -31,7 +31,7 @@ pub(super) struct Backoff {
     skips: usize,
 }
 
-impl Backoff {
+impl CompressionBackoff {
     /// Returns the compression of the next block: `wanted`, or none.
     pub(super) fn compression(&self, wanted: Compression) -> Compression {
         if self.skips == 0 { wanted } else { Compression::None }
@@ -71,7 +71,7 @@ mod tests {
 
     /// Returns the blocks that are not tried.
     fn skipped(blocks: impl Iterator<Item = Block>) -> Vec<Block> {
-        let mut backoff = Backoff::default();
+        let mut backoff = CompressionBackoff::default();
         let is_skipped = |&(bytes, saved): &Block| {
             let is_tried = backoff.compression(Compression::Lz4) == Compression::Lz4;
             backoff.count(bytes, if is_tried { saved } else { 0 });

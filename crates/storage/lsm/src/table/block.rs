@@ -1,15 +1,16 @@
-//! The content of one data block, and the search in it.
+//! The format of a table's data block, and the search in it.
 //!
-//! Everything a search needs is stored together at the front, so that it touches few cache lines
-//! and usually one page: four bytes of every restart key, then the places of the restarts, then all
-//! keys. The values follow, and only reads that need one touch them. A search first goes through
-//! the heads of the restart keys, then through the records of one interval.
+//! Keys are prefix-compressed, except at *restart points*, where a key is stored whole. Everything
+//! a search needs is at the front, so that it touches few cache lines and usually one page: four
+//! bytes (the *head*) of every restart key, then the offsets of the restarts, then all keys. The
+//! values follow, and only reads that need one touch them. A search first goes through the heads of
+//! the restart keys, then through the records of one interval.
 //!
 //! A hash index in the block was the alternative. It would replace the search among the heads,
 //! which takes one cache line that is loaded anyway, and cost a byte per record.
 //!
 //! ```text
-//! head:
+//! header:
 //!    0  base_seq    u64
 //!    8  keys_bytes  u32   bytes of all keys
 //!   12  restarts    u32   records whose key is whole (`shared` is 0); at least one
@@ -17,8 +18,8 @@
 //!   18  bits_bytes  u16   bytes of `existed`; 0 before version 3
 //! heads, for every restart:
 //!       head        u32   the four bytes of its key after the common ones, the first byte in the
-//!                         highest place, padded with zeros
-//! places, for every restart, u16 each if the content is at most 65,535 bytes long, else u32:
+//!                         most significant position, padded with zeros
+//! offsets, for every restart, u16 each if the content is at most 65,535 bytes long, else u32:
 //!       key_offset        offset of the record, counted from the first record
 //!       value_offset      offset of its value, counted from the first value
 //! keys, for every record:
@@ -37,8 +38,8 @@
 //!    …  ordinal
 //!    …  key bytes
 //! values, one after another in the order of the records
-//! existed, a bit for every record from the lowest bit of the first byte on (`sum.rs`); zero bytes
-//!       at the end are left out
+//! existed, a bit for every record from the lowest bit of the first byte on: whether its key had a
+//!       value before (`sum.rs`); zero bytes at the end are left out
 //! ```
 
 use std::cmp::Ordering;
@@ -51,13 +52,13 @@ use crate::blob::{BlobRef, REFERENCE_BYTES};
 use crate::codec::Decoder;
 use crate::table::builder::shared_prefix;
 
-/// Bytes of the head.
-pub(crate) const HEAD_BYTES: usize = 20;
-/// Offset of `bits_bytes` in the head.
+/// Bytes of the header.
+pub(crate) const HEADER_BYTES: usize = 20;
+/// Offset of `bits_bytes` in the header.
 const BITS_BYTES_OFFSET: usize = 18;
 /// Bytes of the head of a restart key.
 pub(crate) const RESTART_HEAD_BYTES: usize = 4;
-/// Longest content whose places have 16 bits, bytes.
+/// Longest content whose restart offsets have 16 bits, bytes.
 pub(crate) const NARROW_BYTES_MAX: usize = 0xffff;
 /// Maximum number of bytes of a record in front of its key.
 pub(crate) const FIXED_BYTES_MAX: usize = 17;
@@ -143,17 +144,17 @@ pub(crate) enum BlockSearch {
 }
 
 impl Block {
-    /// Parses the head of a block's content.
+    /// Parses the header of a block's content.
     #[inline]
     pub(crate) fn new(content: Arc<[u8]>) -> Result<Self, &'static str> {
-        const CUT: &str = "block is truncated";
+        const TRUNCATED: &str = "block is truncated";
         let mut decoder = Decoder::new(&content);
-        let base_seq = decoder.u64().ok_or(CUT)?;
-        let keys_bytes = decoder.u32().ok_or(CUT)? as usize;
-        let restarts = decoder.u32().ok_or(CUT)? as usize;
-        let common = usize::from(decoder.u16().ok_or(CUT)?);
-        let restart_bytes = RESTART_HEAD_BYTES + 2 * place_bytes(content.len());
-        let keys_start = HEAD_BYTES.saturating_add(restarts.saturating_mul(restart_bytes));
+        let base_seq = decoder.u64().ok_or(TRUNCATED)?;
+        let keys_bytes = decoder.u32().ok_or(TRUNCATED)? as usize;
+        let restarts = decoder.u32().ok_or(TRUNCATED)? as usize;
+        let common = usize::from(decoder.u16().ok_or(TRUNCATED)?);
+        let restart_bytes = RESTART_HEAD_BYTES + 2 * offset_bytes(content.len());
+        let keys_start = HEADER_BYTES.saturating_add(restarts.saturating_mul(restart_bytes));
         let keys_end = keys_start.saturating_add(keys_bytes);
         if restarts == 0 || keys_bytes < RECORD_BYTES_MIN || keys_end > content.len() {
             return Err("block is malformed");
@@ -292,16 +293,16 @@ impl Block {
     /// Returns the position of the record of a restart.
     #[inline]
     pub(crate) fn restart(&self, index: usize) -> Option<Position> {
-        let width = place_bytes(self.content.len());
-        let places = HEAD_BYTES + RESTART_HEAD_BYTES * self.restarts;
-        let place = self.content.get(places + 2 * width * index..self.keys_start)?;
+        let width = offset_bytes(self.content.len());
+        let offsets = HEADER_BYTES + RESTART_HEAD_BYTES * self.restarts;
+        let entry = self.content.get(offsets + 2 * width * index..self.keys_start)?;
         let (key, value) = match width {
             2 => {
-                let [a, b, c, d] = *place.first_chunk()?;
+                let [a, b, c, d] = *entry.first_chunk()?;
                 (u16::from_le_bytes([a, b]).into(), u16::from_le_bytes([c, d]).into())
             }
             _ => {
-                let [a, b, c, d, e, f, g, h] = *place.first_chunk()?;
+                let [a, b, c, d, e, f, g, h] = *entry.first_chunk()?;
                 (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]))
             }
         };
@@ -327,7 +328,7 @@ impl Block {
     /// block, and the result is an arbitrary restart.
     #[inline]
     fn search_restart(&self, rest: &[u8], key: &[u8], seq: u64) -> Option<usize> {
-        let heads = self.content.get(HEAD_BYTES..self.keys_start)?.as_chunks().0;
+        let heads = self.content.get(HEADER_BYTES..self.keys_start)?.as_chunks().0;
         let heads = heads.get(..self.restarts)?;
         let wanted = restart_head(rest);
         let low = heads.partition_point(|head| u32::from_le_bytes(*head) < wanted);
@@ -382,8 +383,8 @@ impl Block {
     }
 }
 
-/// Returns the bytes of each of the two places of a restart.
-pub(crate) fn place_bytes(content_bytes: usize) -> usize {
+/// Returns the bytes of each of the two offsets of a restart.
+pub(crate) fn offset_bytes(content_bytes: usize) -> usize {
     if content_bytes <= NARROW_BYTES_MAX { 2 } else { 4 }
 }
 

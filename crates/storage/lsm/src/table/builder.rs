@@ -1,12 +1,16 @@
-//! Builds the content of one data block; layout in `block.rs`.
+//! Builds the content of a table's data block; the layout is in `block.rs`.
+//!
+//! Keys are prefix-compressed, except at *restarts*. Sequence numbers are stored as differences to
+//! the block's *base*. For counting keys, each record has an `existed` bit (its key had a value
+//! before), which gives it a *weight*: +1 for a creation, −1 for a deletion, else 0.
 
 use std::ops::Range;
 
 use crate::blob::REFERENCE_BYTES;
 use crate::codec::Encode;
 use crate::table::block::{
-    FIXED_BYTES_MAX, HEAD_BYTES, NARROW_BYTES_MAX, NO_VALUE, OWN_BASE, RESTART_HEAD_BYTES, Stored,
-    WIDE_KEY, restart_head,
+    FIXED_BYTES_MAX, HEADER_BYTES, NARROW_BYTES_MAX, NO_VALUE, OWN_BASE, RESTART_HEAD_BYTES,
+    Stored, WIDE_KEY, restart_head,
 };
 use crate::table::sum::{Sum, weight};
 
@@ -71,7 +75,7 @@ impl BlockBuilder {
 
     /// Returns the bytes of the block if it were finished now.
     pub(crate) fn bytes(&self) -> usize {
-        let bytes = HEAD_BYTES + self.keys.len() + self.values.len() + self.existed.len();
+        let bytes = HEADER_BYTES + self.keys.len() + self.values.len() + self.existed.len();
         let restart_bytes = RESTART_HEAD_BYTES + 4;
         let narrow = bytes + restart_bytes * self.restarts.len();
         if narrow <= NARROW_BYTES_MAX { narrow } else { narrow + 4 * self.restarts.len() }
@@ -100,7 +104,7 @@ impl BlockBuilder {
 
     /// Stores the bit and the weight of the last record, once.
     #[inline]
-    fn settle(&mut self) {
+    fn finish_last_record(&mut self) {
         let (seq, has_value, existed) = std::mem::take(&mut self.last);
         self.sum.add(Sum::of(weight(has_value, existed), seq));
         if existed {
@@ -130,7 +134,7 @@ impl BlockBuilder {
         if self.is_empty() {
             self.base_seq = seq;
         }
-        self.settle();
+        self.finish_last_record();
         self.last = (seq, !value.is_tombstone(), false);
         let is_restart = self.restarts.is_empty() || self.since_restart == self.restart_interval;
         let shared = if is_restart { 0 } else { shared_prefix(&self.last_key, key) };
@@ -210,7 +214,7 @@ impl BlockBuilder {
 
     /// Returns the content of the complete block; call [`BlockBuilder::clear`] afterwards.
     pub(crate) fn finish(&mut self) -> &[u8] {
-        self.settle();
+        self.finish_last_record();
         let is_narrow = self.bytes() <= NARROW_BYTES_MAX;
         let key = |r: &Restart| self.keys.get(r.key.clone()).unwrap_or_default();
         let first = self.restarts.first().map(key);

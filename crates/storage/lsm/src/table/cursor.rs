@@ -1,4 +1,8 @@
-//! The stream of the records of one table.
+//! The iterator over the records of one column family in one table, for scans and compactions.
+//!
+//! It loads blocks through the block cache, or bypasses the cache and reads ahead. It can also read
+//! the table's *outline*: the newest record of each key, with only the head (first bytes) of its
+//! value. It seeks the near end of its key range, the *edge*; the caller checks the far end.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,20 +11,20 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::read::{Direction, KeyRange, STEPS_BEFORE_SEEK};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::block::{Block, Stored};
 use crate::table::filter::key_hash;
 use crate::table::format::Handle;
 use crate::table::gaps::Gap;
 use crate::table::partition::Partition;
-use crate::table::reader::{Fill, Lookup, Table};
+use crate::table::reader::{Lookup, ReadMode, Table};
 use crate::table::walk::BlockWalk;
 use crate::tombstone::successor;
 use crate::types::Family;
 
-/// Maximum number of bytes read at once by a stream that reads past the cache.
+/// Maximum number of bytes read at once by a stream that bypasses the cache.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
-/// After a skip, it reads this many halvings less, and doubles that with each read.
+/// After a seek, the read-ahead is halved this many times. It doubles again with each read.
 const SKIP_HALVINGS: u32 = 6;
 
 /// The sequence numbers that a stream returns, both ends included.
@@ -56,15 +60,15 @@ impl SeqRange {
 enum Loading {
     /// Through the cache.
     Cached,
-    /// Past the cache, many at once: for a caller that reads everything, and only once.
-    Ahead(Ahead),
+    /// Bypassing the cache, many at once: for a caller that reads everything, and only once.
+    ReadAhead(ReadAhead),
 }
 
-/// Bytes of a table that were read past the cache.
+/// The read-ahead buffer of a stream that bypasses the cache.
 #[derive(Default)]
-struct Ahead {
-    /// The pace of the job that reads, if one does.
-    pace: Option<Pace>,
+struct ReadAhead {
+    /// The rate limit, if a background job reads.
+    throttle: Option<Throttle>,
     buffer: Vec<u8>,
     /// Offset of the buffer in the file.
     start: u64,
@@ -73,7 +77,7 @@ struct Ahead {
     scratch: Vec<u8>,
 }
 
-impl Ahead {
+impl ReadAhead {
     fn holds(&self, handle: Handle) -> bool {
         let end = self.start + self.buffer.len() as u64;
         (self.start..end).contains(&handle.offset) && handle.end() <= end
@@ -156,16 +160,18 @@ impl TableSource {
         Self::at(table, Content::Outline, forward, all, Loading::Cached, blocks).entered(lower)
     }
 
-    /// Creates a forward stream of the records of `family` in `range`, read past the cache in large
-    /// pieces at the `pace` of a job; the reader checks the far end.
-    pub(crate) fn whole(
+    /// Creates a forward stream of the records of `family` in `range` for a background job. It
+    /// bypasses the cache and reads large pieces, limited by `throttle`; the reader checks the far
+    /// end.
+    pub(crate) fn for_job(
         table: Arc<Table>,
         family: Family,
         range: &KeyRange,
-        pace: Pace,
+        throttle: Throttle,
     ) -> Result<Self> {
         let blocks = blocks_within(&table, family, range)?;
-        let loading = Loading::Ahead(Ahead { pace: Some(pace), ..Ahead::default() });
+        let loading =
+            Loading::ReadAhead(ReadAhead { throttle: Some(throttle), ..ReadAhead::default() });
         let content = Content::Family(family);
         let source = Self::at(table, content, Direction::Forward, SeqRange::ALL, loading, blocks);
         // From the first record of the block on, since `existed` goes by the number of a record.
@@ -180,13 +186,13 @@ impl TableSource {
     /// the cache.
     pub(crate) fn once(table: Arc<Table>, family: Family, seqs: SeqRange) -> Result<Self> {
         let blocks = table.blocks(family);
-        let loading = Loading::Ahead(Ahead::default());
+        let loading = Loading::ReadAhead(ReadAhead::default());
         let content = Content::Family(family);
         Self::at(table, content, Direction::Forward, seqs, loading, blocks).entered(None)
     }
 
     /// Creates a stream of all records of the data blocks of `range` that may have these sequence
-    /// numbers, read past the cache; the reader checks the far end and the sequence numbers.
+    /// numbers, bypassing the cache; the reader checks the far end and the sequence numbers.
     pub(crate) fn blocks(
         table: Arc<Table>,
         range: &KeyRange,
@@ -198,7 +204,7 @@ impl TableSource {
             Direction::Forward => range.lower.clone(),
             Direction::Backward => range.upper.clone(),
         };
-        let loading = Loading::Ahead(Ahead::default());
+        let loading = Loading::ReadAhead(ReadAhead::default());
         let content = Content::Family(Family::Data);
         let source = Self::at(table, content, direction, seqs, loading, blocks);
         Self { visible: SeqRange::ALL, ..source }.entered(edge)
@@ -283,7 +289,7 @@ impl TableSource {
             Direction::Forward => self.blocks.start = block,
             Direction::Backward => self.blocks.end = section.end.min(block + 1),
         }
-        if let Loading::Ahead(ahead) = &mut self.loading {
+        if let Loading::ReadAhead(ahead) = &mut self.loading {
             ahead.halvings = SKIP_HALVINGS;
         }
         self.walk.leave();
@@ -328,9 +334,10 @@ impl TableSource {
         self.walk.record().map_or(0, |r| r.ordinal)
     }
 
-    /// Whether the record, which is of `family`, is in a block that may have been read lately: a
-    /// stream that reads past the cache found the block there. Data counts only if readers have
-    /// used the table: it would otherwise stay cached for ever, with all versions that join it.
+    /// Whether the record, which is of `family`, is in a block that may have been read recently: a
+    /// stream that bypasses the cache found the block there. Data counts only if readers have used
+    /// the table; it would otherwise stay cached forever, with all versions that are merged into
+    /// it.
     pub(crate) fn is_warm(&self, family: Family) -> bool {
         self.is_warm && (family != Family::Data || self.table.is_read())
     }
@@ -341,7 +348,8 @@ impl TableSource {
         self.content == Content::Outline
     }
 
-    /// Returns the `existed` bit of a record of [`TableSource::whole`], if the table has such bits.
+    /// Returns the `existed` bit of a record of [`TableSource::for_job`], if the table has such
+    /// bits.
     #[inline]
     pub(crate) fn existed(&self) -> Option<bool> {
         self.table.has_sums().then(|| self.walk.existed())
@@ -370,22 +378,27 @@ impl TableSource {
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
         Ok(match self.stored()? {
             Stored::Tombstone => None,
-            Stored::Inline(_) if self.is_outline() => Some(self.looked_up()?),
+            Stored::Inline(_) if self.is_outline() => Some(self.look_up_value()?),
             Stored::Inline(_) => Some(self.walk.share()),
             Stored::Blob(reference) => match &self.loading {
-                Loading::Cached => self.table.blob(reference, Fill::FromDisk)?,
-                Loading::Ahead(ahead) => {
-                    Some(self.table.blob_once(reference, ahead.pace.as_ref())?)
+                Loading::Cached => self.table.blob(reference, ReadMode::FromDisk)?,
+                Loading::ReadAhead(ahead) => {
+                    Some(self.table.blob_once(reference, ahead.throttle.as_ref())?)
                 }
             },
         })
     }
 
     /// Returns the value of the data record that the current record of the outline stands for.
-    fn looked_up(&self) -> Result<Bytes> {
+    fn look_up_value(&self) -> Result<Bytes> {
         let (key, seq) = (self.key(), self.seq());
         let hash = key_hash(Family::Data, key);
-        match self.table.spot(Family::Data, key, hash).get(key, hash, seq, Fill::FromDisk)? {
+        match self.table.locate_key(Family::Data, key, hash).get(
+            key,
+            hash,
+            seq,
+            ReadMode::FromDisk,
+        )? {
             Lookup::Found(Some(record)) if record.seq == seq => Ok(record.value),
             _ => Err(self.table.damaged(self.handle)),
         }
@@ -455,11 +468,11 @@ impl TableSource {
             return Ok(None);
         }
         let partition = match self.loading {
-            Loading::Cached => match self.table.partition(part, Fill::FromDisk)? {
+            Loading::Cached => match self.table.partition(part, ReadMode::FromDisk)? {
                 Some(partition) => partition.into_owned(),
                 None => return Ok(None),
             },
-            Loading::Ahead(_) => self.table.partition_once(part)?,
+            Loading::ReadAhead(_) => self.table.partition_once(part)?,
         };
         let located = partition.block(number);
         self.partition = Some(partition);
@@ -467,8 +480,8 @@ impl TableSource {
     }
 
     fn load(&mut self, number: usize, handle: Handle) -> Result<Block> {
-        let Loading::Ahead(ahead) = &self.loading else {
-            let block = self.table.block(handle, Fill::FromDisk)?;
+        let Loading::ReadAhead(ahead) = &self.loading else {
+            let block = self.table.block(handle, ReadMode::FromDisk)?;
             return block.ok_or_else(|| self.table.damaged(handle));
         };
         let cached = self.table.peek_block(handle)?;
@@ -477,14 +490,14 @@ impl TableSource {
             return Ok(block);
         }
         let bytes_max = READ_AHEAD_BYTES >> ahead.halvings;
-        let end = (!ahead.holds(handle)).then(|| self.ahead_of(number, handle, bytes_max));
-        let Loading::Ahead(ahead) = &mut self.loading else {
+        let end = (!ahead.holds(handle)).then(|| self.read_ahead_end(number, handle, bytes_max));
+        let Loading::ReadAhead(ahead) = &mut self.loading else {
             return Err(self.table.damaged(handle));
         };
         if let Some(end) = end {
             ahead.buffer.resize(usize::try_from(end - handle.offset).unwrap_or(0), 0);
-            if let Some(pace) = &ahead.pace {
-                pace.take(ahead.buffer.len() as u64)?;
+            if let Some(throttle) = &ahead.throttle {
+                throttle.take(ahead.buffer.len() as u64)?;
             }
             self.table.read_raw(handle.offset, &mut ahead.buffer)?;
             (ahead.start, ahead.halvings) = (handle.offset, ahead.halvings.saturating_sub(1));
@@ -496,18 +509,18 @@ impl TableSource {
 }
 
 impl TableSource {
-    /// Returns the end of what a stream past the cache reads together with the block `number` at
-    /// `handle`: the blocks that follow it, as far as they will be needed.
-    fn ahead_of(&self, number: usize, handle: Handle, bytes_max: u64) -> u64 {
-        let most = handle.offset + bytes_max;
+    /// Returns the end of the read-ahead for the block `number` at `handle`: the blocks that follow
+    /// it, as far as they will be needed.
+    fn read_ahead_end(&self, number: usize, handle: Handle, bytes_max: u64) -> u64 {
+        let limit = handle.offset + bytes_max;
         if self.seqs.is_all() {
             let part = self.table.top().part_of(self.blocks.end.max(1) - 1);
-            return self.table.top().blocks(part).1.end.min(most).max(handle.end());
+            return self.table.top().blocks(part).1.end.min(limit).max(handle.end());
         }
         let mut end = handle.end();
         let Some(partition) = &self.partition else { return end };
         for (next, (min, max)) in (number + 1..self.blocks.end).map_while(|n| partition.block(n)) {
-            if next.offset != end || next.end() > most || !self.seqs.overlaps(min, max) {
+            if next.offset != end || next.end() > limit || !self.seqs.overlaps(min, max) {
                 break;
             }
             end = next.end();

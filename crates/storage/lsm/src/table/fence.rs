@@ -1,4 +1,5 @@
-//! Sorted keys, packed so that a search among them touches few cache lines.
+//! Fence pointers: the sorted separator keys of an index, packed so that a search among them
+//! touches few cache lines.
 //!
 //! Most of a search compares only eight bytes of each key, after the prefix that all of them
 //! have in common, and eight keys fit into a cache line. Whole keys are compared only if those
@@ -46,10 +47,8 @@ impl Fence {
     pub(crate) fn new(keys: &Keys, numbers: Range<usize>) -> Self {
         let first = numbers.start;
         let last = numbers.end.saturating_sub(1);
-        let common = match numbers.is_empty() {
-            true => 0,
-            false => shared_prefix(keys.get(first), keys.get(last)),
-        };
+        let common =
+            if numbers.is_empty() { 0 } else { shared_prefix(keys.get(first), keys.get(last)) };
         let rest = |number| keys.get(number).get(common..).unwrap_or_default();
         let heads = numbers.clone().map(|n| head(rest(n))).collect();
         let mut rests = Vec::new();

@@ -1,4 +1,5 @@
-//! Access to the files of an engine, and the file of a table.
+//! Opens an engine's files through the node's cache of open files, and queues a table's file for
+//! deletion after its last reader.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,27 +8,27 @@ use std::sync::Arc;
 use holdfast_env::sync::{AtomicBool, Ordering};
 use holdfast_env::{Disk, File, OpenMode};
 
+use crate::deletion_queue::{DeletionQueue, Obsolete};
 use crate::error::{Error, Result};
-use crate::graveyard::{Grave, Graveyard};
 use crate::sector::Probed;
 use crate::shared::Shared;
 use crate::table::parts::missing_is_corrupt;
 
 /// The disk and the shared resources that tables and blob files need.
 #[derive(Clone)]
-pub(crate) struct Home {
+pub(crate) struct FileContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) graveyard: Arc<Graveyard>,
-    /// The partitions of a table are preferred if they are together at most this long, bytes.
+    pub(crate) deletion_queue: Arc<DeletionQueue>,
+    /// A table has priority for pinning its index and filter if they total at most this many bytes.
     pub(crate) resident_index_bytes: u64,
     is_destroyed: Arc<AtomicBool>,
 }
 
-impl Home {
+impl FileContext {
     pub(crate) fn new(disk: Arc<dyn Disk>, shared: Arc<Shared>, resident_index_bytes: u64) -> Self {
-        let (graveyard, is_destroyed) = (Arc::default(), Arc::default());
-        Self { disk, shared, graveyard, resident_index_bytes, is_destroyed }
+        let (deletion_queue, is_destroyed) = (Arc::default(), Arc::default());
+        Self { disk, shared, deletion_queue, resident_index_bytes, is_destroyed }
     }
 
     /// Whether the engine was destroyed: its files are deleted, or are about to be.
@@ -40,7 +41,7 @@ impl Home {
         self.is_destroyed.store(true, Ordering::Release);
     }
 
-    /// Opens a file that the manifest names.
+    /// Opens a file that the manifest lists.
     ///
     /// # Errors
     /// [`Error::Void`] if the engine was destroyed, [`Error::Corrupt`] if it was not and the file
@@ -54,71 +55,69 @@ impl Home {
                 self.disk.open(path, OpenMode::Read)
             });
         }
-        let file = opened.map_err(|error| match self.is_destroyed() {
-            true => Error::Void,
-            false => missing_is_corrupt(error, path, "open"),
+        let file = opened.map_err(|error| {
+            if self.is_destroyed() { Error::Void } else { missing_is_corrupt(error, path, "open") }
         })?;
         Ok(Arc::new(Probed { file, disk: self.disk.clone(), path: path.to_path_buf() }))
     }
 
     /// Returns the outcome of a read. If it has failed after the engine was destroyed,
-    /// [`Error::Void`]: the files are then shortened, which looks like damage.
-    pub(crate) fn judge<T>(&self, read: Result<T>) -> Result<T> {
+    /// [`Error::Void`]: the files are then truncated, which looks like damage.
+    pub(crate) fn void_if_destroyed<T>(&self, read: Result<T>) -> Result<T> {
         match read {
             Err(_) if self.is_destroyed() => Err(Error::Void),
             read => read,
         }
     }
 
-    /// Returns the file opened as `opened_as`, opened again if it was closed to stay under the
-    /// node's limit.
-    pub(crate) fn file(&self, opened_as: u64, path: &Path) -> Result<Arc<dyn File>> {
-        if let Some(file) = self.shared.open_file(opened_as) {
+    /// Returns the file with this id, opened again if it was closed to stay under the node's limit.
+    pub(crate) fn file(&self, cache_id: u64, path: &Path) -> Result<Arc<dyn File>> {
+        if let Some(file) = self.shared.open_file(cache_id) {
             return Ok(file);
         }
         let file = self.open(path)?;
-        self.shared.keep_open(opened_as, file.clone());
+        self.shared.keep_open(cache_id, file.clone());
         Ok(file)
     }
 }
 
-impl fmt::Debug for Home {
+impl fmt::Debug for FileContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Home").finish_non_exhaustive()
+        f.debug_struct("FileContext").finish_non_exhaustive()
     }
 }
 
-/// The file of a table. A table that moves out of level 0 is opened a second time while readers
-/// may still hold the first opening; the file stays until both are gone.
+/// The file of a table. A table that moves out of level 0 gets a second `Table` while readers may
+/// still hold the first; the file stays until both are gone.
 #[derive(Debug)]
 pub(crate) struct TableFile {
-    home: Home,
+    context: FileContext,
     path: PathBuf,
-    /// The number under which its blocks are cached and its handle is kept.
-    opened_as: u64,
+    /// The id under which its blocks and its open file are cached.
+    cache_id: u64,
     is_obsolete: AtomicBool,
 }
 
 impl TableFile {
-    pub(crate) fn new(home: Home, path: PathBuf, opened_as: u64) -> Arc<Self> {
-        Arc::new(Self { home, path, opened_as, is_obsolete: AtomicBool::new(false) })
+    pub(crate) fn new(context: FileContext, path: PathBuf, cache_id: u64) -> Arc<Self> {
+        Arc::new(Self { context, path, cache_id, is_obsolete: AtomicBool::new(false) })
     }
 
-    pub(super) fn home(&self) -> &Home {
-        &self.home
+    pub(super) fn context(&self) -> &FileContext {
+        &self.context
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(super) fn opened_as(&self) -> u64 {
-        self.opened_as
+    pub(super) fn cache_id(&self) -> u64 {
+        self.cache_id
     }
 
     /// Returns the open file.
     pub(super) fn get(&self) -> Result<Arc<dyn File>> {
-        self.home.file(self.opened_as, &self.path)
+        self.context.file(self.cache_id, &self.path)
     }
 
     /// Marks the file to be deleted when the last table that reads it is gone.
@@ -133,9 +132,9 @@ impl TableFile {
 
 impl Drop for TableFile {
     fn drop(&mut self) {
-        self.home.shared.forget(self.opened_as);
+        self.context.shared.forget(self.cache_id);
         if self.is_obsolete() {
-            self.home.graveyard.bury(Grave::File(std::mem::take(&mut self.path)));
+            self.context.deletion_queue.push(Obsolete::File(std::mem::take(&mut self.path)));
         }
     }
 }

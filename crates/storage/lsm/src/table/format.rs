@@ -1,4 +1,6 @@
-//! Block trailer and footer of a table file.
+//! The block trailer and the footer of a table file.
+//!
+//! The *birth id* is a random id of the file. The *top* is the top-level index.
 //!
 //! ```text
 //! stored block:
@@ -99,15 +101,15 @@ impl Footer {
         Decoder::new(bytes.get(44..)?).u128()
     }
 
-    /// Returns an error if a newer program wrote the table; `offset` is the offset of the footer.
-    /// The fields read here keep their places in every version of the format.
+    /// Returns an error if a newer binary wrote the table; `offset` is the offset of the footer.
+    /// The fields read here keep their offsets in every version of the format.
     pub(crate) fn newer(path: &Path, bytes: &[u8], offset: u64) -> Option<Error> {
         let covered = bytes.get(..COVERED_BYTES).filter(|_| bytes.ends_with(MAGIC))?;
         let found = Decoder::new(bytes.get(60..)?).u32().filter(|found| *found > VERSION)?;
         let sum = Decoder::new(bytes.get(COVERED_BYTES..)?).u64()?;
-        let is_whole = sum == checksum::at(Self::claimed_birth(bytes)?, offset, covered);
+        let is_intact = sum == checksum::at(Self::claimed_birth(bytes)?, offset, covered);
         let path = path.to_path_buf();
-        is_whole.then_some(Error::Newer { path, found, known: VERSION })
+        is_intact.then_some(Error::Newer { path, found, known: VERSION })
     }
 
     /// Reads the footer of a file with `file_bytes` bytes and the birth id `birth`.
@@ -167,7 +169,7 @@ impl Footer {
     }
 }
 
-/// Appends `content` as a stored block at `offset` to `out`, compressed if that pays.
+/// Appends `content` as a stored block at `offset` to `out`, compressed if that saves enough.
 pub(crate) fn store_block(
     content: &[u8],
     compression: Compression,
@@ -178,9 +180,9 @@ pub(crate) fn store_block(
     let start = out.len();
     let mut code = CODE_NONE;
     if compression == Compression::Lz4 {
-        let room = lz4_flex::block::get_maximum_output_size(content.len());
-        out.resize(start + room, 0);
-        let packed = lz4_flex::block::compress_into(content, &mut out[start..]).unwrap_or(room);
+        let bound = lz4_flex::block::get_maximum_output_size(content.len());
+        out.resize(start + bound, 0);
+        let packed = lz4_flex::block::compress_into(content, &mut out[start..]).unwrap_or(bound);
         // If less than an eighth is saved, decompressing costs more than the bytes are worth.
         if packed <= content.len() - content.len() / 8 && packed < content.len() {
             out.truncate(start + packed);
@@ -222,7 +224,7 @@ pub(crate) fn load_block<'a>(
     match code {
         CODE_NONE if raw_bytes == content_bytes => Ok(content),
         CODE_LZ4 => {
-            let raw = room(scratch, raw_bytes);
+            let raw = grow_to(scratch, raw_bytes);
             lz4::decompress(content, raw).ok_or("block cannot be decompressed")?;
             Ok(raw)
         }
@@ -231,7 +233,7 @@ pub(crate) fn load_block<'a>(
 }
 
 /// Returns the first `bytes` bytes of `buffer`, which grows as needed; they are not cleared.
-pub(crate) fn room(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
+pub(crate) fn grow_to(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     if buffer.len() < bytes {
         buffer.resize(bytes, 0);
     }

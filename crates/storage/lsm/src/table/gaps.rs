@@ -1,8 +1,8 @@
 //! The gaps of a table: intervals with many deleted keys and no live one, which scans skip.
 //!
-//! The head of a queue comes after the tombstones of all finished jobs. Compactions are no remedy:
-//! history keeps tombstones, even at the watermark itself, and dropping a few kilobytes of them can
-//! mean rewriting whole levels.
+//! In a queue, for example, the first pending job comes after the tombstones of all finished jobs.
+//! Compactions do not help: tombstones must stay as long as their revisions are readable, and
+//! dropping a few kilobytes of them can mean rewriting whole levels.
 //!
 //! A gap describes its table together with all older ones. Nothing newer can get beneath a table
 //! within its bounds, so a gap is valid as long as the table exists, and writers need not know it.

@@ -1,4 +1,5 @@
-//! Keeps the newest version of a key out of the blocks of a long history.
+//! Decides when the table writer gives the newest version of a key a block of its own, apart from
+//! the key's older versions (its *history*).
 //!
 //! Most reads want only that version. In a block that is otherwise filled with older ones, it would
 //! cost the decompression and the cache space of all of them. A block of its own costs an index
@@ -9,7 +10,7 @@ const RECORD_SHARE: usize = 16;
 /// The history beside it must have at least one in this many bytes of a block.
 const HISTORY_SHARE: usize = 3;
 
-/// The versions that a table's writer has been given lately.
+/// The sizes of the versions that a table's writer has received recently.
 pub(super) struct History {
     block_bytes: usize,
     /// Bytes of the older versions of the last key. The next key likely has as many.
@@ -25,7 +26,7 @@ impl History {
 
     /// Notes the next record, and returns whether it should begin a block.
     #[inline]
-    pub(super) fn parts_before(&mut self, is_older_version: bool, record_bytes: usize) -> bool {
+    pub(super) fn splits_before(&mut self, is_older_version: bool, record_bytes: usize) -> bool {
         if is_older_version {
             self.older_bytes += record_bytes;
             return std::mem::take(&mut self.is_apart);

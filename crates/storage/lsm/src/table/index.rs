@@ -11,7 +11,8 @@
 //!   …  separator  u16 length, then bytes: at or after the block's last key, before the first
 //!                       key of the next block of the family
 //! ```
-//! A partition is an index of data blocks, the top of a table an index of partitions.
+//! A table's index has two levels in this format: a *partition* indexes data blocks, and the *top*
+//! indexes the partitions.
 
 use std::ops::Range;
 
@@ -68,16 +69,16 @@ impl Index {
         Some((handle, (seq_min, seq_max)))
     }
 
-    /// Returns the sum of the weights of a block.
+    /// Returns the creations minus the deletions in a block.
     pub(crate) fn sum(&self, block: usize) -> Sum {
         let keys = self.entries.get(block).map_or(0, |entry| entry.keys);
         Sum { keys, final_from: self.final_from.get(block).copied().unwrap_or(0) }
     }
 
-    /// Decodes an index whose blocks fill `place`, and their separators.
+    /// Decodes an index whose blocks fill `extent`, and their separators.
     pub(crate) fn decode(
         content: &[u8],
-        place: Range<u64>,
+        extent: Range<u64>,
         has_sums: bool,
     ) -> Result<(Self, Keys), &'static str> {
         let mut decoder = Decoder::new(content);
@@ -102,14 +103,14 @@ impl Index {
             final_from.push(sum.final_from);
             separators.push(separator);
         }
-        if place.start.checked_add(u64::from(end)) != Some(place.end) {
+        if extent.start.checked_add(u64::from(end)) != Some(extent.end) {
             return Err("index does not cover the blocks");
         }
         if final_from.iter().all(|seq| *seq == 0) {
             final_from.clear();
         }
         let (entries, final_from) = (entries.into(), final_from.into());
-        Ok((Self { start: place.start, entries, final_from }, separators))
+        Ok((Self { start: extent.start, entries, final_from }, separators))
     }
 }
 

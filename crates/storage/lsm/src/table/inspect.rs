@@ -1,5 +1,8 @@
-//! Reads every part of a table file to show it to people, and finds parts that contradict
-//! each other.
+//! Reads every part of a table file for `holdfast inspect`, and finds parts that contradict each
+//! other.
+//!
+//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
+//! *Sums* are stored counts of keys, and the *outline* lists the newest record of each key.
 //!
 //! Owns: the walk over all parts, the comparison of records with indexes, filters, sums, the
 //! outline and properties.
@@ -42,7 +45,7 @@ pub(crate) fn inspect(
 ) -> Result<InspectedTable> {
     let file = disk.open(path, OpenMode::Read).map_err(|e| missing_is_corrupt(e, path, "open"))?;
     let bytes = file.len().map_err(|e| Error::unreferenced("measure", path, e))?;
-    let mut walk = Walk {
+    let mut walk = Inspector {
         file: file.as_ref(),
         path,
         descriptor: FileDescriptor { number: 0, bytes, birth: 0, checksum: 0 },
@@ -51,12 +54,12 @@ pub(crate) fn inspect(
     };
     match walk.open() {
         Ok(parts) => walk.parts(&parts, deep, visit),
-        Err(error) => walk.note(error)?,
+        Err(error) => walk.record_problem(error)?,
     }
     Ok(walk.found)
 }
 
-struct Walk<'a> {
+struct Inspector<'a> {
     file: &'a dyn File,
     path: &'a Path,
     descriptor: FileDescriptor,
@@ -74,7 +77,7 @@ struct Counts {
     implied: Option<Implied>,
 }
 
-impl Walk<'_> {
+impl Inspector<'_> {
     /// Reads everything but partitions and data. The birth id is the one in the file itself.
     fn open(&mut self) -> Result<Parts> {
         let Some(offset) = self.found.bytes.checked_sub(FOOTER_BYTES as u64) else {
@@ -90,7 +93,7 @@ impl Walk<'_> {
     }
 
     /// Records corruption; returns other errors, which end the inspection.
-    fn note(&mut self, error: Error) -> Result<()> {
+    fn record_problem(&mut self, error: Error) -> Result<()> {
         match error {
             Error::Corrupt { path, offset, what } => {
                 self.found.problems.push(Problem { path, offset, what: what.to_owned() });
@@ -100,7 +103,7 @@ impl Walk<'_> {
         }
     }
 
-    fn wrong(&mut self, offset: u64, what: impl Into<String>) {
+    fn report(&mut self, offset: u64, what: impl Into<String>) {
         let path = self.path.to_path_buf();
         let what = what.into();
         self.found.problems.push(Problem { path, offset, what });
@@ -115,7 +118,7 @@ impl Walk<'_> {
     fn parts(&mut self, parts: &Parts, deep: bool, visit: Visit<'_>) {
         self.describe(parts);
         let Some(sections) = parts.sections() else {
-            self.wrong(parts.footer.properties.offset, "blocks of families do not add up");
+            self.report(parts.footer.properties.offset, "blocks of families do not add up");
             return;
         };
         let mut newest = None;
@@ -123,27 +126,29 @@ impl Walk<'_> {
             let is_weighted = parts.top.has_sums() && section.properties.family == Family::Data;
             let mut counts =
                 Counts { implied: is_weighted.then(Implied::default), ..<_>::default() };
-            let mut is_whole = true;
+            let mut is_intact = true;
             for part in section.parts.clone() {
                 let partition = self.partition(parts, part);
-                is_whole &= partition.is_some_and(|partition| {
+                is_intact &= partition.is_some_and(|partition| {
                     self.blocks(&partition, &section.properties, deep, &mut counts, visit)
                 });
             }
-            if let Some(implied) = counts.implied.as_ref().filter(|_| is_whole) {
+            if let Some(implied) = counts.implied.as_ref().filter(|_| is_intact) {
                 newest = Some(implied.newest.value());
             }
-            let told = &section.properties;
-            let same = counts.records == told.records && counts.tombstones == told.tombstones;
-            if deep && is_whole && !same {
-                let what = format!("the counts of {:?} differ from its properties", told.family);
-                self.wrong(parts.footer.properties.offset, what);
+            let expected = &section.properties;
+            let same =
+                counts.records == expected.records && counts.tombstones == expected.tombstones;
+            if deep && is_intact && !same {
+                let what =
+                    format!("the counts of {:?} differ from its properties", expected.family);
+                self.report(parts.footer.properties.offset, what);
             }
         }
         if let Some(outline) = &sections.outline {
             let found = self.outline(parts, outline, deep);
             if deep && found.zip(newest).is_some_and(|(found, newest)| found != newest) {
-                self.wrong(parts.footer.properties.offset, "the outline differs from the data");
+                self.report(parts.footer.properties.offset, "the outline differs from the data");
             }
         }
         self.found.sections.sort_by_key(|section| section.offset);
@@ -154,12 +159,12 @@ impl Walk<'_> {
         let (handle, _) = parts.top.entry(part)?;
         let loaded = load_partition(self.file, self.path, &self.descriptor, &parts.top, part);
         let partition =
-            loaded.map_err(|error| self.wrong(handle.offset, error.to_string())).ok()?;
+            loaded.map_err(|error| self.report(handle.offset, error.to_string())).ok()?;
         self.section("partition", handle, true);
         let mut sum = Sum::default();
         partition.blocks().for_each(|number| sum.add(partition.sum(number)));
         if sum != parts.top.sum(part) {
-            self.wrong(handle.offset, "the sum of a partition differs from those of its blocks");
+            self.report(handle.offset, "the sum of a partition differs from those of its blocks");
         }
         Some(partition)
     }
@@ -169,17 +174,17 @@ impl Walk<'_> {
         let decode = |content: &[u8]| Block::new(content.into()).map_err(str::to_owned);
         let read = read_block(self.file, self.path, &self.descriptor, handle, decode);
         let block = read.unwrap_or_else(|error| Err(error.to_string()));
-        let block = block.map_err(|what| self.wrong(handle.offset, what)).ok()?;
+        let block = block.map_err(|what| self.report(handle.offset, what)).ok()?;
         self.section(name, handle, true);
         Some(block)
     }
 
     /// Returns the digest of the records of the outline, if all of them can be read.
     fn outline(&mut self, parts: &Parts, outline: &parts::Section, deep: bool) -> Option<u64> {
-        let (mut digest, mut is_whole) = (Digest::default(), true);
+        let (mut digest, mut is_intact) = (Digest::default(), true);
         for part in outline.parts.clone() {
             let Some(partition) = self.partition(parts, part) else {
-                is_whole = false;
+                is_intact = false;
                 continue;
             };
             for (handle, _) in partition.blocks().filter_map(|number| partition.block(number)) {
@@ -189,13 +194,13 @@ impl Walk<'_> {
                 }
                 let mut walk = BlockWalk::new();
                 let block = self.block("outline", handle);
-                is_whole &= block.and_then(|block| walk.enter_forward(block, None)).is_some();
+                is_intact &= block.and_then(|block| walk.enter_forward(block, None)).is_some();
                 while walk.forward() == Some(true) {
                     digest.add(&walk);
                 }
             }
         }
-        is_whole.then(|| digest.value())
+        is_intact.then(|| digest.value())
     }
 
     fn describe(&mut self, parts: &Parts) {
@@ -221,12 +226,12 @@ impl Walk<'_> {
     fn blocks(
         &mut self,
         partition: &Partition,
-        told: &FamilyProperties,
+        expected: &FamilyProperties,
         deep: bool,
         counts: &mut Counts,
         visit: Visit<'_>,
     ) -> bool {
-        let mut is_whole = true;
+        let mut is_intact = true;
         for number in partition.blocks() {
             let Some((handle, seqs)) = partition.block(number) else { continue };
             if !deep {
@@ -234,21 +239,22 @@ impl Walk<'_> {
                 continue;
             }
             let Some(block) = self.block("data", handle) else {
-                // The next record is not the next older one.
-                (is_whole, counts.implied) = (false, None);
+                // The next readable record is not the next older one: sums cannot be checked.
+                (is_intact, counts.implied) = (false, None);
                 continue;
             };
-            let mut place = BlockContext { partition, told, seqs, offset: handle.offset, counts };
-            is_whole &= self.records(block, &mut place, visit);
+            let mut context =
+                BlockContext { partition, expected, seqs, offset: handle.offset, counts };
+            is_intact &= self.records(block, &mut context, visit);
             let implied = counts.implied.as_mut().map(|implied| std::mem::take(&mut implied.sum));
             if implied.is_some_and(|sum| sum != partition.sum(number)) {
-                self.wrong(handle.offset, "the sum of a block differs from its records");
+                self.report(handle.offset, "the sum of a block differs from its records");
             }
         }
-        is_whole
+        is_intact
     }
 
-    fn records(&mut self, block: Block, place: &mut BlockContext<'_>, visit: Visit<'_>) -> bool {
+    fn records(&mut self, block: Block, context: &mut BlockContext<'_>, visit: Visit<'_>) -> bool {
         let mut walk = BlockWalk::new();
         let mut more = walk.enter_forward(block, None).and_then(|()| walk.forward());
         while more == Some(true) {
@@ -258,20 +264,23 @@ impl Walk<'_> {
             };
             let seq = parsed.seq;
             let ordinal = parsed.ordinal;
-            if let Some(what) = place.contradiction(walk.key(), seq) {
-                self.wrong(place.offset, what);
+            if let Some(what) = context.contradiction(walk.key(), seq) {
+                self.report(context.offset, what);
             }
-            if place.counts.implied.as_mut().is_some_and(|implied| !implied.add(&walk)) {
-                self.wrong(place.offset, "a record contradicts the `existed` bit of the next one");
+            if context.counts.implied.as_mut().is_some_and(|implied| !implied.add(&walk)) {
+                self.report(
+                    context.offset,
+                    "a record contradicts the `existed` bit of the next one",
+                );
             }
-            place.counts.records += 1;
-            place.counts.tombstones += u64::from(stored.is_tombstone());
+            context.counts.records += 1;
+            context.counts.tombstones += u64::from(stored.is_tombstone());
             let size = (stored.len() as u64).checked_ilog2().map_or(0, |log| log as usize + 1);
             if let Some(count) = self.found.value_sizes.get_mut(size) {
                 *count += 1;
             }
             let key = Bytes::copy_from_slice(walk.key());
-            place.counts.last = Some((key.clone(), seq));
+            context.counts.last = Some((key.clone(), seq));
             if let Stored::Blob(at) = stored {
                 self.found.references.push((at.file, at.handle.offset, at.handle.bytes, at.raw));
             }
@@ -281,13 +290,13 @@ impl Walk<'_> {
                     Stored::Inline(value) => InspectedValue::Inline(Bytes::copy_from_slice(value)),
                     Stored::Blob(at) => InspectedValue::Blob { file: at.file, bytes: at.raw },
                 };
-                let family = place.told.family;
+                let family = context.expected.family;
                 self.is_wanted = visit(InspectedRecord { family, key, seq, ordinal, value });
             }
             more = walk.forward();
         }
         if more.is_none() {
-            self.wrong(place.offset, "block is malformed");
+            self.report(context.offset, "block is malformed");
         }
         more.is_some()
     }
@@ -296,7 +305,7 @@ impl Walk<'_> {
 /// The block of a record, and what index and properties say about its records.
 struct BlockContext<'a> {
     partition: &'a Partition,
-    told: &'a FamilyProperties,
+    expected: &'a FamilyProperties,
     seqs: (u64, u64),
     offset: u64,
     counts: &'a mut Counts,
@@ -308,16 +317,16 @@ impl BlockContext<'_> {
         let follows = self.counts.last.as_ref().is_none_or(|(last_key, last_seq)| {
             (last_key.as_ref(), std::cmp::Reverse(*last_seq)) < (key, std::cmp::Reverse(seq))
         });
-        let told = self.told;
+        let expected = self.expected;
         match () {
             () if !follows => Some("records are not in order"),
             () if seq < self.seqs.0 || seq > self.seqs.1 => {
                 Some("a sequence number is outside the bounds of its block")
             }
-            () if key < told.key_min.as_ref() || key > told.key_max.as_ref() => {
+            () if key < expected.key_min.as_ref() || key > expected.key_max.as_ref() => {
                 Some("a key is outside the bounds of its family")
             }
-            () if !self.partition.filter().may_contain(key_hash(told.family, key)) => {
+            () if !self.partition.filter().may_contain(key_hash(expected.family, key)) => {
                 Some("the filter lacks a key of the table")
             }
             () => None,
@@ -325,14 +334,14 @@ impl BlockContext<'_> {
     }
 }
 
-fn family(told: &FamilyProperties) -> InspectedFamily {
+fn family(expected: &FamilyProperties) -> InspectedFamily {
     InspectedFamily {
-        family: told.family,
-        blocks: told.blocks,
-        records: told.records,
-        tombstones: told.tombstones,
-        raw_bytes: told.raw_bytes,
-        seqs: (told.seq_min, told.seq_max),
-        keys: (told.key_min.clone(), told.key_max.clone()),
+        family: expected.family,
+        blocks: expected.blocks,
+        records: expected.records,
+        tombstones: expected.tombstones,
+        raw_bytes: expected.raw_bytes,
+        seqs: (expected.seq_min, expected.seq_max),
+        keys: (expected.key_min.clone(), expected.key_max.clone()),
     }
 }

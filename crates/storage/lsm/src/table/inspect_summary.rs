@@ -1,4 +1,6 @@
-//! Compares the sums and the outline of a table with its records, for `inspect.rs`.
+//! Recomputes a table's summaries from its records, so that `inspect.rs` can verify them: the *sum*
+//! of each block (creations minus deletions of keys), and the *outline* (the newest record of each
+//! key). A record's `existed` bit states whether the next older record of its key has a value.
 
 use xxhash_rust::xxh3::Xxh3;
 

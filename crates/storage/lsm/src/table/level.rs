@@ -6,8 +6,8 @@ use crate::table::fence::{Fence, Keys};
 use crate::table::reader::Table;
 use crate::types::Family;
 
-/// The largest keys of a level's tables, separately for each family, in a searchable form. A search
-/// in the tables themselves would touch several places in memory for each one passed.
+/// The largest keys of a level's tables, separately for each column family, in a searchable form. A
+/// search in the tables themselves would have several cache misses for each one passed.
 #[derive(Debug, Default)]
 pub(crate) struct LevelMap {
     families: [FamilyMap; Family::COUNT],

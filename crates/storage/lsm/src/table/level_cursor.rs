@@ -1,4 +1,4 @@
-//! The stream of the records of a level, whose tables do not overlap.
+//! The iterator over a sorted level, whose tables do not overlap: it opens one table after another.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::read::{Direction, KeyRange};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::cursor::{SeqRange, TableSource};
 use crate::table::properties::FamilyProperties;
 use crate::table::reader::Table;
 use crate::types::Family;
 
 /// Ways to open the tables of a level.
-enum Opening {
+enum SourceKind {
     /// [`TableSource::new`]
     Cached,
     /// [`TableSource::newest`]
     Newest,
-    /// [`TableSource::whole`]
-    Whole(Pace),
+    /// [`TableSource::for_job`]
+    ForJob(Throttle),
     /// [`TableSource::once`]
     Once,
     /// [`TableSource::blocks`]
@@ -37,7 +37,7 @@ pub(crate) struct LevelSource {
     range: KeyRange,
     direction: Direction,
     seqs: SeqRange,
-    opening: Opening,
+    kind: SourceKind,
 }
 
 impl LevelSource {
@@ -49,7 +49,7 @@ impl LevelSource {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Self> {
-        Self::within(tables, family, range, direction, seqs, Opening::Cached)
+        Self::within(tables, family, range, direction, seqs, SourceKind::Cached)
     }
 
     /// Creates a stream like [`TableSource::newest`] over `tables`, which are in key order.
@@ -59,7 +59,7 @@ impl LevelSource {
         seq_max: u64,
     ) -> Result<Self> {
         let seqs = SeqRange::to(seq_max);
-        Self::within(tables, Family::Data, range, Direction::Forward, seqs, Opening::Newest)
+        Self::within(tables, Family::Data, range, Direction::Forward, seqs, SourceKind::Newest)
     }
 
     /// Creates a stream like [`TableSource::blocks`] over `tables`, which are in key order.
@@ -69,7 +69,7 @@ impl LevelSource {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Self> {
-        Self::within(tables, Family::Data, range, direction, seqs, Opening::Blocks)
+        Self::within(tables, Family::Data, range, direction, seqs, SourceKind::Blocks)
     }
 
     fn within(
@@ -78,7 +78,7 @@ impl LevelSource {
         range: &KeyRange,
         direction: Direction,
         seqs: SeqRange,
-        opening: Opening,
+        kind: SourceKind,
     ) -> Result<Self> {
         let is_before = |t: &Arc<Table>| {
             let lower = range.lower.as_deref().unwrap_or_default();
@@ -97,42 +97,43 @@ impl LevelSource {
             range: range.clone(),
             direction,
             seqs,
-            opening,
+            kind,
         };
-        source.settle()?;
+        source.open_next_table()?;
         Ok(source)
     }
 
-    /// Creates a forward stream of the records of `family` in `range`, read past the cache in large
-    /// pieces at the `pace` of a job; the reader checks the far end.
-    pub(crate) fn whole(
+    /// Creates a forward stream of the records of `family` in `range` for a background job. It
+    /// bypasses the cache and reads large pieces, limited by `throttle`; the reader checks the far
+    /// end.
+    pub(crate) fn for_job(
         tables: &[Arc<Table>],
         family: Family,
         range: &KeyRange,
-        pace: Pace,
+        throttle: Throttle,
     ) -> Result<Self> {
-        let opening = Opening::Whole(pace);
-        Self::past_cache(tables.into(), family, range.clone(), SeqRange::ALL, opening)
+        let kind = SourceKind::ForJob(throttle);
+        Self::uncached(tables.into(), family, range.clone(), SeqRange::ALL, kind)
     }
 
     /// Creates a stream of the records of `family` with these sequence numbers, read past
     /// the cache.
     pub(crate) fn once(tables: &Arc<[Arc<Table>]>, family: Family, seqs: SeqRange) -> Result<Self> {
-        Self::past_cache(tables.clone(), family, KeyRange::default(), seqs, Opening::Once)
+        Self::uncached(tables.clone(), family, KeyRange::default(), seqs, SourceKind::Once)
     }
 
-    fn past_cache(
+    fn uncached(
         tables: Arc<[Arc<Table>]>,
         family: Family,
         range: KeyRange,
         seqs: SeqRange,
-        opening: Opening,
+        kind: SourceKind,
     ) -> Result<Self> {
         let waiting = 0..tables.len();
         let direction = Direction::Forward;
         let current = None;
-        let mut source = Self { tables, waiting, current, family, range, direction, seqs, opening };
-        source.settle()?;
+        let mut source = Self { tables, waiting, current, family, range, direction, seqs, kind };
+        source.open_next_table()?;
         Ok(source)
     }
 
@@ -152,7 +153,7 @@ impl LevelSource {
         if let Some(current) = &mut self.current {
             current.advance()?;
         }
-        self.settle()
+        self.open_next_table()
     }
 
     /// Moves a forward stream past all versions of `key`, which is its current key. They are in one
@@ -161,7 +162,7 @@ impl LevelSource {
         if let Some(current) = &mut self.current {
             current.pass_key(key)?;
         }
-        self.settle()
+        self.open_next_table()
     }
 
     /// Like [`TableSource::skip_to`]. It does not open the tables in between.
@@ -172,12 +173,12 @@ impl LevelSource {
                 Direction::Forward => self.range.lower = Some(edge.clone()),
                 Direction::Backward => self.range.upper = Some(edge.clone()),
             }
-            self.settle()?;
+            self.open_next_table()?;
         }
         Ok(())
     }
 
-    fn settle(&mut self) -> Result<()> {
+    fn open_next_table(&mut self) -> Result<()> {
         while self.current.as_ref().is_none_or(|c| !c.is_valid()) {
             let next = match self.direction {
                 Direction::Forward => self.waiting.next(),
@@ -187,27 +188,29 @@ impl LevelSource {
                 self.current = None;
                 return Ok(());
             };
-            if !table.family(self.family).is_some_and(|f| self.concerns(f)) {
+            if !table.family(self.family).is_some_and(|f| self.may_match(f)) {
                 continue;
             }
             let table = table.clone();
             let family = self.family;
             let range = &self.range;
-            self.current = Some(match &self.opening {
-                Opening::Cached => {
+            self.current = Some(match &self.kind {
+                SourceKind::Cached => {
                     TableSource::new(table, family, range, self.direction, self.seqs)?
                 }
-                Opening::Newest => TableSource::newest(table, range, self.seqs.max)?,
-                Opening::Whole(pace) => TableSource::whole(table, family, range, pace.clone())?,
-                Opening::Once => TableSource::once(table, family, self.seqs)?,
-                Opening::Blocks => TableSource::blocks(table, range, self.direction, self.seqs)?,
+                SourceKind::Newest => TableSource::newest(table, range, self.seqs.max)?,
+                SourceKind::ForJob(throttle) => {
+                    TableSource::for_job(table, family, range, throttle.clone())?
+                }
+                SourceKind::Once => TableSource::once(table, family, self.seqs)?,
+                SourceKind::Blocks => TableSource::blocks(table, range, self.direction, self.seqs)?,
             });
         }
         Ok(())
     }
 
     /// Whether a table with these properties can hold records that the stream returns.
-    fn concerns(&self, family: &FamilyProperties) -> bool {
+    fn may_match(&self, family: &FamilyProperties) -> bool {
         self.range.touches(family) && self.seqs.overlaps(family.seq_min, family.seq_max)
     }
 }

@@ -23,7 +23,7 @@ const WINDOW_BYTES: usize = LONG - 1 + size_of::<u16>();
 /// Bytes that are copied for the match of a short sequence.
 const MATCH_COPIED: usize = LONG - 1 + MATCH_BYTES_MIN;
 /// Bytes of output that these two copies may change.
-const ROOM_BYTES: usize = LONG - 1 + MATCH_COPIED;
+const OVERWRITTEN_BYTES: usize = LONG - 1 + MATCH_COPIED;
 
 /// Decodes `input` into `output`. Returns `None` unless `input` is valid and fills it exactly.
 pub(super) fn decompress(mut input: &[u8], output: &mut [u8]) -> Option<()> {
@@ -56,7 +56,10 @@ fn short_sequences<'a>(
 ) -> Option<&'a [u8]> {
     while let Some([token, window @ ..]) = input.first_chunk::<{ 1 + WINDOW_BYTES }>() {
         let (literals, matched) = (usize::from(token >> 4), usize::from(token & 15));
-        if literals >= LONG || matched >= LONG || done.wrapping_add(ROOM_BYTES) > output.len() {
+        if literals >= LONG
+            || matched >= LONG
+            || done.wrapping_add(OVERWRITTEN_BYTES) > output.len()
+        {
             break;
         }
         let distance = usize::from(u16::from_le_bytes(*window.get(literals..)?.first_chunk()?));

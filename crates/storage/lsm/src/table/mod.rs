@@ -1,4 +1,7 @@
-//! Sorted, immutable files of records.
+//! Tables (SSTables): sorted, immutable files of records.
+//!
+//! A *family* is a separate key space, like a column family. The *birth id* is a random id of the
+//! file.
 //!
 //! Owns: the table file: blocks, index, filter, properties, footer; reading and writing it.
 //! Must never know: levels, the manifest, what keys mean.
@@ -10,7 +13,7 @@
 //!
 //! ```text
 //! offset 0   data blocks            all of a family before the next family
-//!            outline blocks         keys and heads of the data, maybe          (`outline.rs`)
+//!            outline blocks         optional: newest keys without their values (`outline.rs`)
 //!            partition blocks       index and filter of a run of data blocks   (`partition.rs`)
 //!            top block              one entry per partition                    (`top.rs`)
 //!            tombstones block       range tombstones, if there are any         (`tombstones.rs`)
@@ -22,7 +25,7 @@
 //! A single index and filter for the whole file are simplest, and best for small files. For a large
 //! file they would take memory for data that is never read, and opening the file would mean reading
 //! them whole. So both are cut into partitions, which are read when they are needed and evicted
-//! from the cache when they are not; the partitions of a small file are always kept.
+//! from the cache when they are not; the partitions of a small file are always pinned in memory.
 
 mod backoff;
 mod block;
@@ -59,21 +62,21 @@ mod writer;
 
 pub(crate) use block::Stored;
 pub(crate) use cursor::{SeqRange, TableSource};
-pub(crate) use file::{Home, TableFile};
+pub(crate) use file::{FileContext, TableFile};
 pub(crate) use filter::key_hash;
 pub(crate) use format::{FOOTER_BYTES, Footer, Handle, store_block};
 pub(crate) use gaps::{Gap, Gaps};
 pub(crate) use inspect::inspect;
-pub(crate) use leftover::Leftover;
+pub(crate) use leftover::CachedBlocks;
 pub(crate) use level::LevelMap;
 pub(crate) use level_cursor::LevelSource;
 pub(crate) use partition::Partition;
 pub(crate) use parts::{missing_is_corrupt, read_block};
 pub(crate) use properties::{FamilyKey, FamilyProperties};
-pub(crate) use reader::{Cold, Fill, Indexes, Lookup, Spot, Table};
+pub(crate) use reader::{Indexes, KeyPosition, Lookup, ReadMode, Table, UncachedBlock};
 pub(crate) use samples::Sample;
 pub(crate) use sum::{Tally, weight};
 pub(crate) use tombstones::PIECES_MAX;
 pub(crate) use verify::{Verifier, verify_file};
 pub(crate) use walk::BlockWalk;
-pub(crate) use writer::{FileDescriptor, TableWriter, WriterOptions, Written};
+pub(crate) use writer::{FileDescriptor, TableWriter, WriterOptions, WrittenWith};

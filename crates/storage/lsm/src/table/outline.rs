@@ -1,11 +1,13 @@
-//! The outline of a table: the newest record of each data key, with only the head of its value.
+//! The outline of a table: the newest record of each client key, with only the *head* of its value
+//! (the first bytes, which a list of keys needs).
 //!
 //! Versions are stored side by side with their values, so a scan reads all history, and also every
 //! table whose records newer tables hide. A list merges the outlines instead, and then looks up the
 //! one value that it returns for a key, if it needs values at all.
 //!
-//! The outline is stored like a further family, after all others, and has no filter. A table has
-//! one only if it is small beside the data: otherwise, scanning the data costs little more.
+//! The outline is stored like a further column family, after all others, and has no filter. A table
+//! has one only if it is small relative to the data: otherwise, scanning the data costs little
+//! more.
 //!
 //! Storing values apart from their keys was the alternative. Every get would then read two blocks.
 //!
@@ -21,8 +23,8 @@ use crate::tombstone::Stamp;
 /// An outline has at most one in this many bytes of the data.
 const DATA_SHARE: u64 = 8;
 /// Bytes by which it may exceed that share meanwhile, since short records may come first.
-const ADVANCE_BYTES: u64 = 64 << 10;
-/// An outline is given up when it takes this much memory, bytes. Data that compresses very well
+const SLACK_BYTES: u64 = 64 << 10;
+/// An outline is abandoned when it takes this much memory, bytes. Data that compresses very well
 /// puts millions of keys into one table.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// Usual length of a record in a block, without its key and value.
@@ -34,7 +36,7 @@ pub(super) struct OutlineBuilder {
     records: Vec<Outlined>,
     /// Keys and heads.
     bytes: Vec<u8>,
-    /// References to long values whose heads are not known.
+    /// References to large values whose heads are not known.
     references: Vec<BlobRef>,
 }
 
@@ -55,7 +57,7 @@ enum Value {
 impl OutlineBuilder {
     /// Adds the newest record of the next key.
     pub(super) fn add(&mut self, key: &[u8], stamp: Stamp, head: Stored<'_>) {
-        let place = self.bytes.len()..self.bytes.len() + key.len();
+        let key_range = self.bytes.len()..self.bytes.len() + key.len();
         self.bytes.extend_from_slice(key);
         let value = match head {
             Stored::Tombstone => Value::Tombstone,
@@ -68,10 +70,10 @@ impl OutlineBuilder {
                 Value::Reference(self.references.len() - 1)
             }
         };
-        self.records.push(Outlined { key: place, stamp, value });
+        self.records.push(Outlined { key: key_range, stamp, value });
     }
 
-    /// Whether it is small enough beside `data_bytes` of keys and values.
+    /// Whether it is small enough relative to `data_bytes` of keys and values.
     pub(super) fn is_worth_writing(&self, data_bytes: u64) -> bool {
         self.stored_bytes() <= data_bytes / DATA_SHARE
     }
@@ -80,7 +82,7 @@ impl OutlineBuilder {
     pub(super) fn is_worth_continuing(&self, data_bytes: u64) -> bool {
         let memory_bytes =
             self.bytes.len() + size_of_val(&*self.records) + size_of_val(&*self.references);
-        self.stored_bytes() <= data_bytes / DATA_SHARE + ADVANCE_BYTES
+        self.stored_bytes() <= data_bytes / DATA_SHARE + SLACK_BYTES
             && memory_bytes < MEMORY_BYTES_MAX
     }
 

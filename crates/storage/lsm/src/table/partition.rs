@@ -1,4 +1,5 @@
-//! A partition: the index of a run of data blocks, and the filter of their keys.
+//! A partition of a table's index and Bloom filter: it covers a run of data blocks, and is loaded
+//! and cached as a whole.
 //!
 //! ```text
 //! content of a partition block:
@@ -6,8 +7,8 @@
 //!   4  filter        of every key in these blocks   (`filter.rs`)
 //!   …  index         of these blocks                (`index.rs`)
 //! ```
-//! The blocks of a partition belong to one family. If the versions of a key continue in the next
-//! partition, the key is in the filters of both.
+//! The blocks of a partition belong to one column family. If the versions of a key continue in the
+//! next partition, the key is in the filters of both.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl Partition {
         self.index.entry(number.checked_sub(self.first)?)
     }
 
-    /// Returns the sum of the weights of the block with this number in the table.
+    /// Returns the creations minus the deletions in the block with this number in the table.
     pub(crate) fn sum(&self, number: usize) -> Sum {
         self.index.sum(number.wrapping_sub(self.first))
     }
@@ -87,15 +88,15 @@ impl Partition {
     }
 }
 
-/// A partition that is kept as long as its table is open. Its filter is stored beside it: for a
-/// missing key nothing else is read, and each further access would wait for memory.
+/// A partition that is pinned in memory while its table is open. Its filter is stored beside it:
+/// for a missing key nothing else is read, and each further pointer would be a cache miss.
 #[derive(Clone, Debug)]
-pub(crate) struct KeptPartition {
+pub(crate) struct PinnedPartition {
     filter: Filter,
     partition: Arc<Partition>,
 }
 
-impl KeptPartition {
+impl PinnedPartition {
     pub(crate) fn new(partition: Arc<Partition>) -> Self {
         Self { filter: partition.filter.clone(), partition }
     }
@@ -112,8 +113,8 @@ impl KeptPartition {
 
 /// A partition somewhere in memory.
 pub(crate) enum PartRef<'a> {
-    /// Kept as long as its table is open.
-    Kept(&'a Arc<Partition>),
+    /// Pinned while its table is open.
+    Pinned(&'a Arc<Partition>),
     /// Read through the cache.
     Cached(Arc<Partition>),
 }
@@ -123,7 +124,7 @@ impl Deref for PartRef<'_> {
 
     fn deref(&self) -> &Partition {
         match self {
-            Self::Kept(partition) => partition,
+            Self::Pinned(partition) => partition,
             Self::Cached(partition) => partition,
         }
     }
@@ -133,7 +134,7 @@ impl PartRef<'_> {
     /// Returns the partition for as long as the caller needs it.
     pub(crate) fn into_owned(self) -> Arc<Partition> {
         match self {
-            Self::Kept(partition) => partition.clone(),
+            Self::Pinned(partition) => partition.clone(),
             Self::Cached(partition) => partition,
         }
     }

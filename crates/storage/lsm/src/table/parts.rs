@@ -1,4 +1,7 @@
-//! Reads a table file: the parts needed to open it, or single blocks.
+//! Reads and verifies the parts of a table file: the metadata needed to open it, or single blocks.
+//!
+//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
+//! A *section* is the blocks of one column family, or of the *outline* (the table's key summary).
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -10,7 +13,7 @@ use holdfast_env::File;
 use crate::error::{Error, Result};
 use crate::limits::{BLOCK_BYTES_MAX, TABLE_BYTES_MAX};
 use crate::table::fence::{Fence, Keys};
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, VERSION_WITH_SUMS, load_block, room};
+use crate::table::format::{FOOTER_BYTES, Footer, Handle, VERSION_WITH_SUMS, grow_to, load_block};
 use crate::table::partition::Partition;
 use crate::table::properties::{FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
@@ -202,14 +205,14 @@ pub(crate) fn read_block<T>(
 /// and one for their content.
 pub(super) fn with_scratch<T>(bytes: usize, read: impl FnOnce(&mut [u8], &mut Vec<u8>) -> T) -> T {
     let mut scratch = SCRATCH.take();
-    let result = read(room(&mut scratch.stored, bytes), &mut scratch.raw);
+    let result = read(grow_to(&mut scratch.stored, bytes), &mut scratch.raw);
     if scratch.stored.len().max(scratch.raw.len()) <= SCRATCH_BYTES_MAX {
         SCRATCH.set(scratch);
     }
     result
 }
 
-/// Converts an I/O error: a file that the manifest names is corrupt if it is missing or too short,
+/// Converts an I/O error: a file that the manifest lists is corrupt if it is missing or too short,
 /// or if the file system finds it damaged.
 pub(crate) fn missing_is_corrupt(
     error: std::io::Error,

@@ -1,5 +1,8 @@
 //! The properties of a table: statistics that are known without reading its data blocks.
 //!
+//! The *watermark* is the oldest revision that must stay readable. The *span epoch* increases with
+//! each split of the range. A *family* is a separate key space, like a column family.
+//!
 //! ```text
 //! content of the properties block:
 //!   0  floor           u64   watermark the table was written with

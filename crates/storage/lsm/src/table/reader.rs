@@ -1,5 +1,9 @@
-//! An open table file. Its top and properties stay in memory; its partitions are kept or cached;
-//! its blocks are cached.
+//! An open table file, and point lookups in it.
+//!
+//! A lookup searches the *top* (the top-level index) for a *partition* (the index and Bloom filter
+//! of some blocks), checks the filter, and reads one data block. The top and the properties stay in
+//! memory. Partitions are pinned in memory or cached, and blocks are cached. Each *family* (column
+//! family) has its own section of blocks and partitions.
 
 use std::fmt;
 use std::ops::Range;
@@ -11,18 +15,18 @@ use bytes::Bytes;
 use holdfast_env::File;
 
 use crate::blob::{BlobFile, BlobRef};
+use crate::deletion_queue::Obsolete;
 use crate::early::FULL_WEIGHT;
 use crate::error::{Error, Result};
-use crate::graveyard::Grave;
-use crate::shared::{BlockKey, IndexClaim, Shared};
-use crate::sink::Pace;
+use crate::shared::{BlockKey, IndexPriority, Shared};
+use crate::sink::Throttle;
 use crate::table::block::{Block, BlockSearch, Parsed, Stored};
-use crate::table::file::{Home, TableFile};
+use crate::table::file::{FileContext, TableFile};
 use crate::table::filter::{Filter, key_hash};
 use crate::table::format::{Handle, load_block};
 use crate::table::gaps::Gaps;
-use crate::table::leftover::Leftover;
-use crate::table::partition::{KeptPartition, PartRef, Partition};
+use crate::table::leftover::CachedBlocks;
+use crate::table::partition::{PartRef, Partition, PinnedPartition};
 use crate::table::parts::{
     Parts, Section, Sections, load_partition, missing_is_corrupt, read_block, with_scratch,
 };
@@ -38,16 +42,16 @@ const RESIDENT_BYTES_MAX: u32 = 16 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fill {
+pub(crate) enum ReadMode {
     /// It may; blocks that are read go to the cache.
     FromDisk,
-    /// It may, but not for values in blob files: it gets a stand-in for each.
-    SparingLong(StandIn),
+    /// It may, but not for values in blob files: it gets a placeholder for each.
+    SkipBlobs(StandIn),
     /// It may not: only what is cached can be read.
     CacheOnly,
 }
 
-impl Fill {
+impl ReadMode {
     pub(crate) fn may_wait(self) -> bool {
         !matches!(self, Self::CacheOnly)
     }
@@ -56,7 +60,7 @@ impl Fill {
 /// The time at which a table below level 0 reads its index and filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Indexes {
-    /// At its opening, if the node has memory for them.
+    /// During `Table::open`, if the node has memory for them.
     Eager,
     /// At their first use, so that opening takes no longer for a table with many keys.
     Lazy,
@@ -68,12 +72,13 @@ pub(crate) enum Lookup {
     Found(Option<Record>),
     /// The table has no record: search further down.
     Absent,
-    /// Something is not cached and the disk must not be waited for; names it if it is a data block.
-    NeedsIo(Option<Cold>),
+    /// Something is not cached and the disk must not be waited for. Identifies it if it is a data
+    /// block.
+    NeedsIo(Option<UncachedBlock>),
 }
 
 /// A data block that is not in memory.
-pub(crate) struct Cold {
+pub(crate) struct UncachedBlock {
     pub(crate) table: Arc<Table>,
     pub(crate) handle: Handle,
 }
@@ -85,16 +90,16 @@ pub(crate) type BlobsOf<'a> = &'a dyn Fn(u64) -> Option<Arc<BlobFile>>;
 pub(crate) struct Table {
     descriptor: FileDescriptor,
     file: Arc<TableFile>,
-    home: Home,
-    /// Number of this opening, under which its blocks and the open file are cached.
-    opened_as: u64,
+    context: FileContext,
+    /// The id under which its blocks and the open file are cached.
+    cache_id: u64,
     top: Top,
-    /// The partitions that are kept, one slot for each; the others go through the cache.
-    kept: Box<[OnceLock<KeptPartition>]>,
-    /// Bytes charged for the kept partitions.
-    kept_bytes: AtomicU64,
-    /// The claim of partitions that are loaded after the table was opened.
-    claim: IndexClaim,
+    /// The pinned partitions, one slot for each; the others go through the cache.
+    pinned: Box<[OnceLock<PinnedPartition>]>,
+    /// Bytes charged for the pinned partitions.
+    pinned_bytes: AtomicU64,
+    /// The priority for pinning partitions that are loaded after the table was opened.
+    priority: IndexPriority,
     sections: Sections,
     properties: Properties,
     tombstones: TableTombstones,
@@ -108,25 +113,31 @@ pub(crate) struct Table {
     weight: AtomicU64,
 }
 
-/// The place of a key in a table.
+/// The position in a table's index at which the lookup of a key continues.
 #[derive(Clone, Copy)]
-pub(crate) struct Spot<'a> {
+pub(crate) struct KeyPosition<'a> {
     table: &'a Arc<Table>,
     /// The section of its family, and the first partition that may hold it.
-    place: Option<(&'a Section, usize)>,
+    partition_start: Option<(&'a Section, usize)>,
 }
 
-impl Spot<'_> {
+impl KeyPosition<'_> {
     pub(crate) fn table(&self) -> &Arc<Table> {
         self.table
     }
 
     /// Returns the newest record of the key with a sequence number of at most `seq_max`; `key` and
-    /// `hash` must be those that the place was found with.
+    /// `hash` must be those that the position was found with.
     #[inline]
-    pub(crate) fn get(&self, key: &[u8], hash: u64, seq_max: u64, fill: Fill) -> Result<Lookup> {
-        match self.place {
-            Some(place) => self.table.get(place, key, hash, seq_max, fill),
+    pub(crate) fn get(
+        &self,
+        key: &[u8],
+        hash: u64,
+        seq_max: u64,
+        mode: ReadMode,
+    ) -> Result<Lookup> {
+        match self.partition_start {
+            Some(partition_start) => self.table.get(partition_start, key, hash, seq_max, mode),
             None => Ok(Lookup::Absent),
         }
     }
@@ -141,8 +152,8 @@ struct Counts {
     useful: AtomicU64,
     /// See [`Table::is_read`].
     is_read: AtomicBool,
-    /// See [`Table::is_pressing`].
-    is_pressing: AtomicBool,
+    /// See [`Table::is_urgent`].
+    is_urgent: AtomicBool,
 }
 
 impl fmt::Debug for Table {
@@ -155,7 +166,7 @@ impl Table {
     /// Opens a file as a table of `level`, and checks the parts that it reads.
     ///
     /// Every read searches the tables of level 0, and they are few, so their partitions are always
-    /// kept; those of other tables if the node has memory for them.
+    /// pinned; those of other tables if the node has memory for them.
     pub(crate) fn open(
         file: Arc<TableFile>,
         descriptor: FileDescriptor,
@@ -163,18 +174,20 @@ impl Table {
         blobs: BlobsOf<'_>,
         indexes: Indexes,
     ) -> Result<Self> {
-        let home = file.home().clone();
+        let context = file.context().clone();
         let path = file.path();
         let handle = file.get()?;
         let parts = Parts::load(handle.as_ref(), path, &descriptor)?;
-        let claim = match level {
-            0 => IndexClaim::Always,
-            _ if partition_bytes(&parts.top) <= home.resident_index_bytes => IndexClaim::Preferred,
-            _ => IndexClaim::Ordinary,
+        let priority = match level {
+            0 => IndexPriority::Always,
+            _ if partition_bytes(&parts.top) <= context.resident_index_bytes => {
+                IndexPriority::Preferred
+            }
+            _ => IndexPriority::Ordinary,
         };
-        let (kept, kept_bytes) = match indexes {
-            Indexes::Lazy if level > 0 => none_kept(&parts),
-            _ => keep_partitions(&home.shared, &parts, handle.as_ref(), path, claim)?,
+        let (pinned, pinned_bytes) = match indexes {
+            Indexes::Lazy if level > 0 => none_pinned(&parts),
+            _ => pin_partitions(&context.shared, &parts, handle.as_ref(), path, priority)?,
         };
         let sections = parts.sections().ok_or_else(|| {
             let offset = parts.footer.properties.offset;
@@ -202,13 +215,13 @@ impl Table {
         Ok(Self {
             blobs,
             descriptor,
-            opened_as: file.opened_as(),
+            cache_id: file.cache_id(),
             file,
-            home,
+            context,
             top: parts.top,
-            kept,
-            kept_bytes,
-            claim,
+            pinned,
+            pinned_bytes,
+            priority,
             sections,
             properties: parts.properties,
             tombstones: parts.tombstones,
@@ -259,7 +272,7 @@ impl Table {
         self.tombstones.family(family)
     }
 
-    /// Returns its gaps; `None` if it has not been searched for them.
+    /// Returns its gaps (runs of deleted keys); `None` if it has not been searched for them.
     pub(crate) fn gaps(&self) -> Option<&Gaps> {
         self.gaps.get()
     }
@@ -283,21 +296,25 @@ impl Table {
         &self.blobs
     }
 
-    /// Returns the value a record refers to, or its stand-in; `None` if it is not cached and `fill`
-    /// forbids disk reads.
-    pub(crate) fn blob(&self, reference: BlobRef, fill: Fill) -> Result<Option<Bytes>> {
-        match fill {
-            Fill::SparingLong(stand_in) => {
+    /// Returns the value a record refers to, or its placeholder; `None` if it is not cached and
+    /// `mode` forbids disk reads.
+    pub(crate) fn blob(&self, reference: BlobRef, mode: ReadMode) -> Result<Option<Bytes>> {
+        match mode {
+            ReadMode::SkipBlobs(stand_in) => {
                 Ok(Some(stand_in(reference.expires_at, reference.raw as usize)))
             }
-            _ => self.blob_file(reference)?.read(reference, fill),
+            _ => self.blob_file(reference)?.read(reference, mode),
         }
     }
 
     /// Returns the value a record refers to, without filling the cache: for a stream that reads it
-    /// only once, at the `pace` of the job if one reads.
-    pub(crate) fn blob_once(&self, reference: BlobRef, pace: Option<&Pace>) -> Result<Bytes> {
-        self.blob_file(reference)?.read_once(reference, pace)
+    /// only once, at the `throttle` of the job if one reads.
+    pub(crate) fn blob_once(
+        &self,
+        reference: BlobRef,
+        throttle: Option<&Throttle>,
+    ) -> Result<Bytes> {
+        self.blob_file(reference)?.read_once(reference, throttle)
     }
 
     fn blob_file(&self, reference: BlobRef) -> Result<&BlobFile> {
@@ -315,8 +332,8 @@ impl Table {
     pub(crate) fn resident_bytes(&self) -> (u64, u64) {
         let mut filter = 0;
         let mut index = self.top.bytes() + self.tombstones.bytes();
-        for kept in self.kept.iter().filter_map(OnceLock::get) {
-            let bytes = kept.partition().bytes();
+        for pinned in self.pinned.iter().filter_map(OnceLock::get) {
+            let bytes = pinned.partition().bytes();
             (filter, index) = (filter + bytes.0, index + bytes.1);
         }
         (filter as u64, index as u64)
@@ -374,19 +391,19 @@ impl Table {
     #[inline]
     pub(crate) fn count_scan(&self, family: Family) {
         self.count_read(family);
-        if family == Family::Data && !self.is_pressing() {
-            self.set_pressing();
+        if family == Family::Data && !self.is_urgent() {
+            self.set_urgent();
         }
     }
 
     /// Whether it should leave level 0 even at a high cost, because its data was scanned or space
     /// is wanted.
-    pub(crate) fn is_pressing(&self) -> bool {
-        self.counts.is_pressing.load(Ordering::Relaxed)
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.counts.is_urgent.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_pressing(&self) {
-        self.counts.is_pressing.store(true, Ordering::Relaxed);
+    pub(crate) fn set_urgent(&self) {
+        self.counts.is_urgent.store(true, Ordering::Relaxed);
     }
 
     /// Returns the blocks of `family`; empty if it has none.
@@ -399,7 +416,7 @@ impl Table {
         self.section(family).map_or(Ok(0), |section| self.seek_in(section, key))
     }
 
-    /// Whether its data has weights, and its indexes their sums.
+    /// Whether its indexes store counts of keys (`sum.rs`).
     pub(crate) fn has_sums(&self) -> bool {
         self.top.has_sums()
     }
@@ -414,7 +431,7 @@ impl Table {
         if part >= section.parts.end {
             return Ok(section.blocks.end);
         }
-        Ok(self.partition(part, Fill::FromDisk)?.map_or(section.blocks.end, |p| p.seek(key)))
+        Ok(self.partition(part, ReadMode::FromDisk)?.map_or(section.blocks.end, |p| p.seek(key)))
     }
 
     /// Returns the statistics of `family`; `None` if the table has no records of it.
@@ -430,13 +447,13 @@ impl Table {
     /// Whether bounds and filter allow that the table has a data key. Waits for the disk.
     pub(super) fn passes_filter(self: &Arc<Self>, key: &[u8]) -> Result<bool> {
         let hash = key_hash(Family::Data, key);
-        let Some((section, part)) = self.spot(Family::Data, key, hash).place else {
+        let Some((section, part)) = self.locate_key(Family::Data, key, hash).partition_start else {
             return Ok(false);
         };
         if !self.may_hold(Family::Data, key) || part >= section.parts.end {
             return Ok(false);
         }
-        Ok(self.partition(part, Fill::FromDisk)?.is_some_and(|p| p.filter().may_contain(hash)))
+        Ok(self.partition(part, ReadMode::FromDisk)?.is_some_and(|p| p.filter().may_contain(hash)))
     }
 
     /// Whether the table may have a record or a range tombstone for `key`.
@@ -461,18 +478,23 @@ impl Table {
         self.file.mark_obsolete();
     }
 
-    /// Finds the place of `key` and prefetches its filter. A read that searches several tables does
-    /// this for all of them first, so that the waits for memory overlap.
+    /// Finds the partition of `key` and prefetches its filter. A read that searches several tables
+    /// does this for all of them first, so that the cache misses overlap.
     #[inline]
-    pub(crate) fn spot(self: &Arc<Self>, family: Family, key: &[u8], hash: u64) -> Spot<'_> {
-        let place = self.section(family).map(|section| {
+    pub(crate) fn locate_key(
+        self: &Arc<Self>,
+        family: Family,
+        key: &[u8],
+        hash: u64,
+    ) -> KeyPosition<'_> {
+        let partition_start = self.section(family).map(|section| {
             let first = section.parts.start + section.fence.seek(key);
-            if let Some(kept) = self.kept_at(first) {
-                kept.filter().prefetch(hash);
+            if let Some(pinned) = self.pinned_at(first) {
+                pinned.filter().prefetch(hash);
             }
             (section, first)
         });
-        Spot { table: self, place }
+        KeyPosition { table: self, partition_start }
     }
 
     /// Returns the newest record of `key` with a sequence number of at most `seq_max`, searching
@@ -483,28 +505,28 @@ impl Table {
         key: &[u8],
         hash: u64,
         seq_max: u64,
-        fill: Fill,
+        mode: ReadMode,
     ) -> Result<Lookup> {
         if seq_max < section.properties.seq_min {
             return Ok(Lookup::Absent);
         }
         let parts = first..section.parts.end;
-        let kept = if parts.is_empty() { None } else { self.kept_at(first) };
-        if kept.is_some_and(|kept| self.refuses(kept.filter(), hash)) {
+        let pinned = if parts.is_empty() { None } else { self.pinned_at(first) };
+        if pinned.is_some_and(|pinned| self.rules_out(pinned.filter(), hash)) {
             return Ok(Lookup::Absent);
         }
         // Versions of one key may span several partitions; every other search ends in its first.
         for part in parts {
-            let Some(partition) = self.partition(part, fill)? else {
+            let Some(partition) = self.partition(part, mode)? else {
                 return Ok(Lookup::NeedsIo(None));
             };
-            if part == first && kept.is_none() && self.refuses(partition.filter(), hash) {
+            if part == first && pinned.is_none() && self.rules_out(partition.filter(), hash) {
                 return Ok(Lookup::Absent);
             }
             self.count_read(section.properties.family);
-            match self.search(&partition, key, seq_max, fill)? {
+            match self.search(&partition, key, seq_max, mode)? {
                 Searched::Decided(lookup) => return Ok(lookup),
-                Searched::GoesOn => {}
+                Searched::Continues => {}
             }
         }
         Ok(Lookup::Absent)
@@ -512,19 +534,19 @@ impl Table {
 
     /// Whether a filter rules out every key with this hash.
     #[inline]
-    fn refuses(&self, filter: &Filter, hash: u64) -> bool {
+    fn rules_out(&self, filter: &Filter, hash: u64) -> bool {
         count_one(&self.counts.checks);
-        let refuses = !filter.may_contain(hash);
-        if refuses {
+        let rules_out = !filter.may_contain(hash);
+        if rules_out {
             count_one(&self.counts.useful);
         }
-        refuses
+        rules_out
     }
 
-    /// Returns a partition if it is kept.
+    /// Returns a partition if it is pinned.
     #[inline]
-    fn kept_at(&self, part: usize) -> Option<&KeptPartition> {
-        self.kept.get(part).and_then(OnceLock::get)
+    fn pinned_at(&self, part: usize) -> Option<&PinnedPartition> {
+        self.pinned.get(part).and_then(OnceLock::get)
     }
 
     /// Searches the blocks of one partition.
@@ -533,14 +555,17 @@ impl Table {
         partition: &Partition,
         key: &[u8],
         seq_max: u64,
-        fill: Fill,
+        mode: ReadMode,
     ) -> Result<Searched> {
         let decided = |lookup| Ok(Searched::Decided(lookup));
         for number in partition.seek(key)..partition.blocks().end {
             let Some((handle, seqs)) = partition.block(number) else { break };
             if seqs.0 <= seq_max {
-                let Some(block) = self.block(handle, fill)? else {
-                    return decided(Lookup::NeedsIo(Some(Cold { table: self.clone(), handle })));
+                let Some(block) = self.block(handle, mode)? else {
+                    return decided(Lookup::NeedsIo(Some(UncachedBlock {
+                        table: self.clone(),
+                        handle,
+                    })));
                 };
                 match block.find(key, seq_max).ok_or_else(|| self.damaged(handle))? {
                     BlockSearch::Absent => return decided(Lookup::Absent),
@@ -550,7 +575,7 @@ impl Table {
                         let value = match stored {
                             Stored::Tombstone => return decided(Lookup::Found(None)),
                             Stored::Inline(_) => return decided(inline(block, found)),
-                            Stored::Blob(reference) => match self.blob(reference, fill)? {
+                            Stored::Blob(reference) => match self.blob(reference, mode)? {
                                 Some(value) => value,
                                 None => return decided(Lookup::NeedsIo(None)),
                             },
@@ -564,48 +589,48 @@ impl Table {
                 return decided(Lookup::Absent);
             }
         }
-        Ok(Searched::GoesOn)
+        Ok(Searched::Continues)
     }
 
-    /// Returns the partition; `None` if it is not cached and `fill` forbids disk reads.
+    /// Returns the partition; `None` if it is not cached and `mode` forbids disk reads.
     #[inline]
-    pub(crate) fn partition(&self, part: usize, fill: Fill) -> Result<Option<PartRef<'_>>> {
-        if let Some(kept) = self.kept_at(part) {
-            return Ok(Some(PartRef::Kept(kept.partition())));
+    pub(crate) fn partition(&self, part: usize, mode: ReadMode) -> Result<Option<PartRef<'_>>> {
+        if let Some(pinned) = self.pinned_at(part) {
+            return Ok(Some(PartRef::Pinned(pinned.partition())));
         }
-        self.partition_cached(part, fill)
+        self.partition_cached(part, mode)
     }
 
-    fn partition_cached(&self, part: usize, fill: Fill) -> Result<Option<PartRef<'_>>> {
+    fn partition_cached(&self, part: usize, mode: ReadMode) -> Result<Option<PartRef<'_>>> {
         let Some((handle, _)) = self.top.entry(part) else {
             return Err(Error::corrupt(self.path(), 0, "table has no such partition"));
         };
-        let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
-        if let Some(partition) = self.home.shared.cached_partition(&key) {
+        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
+        if let Some(partition) = self.context.shared.cached_partition(&key) {
             return Ok(Some(PartRef::Cached(partition)));
         }
-        if !fill.may_wait() {
+        if !mode.may_wait() {
             return Ok(None);
         }
         let partition = self.read_partition(part)?;
-        if !self.keep(part, &partition) {
-            self.home.shared.cache_partition(key, partition.clone());
+        if !self.pin(part, &partition) {
+            self.context.shared.cache_partition(key, partition.clone());
         }
         Ok(Some(PartRef::Cached(partition)))
     }
 
-    /// Keeps a partition for as long as the table is open, if the node has memory for it.
-    fn keep(&self, part: usize, partition: &Arc<Partition>) -> bool {
+    /// Pins a partition for as long as the table is open, if the node has memory for it.
+    fn pin(&self, part: usize, partition: &Arc<Partition>) -> bool {
         let bytes = partition.bytes();
         let bytes = (bytes.0 + bytes.1) as u64;
-        let Some(slot) = self.kept.get(part) else { return false };
-        if !self.home.shared.keep_index(bytes, self.claim) {
+        let Some(slot) = self.pinned.get(part) else { return false };
+        if !self.context.shared.pin_index(bytes, self.priority) {
             return false;
         }
-        if slot.set(KeptPartition::new(partition.clone())).is_ok() {
-            self.kept_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if slot.set(PinnedPartition::new(partition.clone())).is_ok() {
+            self.pinned_bytes.fetch_add(bytes, Ordering::Relaxed);
         } else {
-            self.home.shared.release_index(bytes);
+            self.context.shared.release_index(bytes);
         }
         true
     }
@@ -613,8 +638,8 @@ impl Table {
     /// Returns a partition without filling the cache: for a caller that reads everything, and
     /// only once.
     pub(crate) fn partition_once(&self, part: usize) -> Result<Arc<Partition>> {
-        match self.kept_at(part) {
-            Some(kept) => Ok(kept.partition().clone()),
+        match self.pinned_at(part) {
+            Some(pinned) => Ok(pinned.partition().clone()),
             None => self.read_partition(part),
         }
     }
@@ -622,28 +647,33 @@ impl Table {
     fn read_partition(&self, part: usize) -> Result<Arc<Partition>> {
         let file = self.file()?;
         let loaded = load_partition(file.as_ref(), self.path(), &self.descriptor, &self.top, part);
-        self.home.judge(loaded)
+        self.context.void_if_destroyed(loaded)
     }
 
-    /// Returns a data block; `None` if it is not cached and `fill` forbids disk reads.
+    /// Returns a data block; `None` if it is not cached and `mode` forbids disk reads.
     #[inline]
-    pub(crate) fn block(&self, handle: Handle, fill: Fill) -> Result<Option<Block>> {
-        let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
-        match self.home.shared.cached_content(&key) {
+    pub(crate) fn block(&self, handle: Handle, mode: ReadMode) -> Result<Option<Block>> {
+        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
+        match self.context.shared.cached_content(&key) {
             Some(content) => self.decode(content, handle).map(Some),
-            None => self.read_uncached(key, handle, fill),
+            None => self.read_uncached(key, handle, mode),
         }
     }
 
-    fn read_uncached(&self, key: BlockKey, handle: Handle, fill: Fill) -> Result<Option<Block>> {
-        if !fill.may_wait() {
+    fn read_uncached(
+        &self,
+        key: BlockKey,
+        handle: Handle,
+        mode: ReadMode,
+    ) -> Result<Option<Block>> {
+        if !mode.may_wait() {
             return Ok(None);
         }
         let file = self.file()?;
         let take = |content: &[u8]| -> Arc<[u8]> { content.into() };
         let content = read_block(file.as_ref(), self.path(), &self.descriptor, handle, take);
-        let block = self.decode(self.home.judge(content)?, handle)?;
-        self.home.shared.cache_content(key, block.content().clone());
+        let block = self.decode(self.context.void_if_destroyed(content)?, handle)?;
+        self.context.shared.cache_content(key, block.content().clone());
         Ok(Some(block))
     }
 
@@ -665,7 +695,7 @@ impl Table {
     /// cache, and the file is open. Returns false otherwise, and leaves it to an ordinary read to
     /// report damage.
     pub(crate) fn load_resident(&self, handle: Handle) -> bool {
-        let file = self.home.shared.open_file(self.opened_as);
+        let file = self.context.shared.open_file(self.cache_id);
         let Some(file) = file.filter(|_| handle.bytes <= RESIDENT_BYTES_MAX) else { return false };
         with_scratch(handle.bytes as usize, |stored, scratch| {
             file.read_resident(stored, handle.offset)
@@ -676,15 +706,15 @@ impl Table {
     /// Verifies a data block as it is stored in the file, and caches its content.
     fn cache_stored(&self, handle: Handle, stored: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
         let block = self.block_from(handle, stored, scratch)?;
-        let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
-        self.home.shared.cache_content(key, block.content().clone());
+        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
+        self.context.shared.cache_content(key, block.content().clone());
         Ok(())
     }
 
     /// Returns a data block if it is cached, for a compaction: this does not count as a use of it.
     pub(crate) fn peek_block(&self, handle: Handle) -> Result<Option<Block>> {
-        let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
-        let content = self.home.shared.peek_content(&key);
+        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
+        let content = self.context.shared.peek_content(&key);
         content.map(|content| self.decode(content, handle)).transpose()
     }
 
@@ -708,7 +738,7 @@ impl Table {
     /// Fills `buffer` with the file's bytes at `offset`, without verifying them.
     pub(crate) fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let read = self.file()?.read_exact_at(buffer, offset);
-        self.home.judge(read.map_err(|e| missing_is_corrupt(e, self.path(), "read")))
+        self.context.void_if_destroyed(read.map_err(|e| missing_is_corrupt(e, self.path(), "read")))
     }
 
     /// Returns the error for a block that cannot be decoded.
@@ -726,30 +756,29 @@ fn partition_bytes(top: &Top) -> u64 {
     (0..top.len()).filter_map(|part| top.entry(part)).map(|(h, _)| u64::from(h.bytes)).sum()
 }
 
-/// A slot for every partition, filled if their `claim` gets memory for all of them;
-/// and the bytes charged for them.
-type Kept = (Box<[OnceLock<KeptPartition>]>, AtomicU64);
+/// A slot forevery partition, filled if all of them can be pinned; and the bytes charged for them.
+type Pinned = (Box<[OnceLock<PinnedPartition>]>, AtomicU64);
 
-fn keep_partitions(
+fn pin_partitions(
     shared: &Shared,
     parts: &Parts,
     file: &dyn File,
     path: &Path,
-    claim: IndexClaim,
-) -> Result<Kept> {
-    if !shared.has_room_for_index(partition_bytes(&parts.top), claim) {
-        return Ok(none_kept(parts));
+    priority: IndexPriority,
+) -> Result<Pinned> {
+    if !shared.has_index_capacity(partition_bytes(&parts.top), priority) {
+        return Ok(none_pinned(parts));
     }
     let partitions = parts.partitions(file, path)?;
     let bytes = partitions.iter().map(|p| (p.bytes().0 + p.bytes().1) as u64).sum();
-    if !shared.keep_index(bytes, claim) {
-        return Ok(none_kept(parts));
+    if !shared.pin_index(bytes, priority) {
+        return Ok(none_pinned(parts));
     }
-    let kept = partitions.into_iter().map(KeptPartition::new);
-    Ok((kept.map(OnceLock::from).collect(), AtomicU64::new(bytes)))
+    let pinned = partitions.into_iter().map(PinnedPartition::new);
+    Ok((pinned.map(OnceLock::from).collect(), AtomicU64::new(bytes)))
 }
 
-fn none_kept(parts: &Parts) -> Kept {
+fn none_pinned(parts: &Parts) -> Pinned {
     ((0..parts.top.len()).map(|_| OnceLock::new()).collect(), AtomicU64::new(0))
 }
 
@@ -762,14 +791,14 @@ fn count_one(counter: &AtomicU64) {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        self.home.shared.release_index(*self.kept_bytes.get_mut());
+        self.context.shared.release_index(*self.pinned_bytes.get_mut());
         let (checks, useful) = self.filter_counts();
-        self.home.graveyard.bury_counts(checks, useful);
+        self.context.deletion_queue.add_filter_counts(checks, useful);
         if self.file.is_obsolete() {
             let top = std::mem::take(&mut self.top);
-            let kept = std::mem::take(&mut self.kept);
-            let leftover = Leftover { opened_as: self.opened_as, top, kept };
-            self.home.graveyard.bury(Grave::Cached(leftover));
+            let pinned = std::mem::take(&mut self.pinned);
+            let leftover = CachedBlocks { cache_id: self.cache_id, top, pinned };
+            self.context.deletion_queue.push(Obsolete::Cached(leftover));
         }
     }
 }
@@ -784,5 +813,5 @@ fn inline(block: Block, found: Parsed) -> Lookup {
 enum Searched {
     Decided(Lookup),
     /// Versions of the key may follow in the next partition.
-    GoesOn,
+    Continues,
 }

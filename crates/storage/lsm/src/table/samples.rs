@@ -1,4 +1,5 @@
-//! A sample of the data records of a table, in which every stored byte has the same chance.
+//! Samples the client records of a table such that every stored byte has the same chance. The
+//! samples serve to estimate how much of the table is dead (`jobs/survey.rs`).
 //!
 //! Blocks and blob files are sampled separately. The index has the length of each block, so only
 //! the chosen ones are read. References to blob files can be in any block, so a table with many
@@ -10,14 +11,14 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::read::{Direction, KeyRange};
-use crate::sink::Pace;
+use crate::sink::Throttle;
 use crate::table::{BlockWalk, Handle, SeqRange, Stored, Table, TableSource};
 use crate::tombstone::successor;
 use crate::types::Family;
 
 /// Maximum number of samples of the blocks of a table.
 const BLOCK_SAMPLES_MAX: u64 = 64;
-/// Maximum number of samples of its long values, which can have many times its bytes.
+/// Maximum number of samples of its large values, which can have many times its bytes.
 const BLOB_SAMPLES_MAX: u64 = 1_024;
 
 /// A record that represents `bytes` of disk space.
@@ -29,8 +30,8 @@ pub(crate) struct Sample {
     pub(crate) is_blob: bool,
 }
 
-/// Stratified sampling: one position in every `stride` bytes of a sequence. Its place there is
-/// pseudo-random, since even spacing could meet only the survivors if every other key is deleted.
+/// Stratified sampling: one position in every `stride` bytes of a sequence. Its offset there is
+/// pseudo-random, since even spacing could hit only the survivors if every other key is deleted.
 struct Strata {
     stride: u64,
     seed: u64,
@@ -61,8 +62,12 @@ impl Strata {
 
 impl Table {
     /// Returns samples that represent at least `stride_min` bytes each, and the bytes read for
-    /// them. Reads past the cache.
-    pub(crate) fn samples(&self, stride_min: u64, pace: &Pace) -> Result<(Vec<Sample>, u64)> {
+    /// them. Bypasses the cache.
+    pub(crate) fn samples(
+        &self,
+        stride_min: u64,
+        throttle: &Throttle,
+    ) -> Result<(Vec<Sample>, u64)> {
         let stride = (self.bytes() / BLOCK_SAMPLES_MAX).max(stride_min);
         let blob_bytes: u64 = self.properties().blobs.iter().map(|used| used.bytes).sum();
         let mut blocks = Strata::new(stride, self.number());
@@ -74,7 +79,7 @@ impl Table {
             if count == 0 && !has_blobs {
                 continue;
             }
-            pace.take(handle.bytes.into())?;
+            throttle.take(handle.bytes.into())?;
             read_bytes += u64::from(handle.bytes);
             self.sample_block(handle, (count, stride), &mut blobs, &mut samples)?;
         }

@@ -6,6 +6,8 @@
 //! is not. So a count is a sum over records in any order: tables need not be merged, and the sums
 //! of blocks and partitions can be stored in the indexes.
 //!
+//! Example: "create `a`, update `a`, create `b`, delete `a`" adds up to 1 + 0 + 1 − 1 = 1 key.
+//!
 //! A number of live keys per block would not do, because a block does not know what hides its keys.
 //!
 //! The state machine supplies the bit, since it has read the previous version anyway. When a
@@ -17,9 +19,9 @@ use std::ops::Range;
 
 use crate::codec::{Decoder, Encode};
 use crate::error::Result;
-use crate::read::{KeyRange, Passed};
+use crate::read::{KeyRange, ReadProgress};
 use crate::table::format::Handle;
-use crate::table::reader::{Fill, Table};
+use crate::table::reader::{ReadMode, Table};
 use crate::table::walk::BlockWalk;
 use crate::types::Family;
 
@@ -65,7 +67,7 @@ impl Sum {
 pub(crate) struct Tally<'a> {
     pub(crate) range: &'a KeyRange,
     pub(crate) seq_max: u64,
-    pub(crate) passed: &'a mut Passed,
+    pub(crate) passed: &'a mut ReadProgress,
 }
 
 impl Tally<'_> {
@@ -103,7 +105,7 @@ impl Tally<'_> {
         Ok(keys)
     }
 
-    /// Returns a stored sum if it is the answer for its block or partition.
+    /// Returns a stored sum if it is the result for its block or partition.
     fn stored(&self, sum: Sum, is_inner: bool) -> Option<i64> {
         let applies = sum.final_from == 0 || is_inner && sum.final_from <= self.seq_max;
         applies.then_some(i64::from(sum.keys))
@@ -116,7 +118,7 @@ impl Tally<'_> {
         blocks: Range<usize>,
         inner: &Range<usize>,
     ) -> Result<i64> {
-        let Some(partition) = table.partition(part, Fill::FromDisk)? else { return Ok(0) };
+        let Some(partition) = table.partition(part, ReadMode::FromDisk)? else { return Ok(0) };
         let mut keys = 0;
         for number in blocks {
             let Some((handle, (seq_min, _))) = partition.block(number) else { break };
@@ -131,7 +133,7 @@ impl Tally<'_> {
 
     fn block(&mut self, table: &Table, handle: Handle) -> Result<i64> {
         let damaged = || table.damaged(handle);
-        let block = table.block(handle, Fill::FromDisk)?.ok_or_else(damaged)?;
+        let block = table.block(handle, ReadMode::FromDisk)?.ok_or_else(damaged)?;
         let mut walk = BlockWalk::new();
         walk.enter_forward(block, None).ok_or_else(damaged)?;
         let mut keys = 0;

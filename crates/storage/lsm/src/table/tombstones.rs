@@ -1,4 +1,5 @@
-//! The range tombstones of a table: read when it is opened, kept as long as it is open.
+//! The range tombstones of a table: read when it is opened, and kept in memory while it is open.
+//! They are stored per column family, as fragments (*pieces*).
 //!
 //! ```text
 //! content of the tombstones block, which is left out if there are none:

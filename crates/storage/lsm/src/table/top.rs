@@ -1,4 +1,5 @@
-//! The top of a table: an index of its partitions, which is always in memory.
+//! The top-level index (*top*) of a table, which is always in memory. It has an entry for each
+//! *partition*, the index and filter of a run of data blocks.
 //!
 //! ```text
 //! content of the top block:
@@ -43,12 +44,12 @@ impl Top {
         self.index.entry(part)
     }
 
-    /// Whether the indexes of the table have sums, and its blocks `existed` bits.
+    /// Whether the table stores counts of keys: sums in its indexes, `existed` bits in its blocks.
     pub(crate) fn has_sums(&self) -> bool {
         self.has_sums
     }
 
-    /// Returns the sum of the weights of a partition.
+    /// Returns the creations minus the deletions in a partition.
     pub(crate) fn sum(&self, part: usize) -> Sum {
         self.index.sum(part)
     }
@@ -73,15 +74,15 @@ impl Top {
         end: u64,
         has_sums: bool,
     ) -> Result<(Self, Keys), &'static str> {
-        const CUT: &str = "top-level index is truncated";
+        const TRUNCATED: &str = "top-level index is truncated";
         let mut decoder = Decoder::new(content);
         let mut starts = vec![(0, 0)];
         let mut at = (0usize, 0u64);
         // The vector grows as fields are found, so a wrong count allocates nothing.
-        for _ in 0..decoder.u32().ok_or(CUT)? {
-            let blocks = decoder.u32().ok_or(CUT)? as usize;
-            let bytes = decoder.u64().ok_or(CUT)?;
-            at = (at.0 + blocks, at.1.checked_add(bytes).ok_or(CUT)?);
+        for _ in 0..decoder.u32().ok_or(TRUNCATED)? {
+            let blocks = decoder.u32().ok_or(TRUNCATED)? as usize;
+            let bytes = decoder.u64().ok_or(TRUNCATED)?;
+            at = (at.0 + blocks, at.1.checked_add(bytes).ok_or(TRUNCATED)?);
             starts.push(at);
         }
         let (index, separators) = Index::decode(decoder.rest(), at.1..end, has_sums)?;

@@ -1,10 +1,11 @@
-//! Compares whole files with their descriptors, at once or a part at a time.
+//! Verifies the length and checksum of a whole file against its manifest entry, at once or in
+//! steps.
 
 use std::path::Path;
 
 use holdfast_env::{Disk, OpenMode, open_patiently};
 
-use crate::checksum::Whole;
+use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
 use crate::table::parts::missing_is_corrupt;
 use crate::table::writer::FileDescriptor;
@@ -15,13 +16,13 @@ const READ_BYTES: u64 = 1 << 20;
 /// The comparison of one file, as far as it was read.
 pub(crate) struct Verifier {
     descriptor: FileDescriptor,
-    whole: Whole,
+    hasher: FileChecksum,
     offset: u64,
 }
 
 impl Verifier {
     pub(crate) fn new(descriptor: &FileDescriptor) -> Self {
-        Self { descriptor: *descriptor, whole: Whole::new(descriptor.birth), offset: 0 }
+        Self { descriptor: *descriptor, hasher: FileChecksum::new(descriptor.birth), offset: 0 }
     }
 
     /// Reads up to `bytes` more of the file; returns whether more is left.
@@ -39,13 +40,13 @@ impl Verifier {
             let bytes = buffer.get_mut(..part(self.offset)).unwrap_or_default();
             file.read_exact_at(bytes, self.offset)
                 .map_err(|e| missing_is_corrupt(e, path, "read"))?;
-            self.whole.update(bytes);
+            self.hasher.update(bytes);
             self.offset += bytes.len() as u64;
         }
         if end < actual {
             return Ok(true);
         }
-        if self.whole.digest() != self.descriptor.checksum {
+        if self.hasher.digest() != self.descriptor.checksum {
             return Err(Error::corrupt(path, 0, "file checksum mismatch"));
         }
         Ok(false)

@@ -1,4 +1,7 @@
-//! Walks over the records of one block, in either direction.
+//! Iterates over the records of one data block, in either direction.
+//!
+//! Keys are prefix-compressed, so they can be decoded only forward from a restart point. Going
+//! backward therefore decodes one *interval* between restart points at a time.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -140,7 +143,7 @@ impl BlockWalk {
         while self.before.is_empty() {
             let Some(interval) = self.intervals.checked_sub(1) else { return Some(false) };
             self.intervals = interval;
-            self.unfold(interval)?;
+            self.decode_interval(interval)?;
         }
         let Some((key, record)) = self.before.pop() else { return Some(false) };
         self.key.clear();
@@ -150,7 +153,7 @@ impl BlockWalk {
     }
 
     /// Rebuilds the keys of one interval between restarts.
-    fn unfold(&mut self, interval: usize) -> Option<()> {
+    fn decode_interval(&mut self, interval: usize) -> Option<()> {
         let Some(block) = &self.block else { return Some(()) };
         let mut position = block.restart(interval)?;
         let end =

@@ -1,4 +1,8 @@
-//! Writes one table file from records in order.
+//! Writes one table file from records in order; the layout is in `mod.rs`.
+//!
+//! Each *family* (column family) gets its own blocks. A *partition* is the index and filter of some
+//! blocks. Format 3 adds *sums*, counts of keys based on each record's `existed` bit, and may add
+//! an *outline*, the newest record of each key with only the head of its value.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,8 +15,8 @@ use crate::error::Result;
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::{BlockKey, Shared};
-use crate::sink::{Pace, Sink};
-use crate::table::backoff::Backoff;
+use crate::sink::{Sink, Throttle};
+use crate::table::backoff::CompressionBackoff;
 use crate::table::block::Stored;
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::key_hash;
@@ -28,7 +32,7 @@ use crate::table::top::TopBuilder;
 use crate::tombstone::{Fragments, RangeTombstone, Stamp};
 use crate::types::Family;
 
-/// A partition is closed when it describes this many bytes of blocks: places in it have 32 bits.
+/// A partition is closed when it describes this many bytes of blocks: offsets in it have 32 bits.
 const PARTITION_DATA_BYTES: u64 = 1 << 30;
 const _: () = assert!(PARTITION_DATA_BYTES + 2 * (BLOCK_BYTES_MAX as u64) < 1 << 32);
 
@@ -45,12 +49,12 @@ pub(crate) struct WriterOptions {
     pub(crate) has_sums: bool,
 }
 
-/// The watermark and the span by which the records of a table were chosen, and whether it can wait.
+/// The retention settings with which a job writes its tables, and whether the job can wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
-    /// The watermark.
+pub(crate) struct WrittenWith {
+    /// The watermark: the oldest revision that had to stay readable.
     pub(crate) floor: u64,
-    /// Epoch of the span, 0 if there was none.
+    /// The split epoch of the range, 0 if none was set.
     pub(crate) span_epoch: u64,
     /// Whether the writer can wait for its share of the I/O budget.
     pub(crate) can_wait: bool,
@@ -79,9 +83,9 @@ pub(crate) struct TableWriter {
     sink: Sink,
     options: WriterOptions,
     block: BlockBuilder,
-    backoff: Backoff,
-    /// The number under which its blocks are cached, also once the table is opened.
-    opened_as: u64,
+    backoff: CompressionBackoff,
+    /// The id under which its blocks are cached, also once the table is opened.
+    cache_id: u64,
     shared: Arc<Shared>,
     /// Whether the block that is being built goes to the cache, too.
     is_warm: bool,
@@ -100,7 +104,7 @@ pub(crate) struct TableWriter {
     /// `None` if the table gets no outline.
     outline: Option<OutlineBuilder>,
     properties: Properties,
-    /// Range tombstones, cut and in order.
+    /// Range tombstones, fragmented and in order.
     ranges: Vec<(Family, Vec<RangeTombstone>)>,
     last_key: Vec<u8>,
     last_seq: u64,
@@ -114,18 +118,18 @@ impl TableWriter {
         number: u64,
         birth: BirthId,
         options: WriterOptions,
-        pace: Pace,
+        throttle: Throttle,
     ) -> Result<Self> {
-        let shared = pace.shared.clone();
+        let shared = throttle.shared.clone();
         Ok(Self {
-            opened_as: shared.next_opening(),
+            cache_id: shared.next_cache_id(),
             shared,
             is_warm: false,
             has_newest: false,
-            sink: Sink::create(disk, path, number, birth, pace)?,
+            sink: Sink::create(disk, path, number, birth, throttle)?,
             options,
             block: BlockBuilder::new(options.restart_interval),
-            backoff: Backoff::default(),
+            backoff: CompressionBackoff::default(),
             partition: PartitionBuilder::default(),
             partitions: Vec::new(),
             open_entry: None,
@@ -163,10 +167,10 @@ impl TableWriter {
             self.begin_family(family, key)?;
         }
         let record_bytes = BlockBuilder::record_bytes(key, value);
-        if self.is_weighted && self.history.parts_before(same_key, record_bytes) {
+        if self.is_weighted && self.history.splits_before(same_key, record_bytes) {
             self.finish_block()?;
         }
-        self.make_room(key, seq, value)?;
+        self.finish_block_if_full(key, seq, value)?;
         if !same_key || self.partition.has_no_keys() {
             self.partition.add_key(key_hash(family, key));
         }
@@ -209,7 +213,7 @@ impl TableWriter {
 
     /// Finishes the block if this record does not fit into it.
     #[inline]
-    fn make_room(&mut self, key: &[u8], seq: u64, value: Stored<'_>) -> Result<()> {
+    fn finish_block_if_full(&mut self, key: &[u8], seq: u64, value: Stored<'_>) -> Result<()> {
         let full = self.block.bytes() + BlockBuilder::record_bytes(key, value)
             > self.options.block_bytes
             && !self.block.is_empty();
@@ -233,9 +237,9 @@ impl TableWriter {
         let data_bytes = self.data_bytes();
         let outline = self.outline.take().filter(|outline| outline.is_worth_writing(data_bytes));
         let Some(outline) = outline else { return Ok(()) };
-        self.backoff = Backoff::default();
+        self.backoff = CompressionBackoff::default();
         for (key, (seq, ordinal), head) in outline.records() {
-            self.make_room(key, seq, head)?;
+            self.finish_block_if_full(key, seq, head)?;
             self.block.add(key, seq, ordinal, head);
         }
         self.properties.outline_blocks = self.end_section()?;
@@ -313,9 +317,9 @@ impl TableWriter {
         self.sink.position() + self.block.bytes() as u64
     }
 
-    /// Returns the number under which its blocks are cached.
-    pub(crate) fn opened_as(&self) -> u64 {
-        self.opened_as
+    /// Returns the id under which its blocks are cached.
+    pub(crate) fn cache_id(&self) -> u64 {
+        self.cache_id
     }
 
     /// Puts the block of the last record into the cache when it is complete, unless it has only old
@@ -335,7 +339,7 @@ impl TableWriter {
         let saved = content.len() + TRAILER_BYTES - handle.bytes as usize;
         self.backoff.count(content.len(), saved);
         if std::mem::take(&mut self.is_warm) {
-            let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
+            let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
             self.shared.cache_written(key, content);
         }
         let last_key = self.block.last_key().to_vec();
@@ -370,7 +374,7 @@ impl TableWriter {
     }
 
     /// Writes the rest and syncs the file; the caller syncs the directory.
-    pub(crate) fn finish(mut self, written: Written) -> Result<FileDescriptor> {
+    pub(crate) fn finish(mut self, written: WrittenWith) -> Result<FileDescriptor> {
         self.end_family()?;
         self.write_outline()?;
         self.properties.floor = written.floor;

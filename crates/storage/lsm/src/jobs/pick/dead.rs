@@ -1,10 +1,15 @@
-//! Picks the compactions that free the dead bytes of a survey, and those of a defragmentation.
+//! Picks the compactions that free dead data: versions that no reader at the *watermark* (the
+//! oldest readable revision) needs.
+//!
+//! A change *hides* the older versions of its key, and merging the two tables drops them. A
+//! *survey* estimates by sampling how many bytes each table hides (`jobs/survey.rs`). A
+//! *defragmentation* needs no estimate: it merges all changes up to the watermark down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::generation::Claims;
-use crate::jobs::pick::overlap::{Hull, is_bottommost, overlapping_bytes};
+use crate::generation::SchedulerState;
+use crate::jobs::pick::overlap::{KeyBounds, is_bottommost, overlapping_bytes};
 use crate::jobs::pick::{GARBAGE_SHARE, Input, Picker, Plan, WANTED_SHARE};
 use crate::limits::LEVELS;
 use crate::options::EngineOptions;
@@ -16,13 +21,13 @@ use crate::version::Version;
 const JOB_COST_SHARE: u64 = 8;
 
 /// Returns the number of bytes that may be rewritten to free one.
-pub(crate) fn dead_share(claims: &Claims) -> u64 {
-    if claims.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
+pub(crate) fn dead_share(scheduler: &SchedulerState) -> u64 {
+    if scheduler.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
 }
 
 /// Returns the fewest dead bytes that are worth a job.
-pub(crate) fn dead_bytes_min(options: &EngineOptions, claims: &Claims) -> u64 {
-    options.table_bytes / JOB_COST_SHARE / dead_share(claims)
+pub(crate) fn dead_bytes_min(options: &EngineOptions, scheduler: &SchedulerState) -> u64 {
+    options.table_bytes / JOB_COST_SHARE / dead_share(scheduler)
 }
 
 /// Whether no table holds a version that a change up to `watermark` has replaced.
@@ -55,7 +60,7 @@ impl Picker<'_> {
     /// Plans the next step towards [`is_merged`]. It goes from the top down, so that the large
     /// levels are rewritten once.
     pub(super) fn defragmenting(&self) -> Option<Plan> {
-        let goal = self.claims.defragmenting.as_ref()?.watermark;
+        let goal = self.scheduler.defragmenting.as_ref()?.watermark;
         if self.watermark < goal {
             return None;
         }
@@ -70,51 +75,55 @@ impl Picker<'_> {
         }
     }
 
-    /// Plans a compaction that frees enough dead bytes, or brings their later changes closer.
+    /// Plans a compaction that frees enough dead bytes, or moves the changes that hide them down.
     pub(super) fn surveyed(&self) -> Option<Plan> {
-        if self.claims.surveys.dead.bytes == 0 {
+        if self.scheduler.surveys.dead.bytes == 0 {
             return None;
         }
         self.deepest(LEVELS - 1, |level, table| self.surveyed_table(level, table)).or_else(|| {
             let level0 = self.version.level(0);
             let hidden = level0.iter().map(|t| self.hidden(t, |_| true)).sum();
             let base = self.version.level(self.targets.base_level);
-            let read = self.version.level_bytes(0) + overlapping_bytes(base, &Hull::of(level0)?);
-            self.pays(hidden, read).then(|| self.level0()).flatten()
+            let read =
+                self.version.level_bytes(0) + overlapping_bytes(base, &KeyBounds::of(level0)?);
+            self.is_worthwhile(hidden, read).then(|| self.level0()).flatten()
         })
     }
 
     fn surveyed_table(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
         let own = self.hidden(table, |number| number == table.number());
         let below = self.hidden(table, |number| number != table.number());
-        let met = overlapping_bytes(self.version.level(level + 1), &Hull::of_one(table));
+        let overlap_bytes =
+            overlapping_bytes(self.version.level(level + 1), &KeyBounds::of_one(table));
         let descends = below > 0
-            && self.pays(own + below, table.bytes() + met)
+            && self.is_worthwhile(own + below, table.bytes() + overlap_bytes)
             && !self.is_bottommost(level, table);
         descends.then(|| self.merge_down(level, table)).flatten().or_else(|| {
             let input = Input { level, tables: vec![table.clone()] };
-            self.pays(own, table.bytes()).then(|| self.plan(vec![input], level, false)).flatten()
+            self.is_worthwhile(own, table.bytes())
+                .then(|| self.plan(vec![input], level, false))
+                .flatten()
         })
     }
 
     /// Returns the bytes that `table` hides in the tables whose numbers `is_in` accepts.
     fn hidden(&self, table: &Table, is_in: impl Fn(u64) -> bool) -> u64 {
-        let hidden = self.claims.surveys.dead.hidden_by(table, self.watermark);
+        let hidden = self.scheduler.surveys.dead.hidden_by(table, self.watermark);
         hidden.filter(|dead| is_in(dead.table)).map(|dead| dead.bytes).sum()
     }
 
-    fn pays(&self, dead_bytes: u64, read_bytes: u64) -> bool {
-        dead_bytes >= dead_bytes_min(self.options, self.claims)
-            && dead_bytes.saturating_mul(dead_share(self.claims)) >= read_bytes
+    fn is_worthwhile(&self, dead_bytes: u64, read_bytes: u64) -> bool {
+        dead_bytes >= dead_bytes_min(self.options, self.scheduler)
+            && dead_bytes.saturating_mul(dead_share(self.scheduler)) >= read_bytes
     }
 
     /// Whether `plan` has enough disk space if it drops what the last survey has found dead.
-    pub(super) fn has_room_for_survivors(&self, plan: &Plan) -> bool {
+    pub(super) fn has_space_for_output(&self, plan: &Plan) -> bool {
         let numbers: BTreeSet<u64> = plan.tables().map(|table| table.number()).collect();
-        let dead = &self.claims.surveys.dead;
+        let dead = &self.scheduler.surveys.dead;
         let hidden = plan.tables().flat_map(|table| dead.hidden_by(table, self.watermark));
         let dropped = hidden.filter(|dead| !dead.is_blob && numbers.contains(&dead.table));
-        self.claims.misjudged_at != Some(self.watermark)
-            && self.has_room(plan.bytes().saturating_sub(dropped.map(|dead| dead.bytes).sum()))
+        self.scheduler.misjudged_at != Some(self.watermark)
+            && self.has_space(plan.bytes().saturating_sub(dropped.map(|dead| dead.bytes).sum()))
     }
 }

@@ -1,8 +1,12 @@
-//! Picks the compactions that drop foreign records after a split.
+//! Picks the compactions that drop foreign records after a range has split.
 //!
-//! They run when nothing else is due, one at a time, and each frees its input before the next one
-//! begins. The space of a shared file is free once both halves have rewritten it, so at worst the
-//! disk holds the whole and both halves.
+//! Both halves begin with hard links to the same files. A record is *foreign* if its key belongs to
+//! the other half. Each file records the *epoch* of the *span* (the range's share of the keys) that
+//! it was written with, so a file of an older epoch may have foreign records.
+//!
+//! These *rewrites* run when nothing else is due, one at a time, and each frees its input before
+//! the next one begins. The space of a shared file is free once both halves have rewritten it, so
+//! at worst the disk holds the whole and both halves.
 //!
 //! Level 0 is merged down, and other tables are rewritten in their level. The remaining values of
 //! older blob files move to new ones, about 256 MiB per compaction. A file that is no longer shared
@@ -44,20 +48,20 @@ impl Picker<'_> {
             || written < epoch && table.family(Family::Data).is_some()
     }
 
-    /// Whether a rewrite is running already, or level 0 waits for tables that others have claimed.
-    /// One rewrite after another would keep it waiting, and writers with it.
+    /// Whether a rewrite is running already, or level 0 waits for tables that other compactions
+    /// use. One rewrite after another would keep it waiting, and cause a write stall.
     fn must_yield(&self) -> bool {
-        let running = &self.claims.splits;
+        let running = &self.scheduler.compactions;
         let is_level0_waiting =
-            || !self.claims.takes_level0 && is_level0_due(self.version, self.options);
-        running.iter().any(|split| split.plan.is_for_span)
+            || !self.scheduler.is_compacting_level0 && is_level0_due(self.version, self.options);
+        running.iter().any(|compaction| compaction.plan.is_for_span)
             || !running.is_empty() && is_level0_waiting()
     }
 
     /// Returns the epoch of the span, or 0 if there is none.
     fn epoch(&self) -> u64 {
         let epoch = self.span.as_ref().map_or(0, |span| span.epoch);
-        // A child gets its files by a switch, and so is never in its first generation.
+        // The new half of a split installs its files like a snapshot, so its generation is above 1.
         if holdfast_env::defect!(CHILD_EPOCH_RESTARTS) && self.version.generation.number() > 1 {
             return epoch.min(FIRST_EPOCH);
         }

@@ -1,4 +1,8 @@
-//! Picks the next compaction.
+//! Picks the next compaction. In order of priority: a level that is over its target size, a
+//! requested defragmentation, dead data, and the foreign keys that a range split left behind.
+//!
+//! Data is *dead* if no reader at the *watermark* (the oldest readable revision) needs it. There
+//! are two strategies for the sizes of the levels.
 //!
 //! Leveled: the sizes of the levels follow from the largest one. Each level above it is smaller by
 //! the multiplier, up to the first that would be below the base size; level 0 compacts directly
@@ -15,8 +19,8 @@ use std::sync::Arc;
 
 use crate::blob_map::UsedBlob;
 use crate::early::{is_level0_due, level0_milli};
-use crate::generation::Claims;
-use crate::jobs::pick::overlap::{Hull, is_bottommost, overlapping, overlapping_bytes};
+use crate::generation::SchedulerState;
+use crate::jobs::pick::overlap::{KeyBounds, is_bottommost, overlapping, overlapping_bytes};
 use crate::limits::LEVELS;
 use crate::options::{CompactionStyle, EngineOptions};
 use crate::span::SpanFilter;
@@ -38,7 +42,7 @@ const SHADOWED_SHARE_UPPER: u64 = 2;
 /// The live values of a blob file are moved to another one if records refer to less than one in
 /// this many of its bytes.
 const BLOB_LIVE_SHARE: u64 = 2;
-/// A compaction moves values of about this many parts out of blob files.
+/// A compaction moves at most this multiple of `compaction_part_bytes` out of blob files.
 const BLOB_PARTS: u64 = 4;
 /// A table is merged down because of its range tombstones if they hide at least one in this many of
 /// the bytes to be rewritten.
@@ -69,9 +73,9 @@ pub(crate) struct Plan {
     pub(crate) output_level: usize,
     /// Whether the tables only change their level, because there is nothing to merge.
     pub(crate) is_move: bool,
-    /// Whether it was picked only to drop foreign records.
+    /// Whether it was picked only to drop foreign records after a split.
     pub(crate) is_for_span: bool,
-    /// Whether the disk has space only for the estimated survivors, not for all that it reads.
+    /// Whether the disk has space only for the estimated output, not for the whole input.
     pub(crate) fits_by_estimate: bool,
     pub(crate) watermark: u64,
     pub(crate) span: Option<Arc<SpanFilter>>,
@@ -79,7 +83,7 @@ pub(crate) struct Plan {
     pub(crate) collected_blobs: BTreeSet<u64>,
     /// Bytes of these values.
     pub(crate) moved_bytes: u64,
-    /// Whether the output has sums and outlines.
+    /// Whether the output has the key counts and outlines of table format 3.
     pub(crate) summarizes: bool,
     /// The version it was picked from, used to look up what is below the output.
     pub(crate) below: Arc<Version>,
@@ -99,25 +103,25 @@ impl Plan {
         self.inputs.iter().any(|input| input.level == 0)
     }
 
-    pub(crate) fn claim(&self, claims: &mut Claims) {
-        let is_alone = !(claims.takes_level0 && self.reads_level0());
+    pub(crate) fn claim(&self, scheduler: &mut SchedulerState) {
+        let is_alone = !(scheduler.is_compacting_level0 && self.reads_level0());
         assert!(is_alone, "one compaction at a time reads from level 0");
-        claims.takes_level0 |= self.reads_level0();
+        scheduler.is_compacting_level0 |= self.reads_level0();
         for table in self.tables() {
-            let is_free = claims.tables.insert(table.number());
+            let is_free = scheduler.tables.insert(table.number());
             assert!(is_free, "a table is read by at most one compaction");
         }
     }
 
-    pub(crate) fn release(&self, claims: &mut Claims) {
+    pub(crate) fn release(&self, scheduler: &mut SchedulerState) {
         if self.reads_level0() {
-            claims.takes_level0 = false;
+            scheduler.is_compacting_level0 = false;
         }
         for table in self.tables() {
-            claims.tables.remove(&table.number());
+            scheduler.tables.remove(&table.number());
         }
-        claims.idle_at = None;
-        claims.free_at = None;
+        scheduler.idle_at = None;
+        scheduler.free_at = None;
     }
 }
 
@@ -180,7 +184,7 @@ pub(crate) fn level0_merge_bytes(version: &Version, options: &EngineOptions) -> 
         return 0;
     }
     let base = version.level(Targets::of(version, options).base_level);
-    Hull::of(version.level(0)).map_or(0, |hull| overlapping_bytes(base, &hull))
+    KeyBounds::of(version.level(0)).map_or(0, |bounds| overlapping_bytes(base, &bounds))
 }
 
 /// Picks the most urgent compaction that touches no claimed table.
@@ -189,11 +193,11 @@ pub(crate) fn pick(
     options: &EngineOptions,
     watermark: u64,
     span: Option<Arc<SpanFilter>>,
-    claims: &Claims,
+    scheduler: &SchedulerState,
 ) -> Option<Plan> {
     let targets = Targets::of(version, options);
-    let dead_blobs = collected_blobs(version, options, claims);
-    let picker = Picker { version, options, watermark, span, claims, targets, dead_blobs };
+    let dead_blobs = collected_blobs(version, options, scheduler);
+    let picker = Picker { version, options, watermark, span, scheduler, targets, dead_blobs };
     picker
         .overdue()
         .or_else(|| picker.defragmenting())
@@ -206,27 +210,27 @@ struct Picker<'a> {
     options: &'a EngineOptions,
     watermark: u64,
     span: Option<Arc<SpanFilter>>,
-    claims: &'a Claims,
+    scheduler: &'a SchedulerState,
     targets: Targets,
     /// See [`collected_blobs`].
     dead_blobs: BTreeMap<u64, usize>,
 }
 
-/// Returns the blob files to collect, each with its place in the order. Files with the smallest
-/// live share come first, and stay first while table after table gives up its references to them,
-/// so that their space is free before that of the next ones is needed.
+/// Returns the blob files to garbage-collect, each with its rank. Files with the smallest live
+/// share come first, and stay first while table after table drops its references to them. So their
+/// space is free before that of the next ones is needed.
 fn collected_blobs(
     version: &Version,
     options: &EngineOptions,
-    claims: &Claims,
+    scheduler: &SchedulerState,
 ) -> BTreeMap<u64, usize> {
     // A defragmentation moves values last, when it knows which of them survive.
-    let below = claims.defragmenting.as_ref().and_then(|goal| goal.blobs_below).unwrap_or(0);
+    let below = scheduler.defragmenting.as_ref().and_then(|goal| goal.blobs_below).unwrap_or(0);
     let is_dead = |used: &&UsedBlob| {
         used.live_bytes.saturating_mul(BLOB_LIVE_SHARE) < used.file.value_bytes()
-            || (claims.lacks_space() || used.file.number() < below) && is_partly_dead(used)
+            || (scheduler.lacks_space() || used.file.number() < below) && is_partly_dead(used)
     };
-    let fits = |used: &&UsedBlob| used.live_bytes <= room_for_values(claims);
+    let fits = |used: &&UsedBlob| used.live_bytes <= space_for_values(scheduler);
     in_order(version, options, version.blobs().iter().filter(is_dead).filter(fits).collect())
 }
 
@@ -242,8 +246,8 @@ pub(crate) fn has_dead_blobs(version: &Version, below: u64) -> bool {
 }
 
 /// Returns the disk space for the values that a compaction moves. A quarter is left to its tables.
-fn room_for_values(claims: &Claims) -> u64 {
-    claims.merge_limit.map_or(u64::MAX, |limit| limit.bytes_max - limit.bytes_max / 4)
+fn space_for_values(scheduler: &SchedulerState) -> u64 {
+    scheduler.space_limit.map_or(u64::MAX, |limit| limit.bytes_max - limit.bytes_max / 4)
 }
 
 /// Returns the first of the `dead` blob files of `version` in the order of [`collected_blobs`].
@@ -257,8 +261,7 @@ fn in_order(
     }
     let live_milli = |used: &UsedBlob| used.live_bytes * 1_000 / used.file.value_bytes().max(1);
     dead.sort_by_key(|used| (live_milli(used), used.file.number()));
-    // Every table that refers to one of them is rewritten, so enough files are taken to make
-    // that pay.
+    // Every table that refers to one of them is rewritten, so take enough files to justify that.
     let tables = version.tables().filter(|t| !t.blobs().is_empty());
     let bytes_max = tables.map(|t| t.bytes()).sum::<u64>().max(moved_bytes_max(options));
     let live = dead.iter().map(|used| (used.file.number(), used.live_bytes));
@@ -311,19 +314,19 @@ impl Picker<'_> {
     }
 
     fn is_free(&self, table: &Table) -> bool {
-        !self.claims.tables.contains(&table.number())
+        !self.scheduler.tables.contains(&table.number())
     }
 
     fn all_free(&self, tables: &[Arc<Table>]) -> bool {
         tables.iter().all(|t| self.is_free(t))
     }
 
-    /// Whether a compaction may read `bytes`: after one has found no room, others must fit.
-    fn has_room(&self, bytes: u64) -> bool {
-        self.claims.merge_limit.is_none_or(|limit| bytes <= limit.bytes_max)
+    /// Whether a compaction may read `bytes`: after one has run out of disk space, others must fit.
+    fn has_space(&self, bytes: u64) -> bool {
+        self.scheduler.space_limit.is_none_or(|limit| bytes <= limit.bytes_max)
     }
 
-    /// Returns the compaction of these tables; `None` if there is no room for it.
+    /// Returns the compaction of these tables; `None` if there is no disk space for it.
     fn plan(&self, inputs: Vec<Input>, output_level: usize, is_move: bool) -> Option<Plan> {
         let below = self.version.clone();
         let watermark = self.watermark;
@@ -342,16 +345,16 @@ impl Picker<'_> {
             summarizes: self.summarizes(),
             below,
         };
-        if is_move || self.has_room(plan.bytes()) {
+        if is_move || self.has_space(plan.bytes()) {
             return Some(plan);
         }
-        self.has_room_for_survivors(&plan).then_some(Plan { fits_by_estimate: true, ..plan })
+        self.has_space_for_output(&plan).then_some(Plan { fits_by_estimate: true, ..plan })
     }
 
-    /// Whether compactions write sums. A range tombstone hides records without a weight, so sums
-    /// are derived again once it is gone.
+    /// Whether compactions write key counts. These cannot account for the records that a range
+    /// tombstone hides, so they are derived again once it is gone.
     fn summarizes(&self) -> bool {
-        self.claims.allows_summaries && !self.version.hides_data_ranges()
+        self.scheduler.allows_summaries && !self.version.hides_data_ranges()
     }
 
     /// Returns the blob files that a compaction of these tables collects, and the bytes of values
@@ -363,19 +366,19 @@ impl Picker<'_> {
         let mut live: BTreeMap<(usize, u64), u64> = BTreeMap::new();
         let tables = inputs.iter().flat_map(|input| &input.tables);
         for used in tables.flat_map(|t| &t.properties().blobs) {
-            if let Some(place) = self.dead_blobs.get(&used.file) {
-                *live.entry((*place, used.file)).or_default() += used.bytes;
+            if let Some(rank) = self.dead_blobs.get(&used.file) {
+                *live.entry((*rank, used.file)).or_default() += used.bytes;
             }
         }
         let files = live.iter().map(|((_, number), bytes)| (*number, *bytes));
-        let bytes_max = moved_bytes_max(self.options).min(room_for_values(self.claims));
+        let bytes_max = moved_bytes_max(self.options).min(space_for_values(self.scheduler));
         let collected: BTreeSet<u64> = within(files.clone(), bytes_max).into_iter().collect();
         let moved = files.filter(|(number, _)| collected.contains(number)).map(|f| f.1).sum();
         (collected, moved)
     }
 
-    /// Plans to merge all of level 0 and the runs after it that are not longer than what
-    /// precedes them, as far as there is room.
+    /// Plans to merge all of level 0 and the runs after it that are not larger than what precedes
+    /// them, as far as disk space allows.
     fn tier(&self) -> Option<Plan> {
         let tables = self.version.level(0).to_vec();
         if tables.is_empty() {
@@ -387,8 +390,8 @@ impl Picker<'_> {
         for level in 1..LEVELS {
             let run = self.version.level(level);
             let bytes = self.version.level_bytes(level);
-            let is_left = bytes > gathered || bytes > 0 && !self.has_room(gathered + bytes);
-            // There is no place for another run above level 1.
+            let is_left = bytes > gathered || bytes > 0 && !self.has_space(gathered + bytes);
+            // There is no level for another run above level 1.
             if is_left && level > 1 {
                 output_level = level - 1;
                 break;
@@ -404,7 +407,7 @@ impl Picker<'_> {
 
     /// Plans to merge all of level 0 into the base level.
     fn level0(&self) -> Option<Plan> {
-        if self.claims.takes_level0 {
+        if self.scheduler.is_compacting_level0 {
             return None;
         }
         if self.options.compaction_style == CompactionStyle::Tiered {
@@ -412,16 +415,16 @@ impl Picker<'_> {
         }
         let output_level = self.targets.base_level;
         let tables = self.version.level(0).to_vec();
-        let hull = Hull::of(&tables)?;
-        let lower = overlapping(self.version.level(output_level), &hull);
-        let apart = lower.is_empty() && are_disjoint(&tables);
+        let bounds = KeyBounds::of(&tables)?;
+        let lower = overlapping(self.version.level(output_level), &bounds);
+        let is_disjoint = lower.is_empty() && are_disjoint(&tables);
         let same_format = self.options.compression[0] == self.options.compression[output_level];
         // Small tables are merged; if they were moved, they would stay small forever. The mean
         // counts: one small table is no reason to rewrite many long ones.
         let mean_bytes = self.version.level_bytes(0) / tables.len() as u64;
-        let are_long = mean_bytes >= self.options.table_bytes / MOVED_SHARE;
+        let are_large = mean_bytes >= self.options.table_bytes / MOVED_SHARE;
         let must_change = tables.iter().any(|t| self.refers_to_dead(t) || self.is_foreign(t));
-        if apart && same_format && are_long && !must_change {
+        if is_disjoint && same_format && are_large && !must_change {
             let input = Input { level: 0, tables };
             return self.plan(vec![input], output_level, true);
         }
@@ -437,11 +440,11 @@ impl Picker<'_> {
     fn level(&self, level: usize) -> Option<Plan> {
         let next = self.version.level(level + 1);
         let cost_milli = |table: &Arc<Table>| {
-            let bytes = overlapping_bytes(next, &Hull::of_one(table));
+            let bytes = overlapping_bytes(next, &KeyBounds::of_one(table));
             bytes.saturating_mul(1_000) / table.bytes().max(1)
         };
         let candidate = |table: &&Arc<Table>| {
-            self.is_free(table) && self.all_free(overlapping(next, &Hull::of_one(table)))
+            self.is_free(table) && self.all_free(overlapping(next, &KeyBounds::of_one(table)))
         };
         let tables = self.version.level(level).iter().filter(candidate);
         let table = tables.min_by_key(|t| (cost_milli(t), t.number()))?;
@@ -451,7 +454,7 @@ impl Picker<'_> {
     /// Plans to merge `table` of `level` into the next level, unless a table it overlaps there
     /// is claimed.
     fn merge_down(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
-        let lower = overlapping(self.version.level(level + 1), &Hull::of_one(table)).to_vec();
+        let lower = overlapping(self.version.level(level + 1), &KeyBounds::of_one(table)).to_vec();
         if !self.all_free(&lower) {
             return None;
         }
@@ -469,7 +472,7 @@ impl Picker<'_> {
     fn garbage(&self) -> Option<Plan> {
         self.deepest(LEVELS - 1, |level, table| self.reclaim(level, table))
             .or_else(|| self.merge_down_where(|level, t| self.hides_much(level, t)))
-            .or_else(|| self.spent_ranges())
+            .or_else(|| self.obsolete_ranges())
             .or_else(|| self.merge_down_where(|level, t| self.frees_much(level, t)))
             .or_else(|| self.surveyed())
             // A mostly dead blob file keeps its space.
@@ -489,15 +492,15 @@ impl Picker<'_> {
     /// No statistic counts what a table has overwritten beneath it, and while nothing may grow, no
     /// new data pushes the table down.
     fn may_hide(&self, level: usize, table: &Arc<Table>) -> bool {
-        if !self.claims.wants_space || level > 0 && self.is_bottommost(level, table) {
+        if !self.scheduler.wants_space || level > 0 && self.is_bottommost(level, table) {
             return false;
         }
         let next = if level == 0 { self.targets.base_level } else { level + 1 };
-        let met = overlapping_bytes(self.version.level(next), &Hull::of_one(table));
+        let overlap_bytes = overlapping_bytes(self.version.level(next), &KeyBounds::of_one(table));
         let tombstones = table.properties().tombstones();
         let deleted = tombstones.saturating_mul(self.version.record_bytes().max(1));
         let hidden = deleted.saturating_add(table.bytes());
-        hidden.saturating_mul(WANTED_SHARE) >= met
+        hidden.saturating_mul(WANTED_SHARE) >= overlap_bytes
     }
 
     /// Returns the first plan that `plan` makes for a free table, from the level `lowest` up to 1.
@@ -540,9 +543,11 @@ impl Picker<'_> {
             return None;
         }
         let base = self.version.level(self.targets.base_level);
-        let met = Hull::of(level0).map_or(0, |hull| overlapping_bytes(base, &hull));
+        let overlap_bytes =
+            KeyBounds::of(level0).map_or(0, |bounds| overlapping_bytes(base, &bounds));
         let freed = tombstones.saturating_mul(self.version.record_bytes().max(1));
-        let is_due = freed.saturating_mul(FREED_SHARE_LEVEL0) >= self.version.level_bytes(0) + met;
+        let is_due =
+            freed.saturating_mul(FREED_SHARE_LEVEL0) >= self.version.level_bytes(0) + overlap_bytes;
         is_due.then(|| self.level0()).flatten()
     }
 
@@ -555,8 +560,8 @@ impl Picker<'_> {
             return false;
         }
         let clock_ms = self.version.point.clock_ms;
-        let hull = Hull::of_one(table);
-        let beneath = (level + 1..LEVELS).flat_map(|b| overlapping(self.version.level(b), &hull));
+        let bounds = KeyBounds::of_one(table);
+        let beneath = (level + 1..LEVELS).flat_map(|b| overlapping(self.version.level(b), &bounds));
         let (mut expired, mut raw, mut records) = (0u64, 0u64, 0u64);
         for properties in beneath.map(|other| other.properties()) {
             expired = expired.saturating_add(properties.expiry.expired_bytes(clock_ms));
@@ -568,7 +573,7 @@ impl Picker<'_> {
         let freed = expired.min(tombstones.saturating_mul(raw / records.max(1)));
         let next = if level == 0 { self.targets.base_level } else { level + 1 };
         let rewritten = raw_bytes(table)
-            + overlapping(self.version.level(next), &hull)
+            + overlapping(self.version.level(next), &bounds)
                 .iter()
                 .map(|t| raw_bytes(t))
                 .sum::<u64>();
@@ -577,8 +582,8 @@ impl Picker<'_> {
 
     /// Plans to rewrite a table that has nothing beneath it and holds range tombstones together
     /// with the records they hide, so that both are dropped.
-    fn spent_ranges(&self) -> Option<Plan> {
-        let is_spent = |level, table: &Arc<Table>| {
+    fn obsolete_ranges(&self) -> Option<Plan> {
+        let is_obsolete = |level, table: &Arc<Table>| {
             let properties = table.properties();
             properties.ranges > 0
                 && properties.ranges_gone_at <= self.watermark
@@ -586,7 +591,7 @@ impl Picker<'_> {
         };
         (1..LEVELS).find_map(|level| {
             let mut tables = self.version.level(level).iter();
-            let table = tables.find(|t| self.is_free(t) && is_spent(level, t))?;
+            let table = tables.find(|t| self.is_free(t) && is_obsolete(level, t))?;
             let input = Input { level, tables: vec![table.clone()] };
             self.plan(vec![input], level, false)
         })
@@ -602,8 +607,8 @@ impl Picker<'_> {
         let beneath = (level + 1..LEVELS).flat_map(|below| self.version.level(below));
         let hidden: u64 = beneath.map(|other| hidden_bytes(table, other)).sum();
         let next = if level == 0 { self.targets.base_level } else { level + 1 };
-        let met = overlapping_bytes(self.version.level(next), &Hull::of_one(table));
-        hidden > 0 && hidden.saturating_mul(HIDDEN_SHARE) >= table.bytes() + met
+        let overlap_bytes = overlapping_bytes(self.version.level(next), &KeyBounds::of_one(table));
+        hidden > 0 && hidden.saturating_mul(HIDDEN_SHARE) >= table.bytes() + overlap_bytes
     }
 
     fn refers_to_dead(&self, table: &Table) -> bool {
@@ -625,7 +630,7 @@ impl Picker<'_> {
     /// Plans the compaction that removes the dead records of `table`, if there are many.
     fn reclaim(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
         let properties = table.properties();
-        // Checked first, because a look beneath the table costs more: most tables end here.
+        // Checked first, because checking the levels below costs more: most tables end here.
         if properties.garbage == 0 || !self.is_reached(table) {
             return None;
         }
@@ -634,22 +639,23 @@ impl Picker<'_> {
         let shadowed = properties.garbage.saturating_sub(tombstones);
         let is_bottommost = self.is_bottommost(level, table);
         let is_wanted =
-            |dead: u64| self.claims.wants_space && dead > 0 && dead * WANTED_SHARE >= records;
-        let is_due = match is_bottommost {
-            true => properties.garbage * GARBAGE_SHARE >= records || is_wanted(properties.garbage),
+            |dead: u64| self.scheduler.wants_space && dead > 0 && dead * WANTED_SHARE >= records;
+        let is_due = if is_bottommost {
+            properties.garbage * GARBAGE_SHARE >= records || is_wanted(properties.garbage)
+        } else {
             // Rewriting in the same level keeps tombstones and would be repeated forever: merge
             // them down.
-            false => shadowed * SHADOWED_SHARE_UPPER >= records || is_wanted(shadowed),
+            shadowed * SHADOWED_SHARE_UPPER >= records || is_wanted(shadowed)
         };
         if is_due && self.is_reclaimable(table) {
             let input = Input { level, tables: vec![table.clone()] };
             return self.plan(vec![input], level, false);
         }
-        let comes_down = !is_bottommost
+        let should_merge_down = !is_bottommost
             && (tombstones * GARBAGE_SHARE >= records || is_wanted(tombstones))
             && self.hides_from_all(table)
             && level + 1 < LEVELS;
-        comes_down.then(|| self.merge_down(level, table)).flatten()
+        should_merge_down.then(|| self.merge_down(level, table)).flatten()
     }
 
     /// Whether the dead records of the table can be dropped, if nothing older is beneath them. The
