@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::{Condvar, Mutex};
+use holdfast_env::{Clock, TokenBucket};
 
 /// The longest burst: the bucket holds the bytes that may be moved in this time.
 const BURST: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ const FLUSHES_UNTIL_URGENT: u64 = 2;
 pub(crate) struct IoBudget {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
-    bucket: Mutex<Bucket>,
+    bucket: Mutex<TokenBucket>,
     /// Never signalled; it only lets a thread wait with a timeout.
     timer: Condvar,
 }
@@ -40,31 +40,38 @@ impl fmt::Debug for IoBudget {
 impl IoBudget {
     /// A bucket that fills with `bytes_per_second`, full at first.
     pub(crate) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
-        let bucket = Bucket::full(bytes_per_second, clock.monotonic());
+        let mut bucket = TokenBucket::default();
+        bucket.charge(clock.monotonic(), Duration::ZERO);
         Self { bytes_per_second, clock, bucket: Mutex::new(bucket), timer: Condvar::new() }
     }
 
-    /// Takes `bytes` at once, on credit if necessary.
+    /// Takes `bytes` at once, on credit if necessary. The charge is dated back to the previous one,
+    /// so time in which the bucket was idle pays for it.
     pub(crate) fn charge(&self, bytes: u64) {
-        self.bucket.lock().take(bytes);
+        self.bucket.lock().charge(Duration::ZERO, self.cost(bytes));
     }
 
-    /// Waits until the bucket is not empty and takes `bytes`. Returns without taking them if
+    /// Waits until the bucket is not overdrawn and takes `bytes`. Returns without taking them if
     /// `is_canceled` reports that the work is no longer needed.
     pub(crate) fn wait_for(&self, bytes: u64, is_canceled: &dyn Fn() -> bool) {
         let mut bucket = self.bucket.lock();
+        let mut now = Duration::ZERO;
         for _ in 0..WAITS_MAX {
             if is_canceled() {
                 return;
             }
-            bucket.fill(self.bytes_per_second, self.clock.monotonic());
-            let wait = bucket.wait(self.bytes_per_second);
+            now = self.clock.monotonic();
+            let wait = bucket.wait(now, BURST);
             if wait.is_zero() {
                 break;
             }
             self.timer.wait_for(&mut bucket, wait.min(WAIT_MAX));
         }
-        bucket.take(bytes);
+        bucket.charge(now, self.cost(bytes));
+    }
+
+    fn cost(&self, bytes: u64) -> Duration {
+        TokenBucket::cost(bytes.into(), self.bytes_per_second.into())
     }
 }
 
@@ -109,94 +116,5 @@ impl RewriteBudget {
         if let Some(budget) = &self.budget {
             budget.wait_for(bytes, &|| is_urgent() || is_canceled());
         }
-    }
-}
-
-/// The bytes that may be read or written now; negative if some were taken on credit.
-#[derive(Debug)]
-struct Bucket {
-    bytes: i64,
-    filled_at: Duration,
-}
-
-impl Bucket {
-    fn full(bytes_per_second: u64, now: Duration) -> Self {
-        Self { bytes: bytes_in(bytes_per_second, BURST), filled_at: now }
-    }
-
-    fn fill(&mut self, bytes_per_second: u64, now: Duration) {
-        let gained = bytes_in(bytes_per_second, now.saturating_sub(self.filled_at));
-        // If the time was too short for a single byte, it counts next time.
-        if gained > 0 {
-            let full = bytes_in(bytes_per_second, BURST);
-            self.bytes = self.bytes.saturating_add(gained).min(full);
-            self.filled_at = now;
-        }
-    }
-
-    /// Returns the time until the bucket is not empty.
-    fn wait(&self, bytes_per_second: u64) -> Duration {
-        match u64::try_from(self.bytes) {
-            Ok(1..) => Duration::ZERO,
-            _ => {
-                let missing = self.bytes.unsigned_abs() + 1;
-                Duration::from_nanos(missing.saturating_mul(1_000_000_000) / bytes_per_second + 1)
-            }
-        }
-    }
-
-    fn take(&mut self, bytes: u64) {
-        self.bytes = self.bytes.saturating_sub_unsigned(bytes);
-    }
-}
-
-fn bytes_in(bytes_per_second: u64, time: Duration) -> i64 {
-    let bytes = u128::from(bytes_per_second) * time.as_nanos() / 1_000_000_000;
-    i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn long_run_keeps_to_the_rate_and_a_burst_to_its_bound() {
-        let mut bucket = Bucket::full(10 * MIB, Duration::ZERO);
-        let (mut now, mut written) = (Duration::ZERO, 0);
-        while now < Duration::from_secs(10) {
-            bucket.fill(10 * MIB, now);
-            let wait = bucket.wait(10 * MIB);
-            if wait.is_zero() {
-                bucket.take(MIB / 3);
-                written += MIB / 3;
-            }
-            now += wait;
-        }
-        let expected = 100 * MIB;
-        assert!(written >= expected && written <= expected + 2 * MIB, "{written}");
-        bucket.fill(10 * MIB, now + Duration::from_secs(3_600));
-        assert_eq!(bucket.bytes, bytes_in(10 * MIB, BURST), "rest is not saved up");
-    }
-
-    #[test]
-    fn credit_of_a_flush_is_paid_back_before_a_compaction_goes_on() {
-        let mut bucket = Bucket::full(10 * MIB, Duration::ZERO);
-        bucket.take(21 * MIB);
-        assert!(bucket.wait(10 * MIB) >= Duration::from_millis(1_999));
-        bucket.fill(10 * MIB, Duration::from_millis(1_900));
-        assert!(!bucket.wait(10 * MIB).is_zero());
-        bucket.fill(10 * MIB, Duration::from_millis(2_001));
-        assert!(bucket.wait(10 * MIB).is_zero());
-    }
-
-    #[test]
-    fn small_steps_of_time_add_up() {
-        let mut bucket = Bucket { bytes: 0, filled_at: Duration::ZERO };
-        for step in 1..=1_000 {
-            bucket.fill(1_000, Duration::from_micros(100 * step));
-        }
-        assert_eq!(bucket.bytes, 100);
     }
 }
