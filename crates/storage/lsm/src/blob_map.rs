@@ -51,7 +51,9 @@ impl BlobMap {
     /// Removes the references of `table`, which must have been added.
     pub(crate) fn remove(&mut self, table: &Table) {
         for used in &table.properties().blobs {
-            let Some(slot) = self.files.get_mut(&used.file) else { continue };
+            let slot = self.files.get_mut(&used.file);
+            let slot = slot.expect("a blob file stays as long as a table refers to it");
+            assert!(slot.live_bytes >= used.bytes, "a reference is removed only once");
             slot.live_bytes -= used.bytes;
             slot.tables -= 1;
             self.live_bytes -= used.bytes;

@@ -39,6 +39,7 @@ impl PublishedPoint {
     /// Replaces the point. Only one thread at a time may store.
     pub(crate) fn store(&self, point: ReadPoint) {
         let stamp = self.stamp.load(Ordering::Relaxed);
+        assert!(stamp.is_multiple_of(2), "one writer at a time publishes a read point");
         self.stamp.store(stamp + 1, Ordering::Relaxed);
         fence(Ordering::Release);
         self.revision.store(point.revision.0, Ordering::Relaxed);

@@ -133,6 +133,7 @@ impl RowTable {
 
     fn resize(&mut self, slots: usize) {
         let old = std::mem::replace(&mut self.slots, vec![Slot::default(); slots.max(SLOTS_MIN)]);
+        assert!(self.rows <= self.slots.len() / 4 * 3, "a quarter of the slots stays free");
         for slot in old.into_iter().filter(|slot| slot.row.is_some()) {
             let (Ok(index) | Err(index)) = self.find(slot.tag);
             self.slots[index] = slot;

@@ -566,6 +566,7 @@ impl Shared {
     }
 
     pub(crate) fn memtable_freed(&self, bytes: u64) {
-        self.memtable_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let charged = self.memtable_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(charged >= bytes, "a memtable releases only the memory that it was charged");
     }
 }

@@ -56,6 +56,8 @@ impl Watermarks {
             return;
         }
         list.push(Watermark { since: since.max(last), revision });
+        let ascends = list.is_sorted_by(|a, b| a.since <= b.since && a.revision < b.revision);
+        assert!(ascends, "watermarks never move back");
         let passed = list.iter().take_while(|mark| mark.since <= durable.index).count();
         list.drain(..passed.saturating_sub(1));
         if list.len() > WAITING_MAX {

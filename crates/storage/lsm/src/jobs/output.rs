@@ -276,7 +276,7 @@ impl<'a> Output<'a> {
 
     /// Begins `family`, whose records come next, with the range tombstones over them.
     pub(crate) fn begin_family(&mut self, family: Family, ranges: Fragments) {
-        debug_assert!(self.ranges.is_none(), "families end before others begin");
+        assert!(self.ranges.is_none(), "families end before others begin");
         self.ranges = Some((family, ranges.into_pieces().into()));
     }
 

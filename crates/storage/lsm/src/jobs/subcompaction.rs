@@ -131,6 +131,7 @@ impl Compaction {
     /// Adds the result of a part; with the last one, returns all results.
     pub(crate) fn add(&self, result: PartResult) -> Option<Vec<PartResult>> {
         let mut progress = self.progress.lock();
+        assert!(!progress.is_complete, "a compaction is committed once, after its last part");
         progress.results.push(result);
         progress.is_complete = progress.results.len() == self.parts.len();
         progress.is_complete.then(|| std::mem::take(&mut progress.results))

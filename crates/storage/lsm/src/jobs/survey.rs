@@ -105,6 +105,7 @@ impl DeadData {
 
     /// Adds a sample of `table`. Compactions can use the watermark `durable` so far.
     fn add(&mut self, table: u64, sample: &Sample, change: Change, durable: u64) {
+        assert!(change.seq > sample.seq, "only a later change makes a sample dead");
         let Sample { bytes, is_blob, .. } = *sample;
         self.bytes += bytes;
         if change.seq > durable {

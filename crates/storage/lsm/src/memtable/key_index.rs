@@ -165,6 +165,7 @@ impl KeyIndex {
         for _ in 0..if is_full { usize::MAX } else { FILL_PER_INSERT } {
             // SAFETY: nodes live as long as their list, and links lead to nodes of the same one.
             let Some(node) = (unsafe { NodeRef::of(growth.rest) }) else {
+                assert!(keys < next.len() / 2, "at most half of the slots are taken");
                 self.current.store(following, Sync::Release);
                 *growth = Growth::default();
                 return;

@@ -224,6 +224,7 @@ impl Memtable {
     fn charge(&self) {
         let bytes = self.bytes();
         let mut charged = self.charged.lock();
+        assert!(bytes >= *charged, "a memtable only grows");
         self.shared.memtable_grew(bytes - *charged);
         *charged = bytes;
     }

@@ -375,6 +375,7 @@ impl Nodes {
         let key_offset = TOWER_OFFSET + height * size_of::<Link>() + shared_bytes;
         let memory = self.arena.allocate(key_offset + key.len() + inline.len());
         let node = memory.cast::<Header>();
+        assert!(node.is_aligned(), "the arena returns aligned memory");
         let header = Header {
             prefix: target.prefix,
             seq: target.seq,

@@ -172,7 +172,7 @@ impl IndexBuilder {
 
 /// Returns a short key at or after `last` and before `next`; `last` itself if nothing is shorter.
 pub(crate) fn separator<'a>(last: &'a [u8], next: &'a [u8]) -> &'a [u8] {
-    debug_assert!(last <= next);
+    assert!(last <= next, "blocks are in key order");
     let shared = shared_prefix(last, next);
     // The shared part and one byte more of `next` are above `last`, and below `next` if
     // bytes follow.

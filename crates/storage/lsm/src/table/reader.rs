@@ -278,7 +278,7 @@ impl Table {
     }
 
     pub(crate) fn set_gaps(&self, gaps: Gaps) {
-        self.gaps.get_or_init(|| gaps);
+        assert!(self.gaps.set(gaps).is_ok(), "a table is searched for gaps at most once");
     }
 
     /// The smallest key it holds or hides.

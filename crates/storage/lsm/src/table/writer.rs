@@ -398,6 +398,7 @@ impl TableWriter {
         };
         let footer = Footer { top, tombstones, properties, file_bytes, birth, version };
         sink.append(&footer.encode());
+        assert_eq!(sink.position(), file_bytes, "the footer directly follows the last block");
         sink.finish()
     }
 }

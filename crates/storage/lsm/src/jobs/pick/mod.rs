@@ -118,7 +118,8 @@ impl Plan {
             scheduler.is_compacting_level0 = false;
         }
         for table in self.tables() {
-            scheduler.tables.remove(&table.number());
+            let was_claimed = scheduler.tables.remove(&table.number());
+            assert!(was_claimed, "tables stay claimed until their compaction has ended");
         }
         scheduler.idle_at = None;
         scheduler.free_at = None;
