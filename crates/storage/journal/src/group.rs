@@ -242,6 +242,7 @@ impl Group {
     pub(crate) fn cache(&mut self, payload: Bytes) -> u64 {
         let charge = cache_charge(&payload);
         self.cache.push_back(payload);
+        assert!(self.cache.len() <= self.slots.len(), "the cache holds a suffix of the log");
         charge
     }
 

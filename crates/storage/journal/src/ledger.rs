@@ -98,11 +98,18 @@ impl Ledger {
         self.segments.first_key_value().is_some_and(|(first, _)| *first < sequence)
     }
 
-    /// Removes and returns the oldest segment if it is below `sequence`.
-    pub(crate) fn take_below(&mut self, sequence: u32) -> Option<Arc<Segment>> {
+    /// Removes and returns the oldest segment if it is below `sequence`. Records below `durable`
+    /// are durable.
+    pub(crate) fn take_below(&mut self, sequence: u32, durable: u64) -> Option<Arc<Segment>> {
         let first = self.segments.first_entry().filter(|entry| *entry.key() < sequence)?;
-        let SegmentUse { segment, live_bytes, .. } = first.remove();
+        let SegmentUse { segment, live_bytes, freed_at, .. } = first.remove();
         assert!(live_bytes == 0, "no record is needed of a segment that is freed");
+        assert!(
+            freed_at <= durable,
+            "the records that free a segment are durable before its reuse"
+        );
+        let readers = segment.readers.load(Ordering::Acquire);
+        assert!(readers == 0, "a segment is not reused while it is read");
         Some(segment)
     }
 

@@ -232,6 +232,8 @@ impl Queue {
 
     /// Returns everything queued and leaves `empty` in its place.
     pub(crate) fn take(&mut self, empty: Work) -> Work {
+        let has_callbacks = !empty.callbacks.is_empty() || !empty.appended.is_empty();
+        assert!(empty.records.is_empty() && !has_callbacks, "no record is queued twice");
         (self.urgent, self.is_held) = (false, false);
         self.needed.bytes = self.needed.bytes.max(self.work.buffer.len());
         self.needed.records = self.needed.records.max(self.work.records.len());

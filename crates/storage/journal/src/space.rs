@@ -195,6 +195,7 @@ impl Writer {
 
     /// Turns a prepared file into the current segment.
     fn begin_segment(&mut self) -> Result<()> {
+        assert_eq!(self.claim, self.number, "a segment is durable before the next one begins");
         let spare = self.spares.take();
         let sequence = self.spares.number();
         assert!(sequence > self.current.sequence, "the numbers of segments rise");
@@ -240,7 +241,10 @@ impl Writer {
             return Ok(false);
         }
         let mut state = self.journal.lock();
-        let Some(segment) = state.ledger.take_below(self.oldest) else { return Ok(false) };
+        let durable = state.durable;
+        let Some(segment) = state.ledger.take_below(self.oldest, durable) else { return Ok(false) };
+        let is_witnessed = segment.sequence < self.witness.last().oldest;
+        assert!(is_witnessed, "a segment is freed after the witness records it as not needed");
         assert!(segment.sequence < self.current.sequence, "the current segment is never freed");
         state.counters.segments_freed += 1;
         // A short file is replaced by a long one, unless there may be no space for that.

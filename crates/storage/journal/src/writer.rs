@@ -306,8 +306,12 @@ impl Writer {
 
     /// Updates the index, then calls the callbacks.
     fn finish(&mut self, mut work: Work, mark: bool) {
+        assert_eq!(self.claim, self.number, "a callback runs after the sync that covers it");
+        let is_witnessed = self.witness.last().newest == self.current.sequence;
+        assert!(is_witnessed, "a callback runs after the witness records its segment");
         let mut state = self.journal.lock();
         assert!(self.sequence >= state.durable, "what is durable stays durable");
+        assert!(self.sequence <= state.queue.next_sequence, "only queued records are written");
         state.index_written(&work.records);
         state.durable = self.sequence;
         state.is_probing = false;
@@ -454,6 +458,7 @@ impl Writer {
     fn write_batch(&mut self, header: &BatchHeader, body: &[IoSlice<'_>]) -> Result<()> {
         let end = self.offset + header.batch_bytes();
         assert!(end <= self.current.bytes, "a batch fits its segment");
+        assert!(self.offset.is_multiple_of(BATCH_ALIGN), "a batch starts on a sector boundary");
         let (head, link) = header.encode(self.current.seed_at(self.offset));
         let mut slices = Slices::with_capacity(body.len() + 2);
         slices.push(IoSlice::new(&head));
@@ -473,6 +478,7 @@ impl Writer {
         self.link = link;
         self.sequence = header.end_sequence();
         let mut state = self.journal.lock();
+        assert!(state.poisoned.is_none(), "nothing is written after the first failure");
         state.counters.batches_written += 1;
         state.counters.bytes_written += bytes + padding as u64;
         Ok(())
