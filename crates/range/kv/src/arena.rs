@@ -1,8 +1,9 @@
-//! Memory for the keys and records that one `apply` call hands to the engine.
+//! A bump allocator for the keys and records that one batch of log entries writes to the storage
+//! engine.
 //!
-//! The engine copies short ones, so they live only until the call ends, and can share allocations.
-//! It keeps long records as they are: each of these has an allocation of its own, or it would keep
-//! its neighbours in memory.
+//! The engine copies short byte strings, so they live only until the batch is written, and can
+//! share allocations. The engine keeps long records without copying them. Each of those gets its
+//! own allocation, because it would otherwise keep its neighbours in memory.
 
 use bytes::{Bytes, BytesMut};
 use holdfast_lsm::limits::VALUE_COPIED_BYTES_MAX;
@@ -10,41 +11,42 @@ use holdfast_lsm::limits::VALUE_COPIED_BYTES_MAX;
 /// Length of the smallest allocation: enough for all that a short put in a session writes.
 const CHUNK_BYTES: usize = 1 << 10;
 
-/// Cuts short byte strings from shared allocations.
+/// Allocates short byte strings from shared chunks.
 #[derive(Default)]
 pub(crate) struct Arena {
     /// The unused rest of the last allocation.
     rest: BytesMut,
-    /// The buffer that is lent for more than a chunk. Nothing is cut from it: that would keep it in
-    /// memory, and the next loan would need another one.
+    /// Scratch space for requests larger than a chunk. No string is allocated from it: that would
+    /// pin the buffer, and the next use would need a new one.
     long: BytesMut,
 }
 
 impl Arena {
-    /// Makes room at once for those of the strings with these maximum `lengths` that are short.
+    /// Reserves one chunk for all short strings among those with these maximum `lengths`.
     pub fn reserve(&mut self, lengths: impl Iterator<Item = usize>) {
-        self.make_room(lengths.filter(|bytes| *bytes <= VALUE_COPIED_BYTES_MAX).sum());
+        self.ensure_capacity(lengths.filter(|bytes| *bytes <= VALUE_COPIED_BYTES_MAX).sum());
     }
 
     /// Returns the bytes that `write` appends, at most `bytes_max`.
-    pub fn cut(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub fn alloc(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         if bytes_max > VALUE_COPIED_BYTES_MAX {
             let mut own = BytesMut::with_capacity(bytes_max);
             write(&mut own);
             return own.freeze();
         }
-        self.make_room(bytes_max);
+        self.ensure_capacity(bytes_max);
         write(&mut self.rest);
         self.rest.split().freeze()
     }
 
-    /// Lends an empty buffer with room for `bytes`; what `work` writes there is discarded.
-    pub fn lend<T>(&mut self, bytes: usize, work: impl FnOnce(&mut BytesMut) -> T) -> T {
+    /// Calls `work` with an empty scratch buffer of at least `bytes` capacity. Its content is
+    /// discarded afterwards.
+    pub fn with_scratch<T>(&mut self, bytes: usize, work: impl FnOnce(&mut BytesMut) -> T) -> T {
         let buffer = if bytes > CHUNK_BYTES {
             self.long.reserve(bytes);
             &mut self.long
         } else {
-            self.make_room(bytes);
+            self.ensure_capacity(bytes);
             &mut self.rest
         };
         let result = work(buffer);
@@ -52,7 +54,7 @@ impl Arena {
         result
     }
 
-    fn make_room(&mut self, bytes: usize) {
+    fn ensure_capacity(&mut self, bytes: usize) {
         if self.rest.capacity() < bytes {
             self.rest = BytesMut::with_capacity(bytes.max(CHUNK_BYTES));
         }
@@ -65,8 +67,8 @@ mod tests {
 
     use super::*;
 
-    fn cut(arena: &mut Arena, byte: u8, bytes: usize) -> Bytes {
-        arena.cut(bytes, |buffer| buffer.put_bytes(byte, bytes))
+    fn alloc(arena: &mut Arena, byte: u8, bytes: usize) -> Bytes {
+        arena.alloc(bytes, |buffer| buffer.put_bytes(byte, bytes))
     }
 
     #[test]
@@ -75,19 +77,20 @@ mod tests {
         let lengths = [0, 1, CHUNK_BYTES - 1, 1, CHUNK_BYTES + 1, VALUE_COPIED_BYTES_MAX + 1, 7];
         let mut strings = Vec::new();
         for (byte, bytes) in (1..).zip(lengths) {
-            strings.push((cut(&mut arena, byte, bytes), vec![byte; bytes]));
-            arena.lend(bytes, |buffer| {
+            strings.push((alloc(&mut arena, byte, bytes), vec![byte; bytes]));
+            arena.with_scratch(bytes, |buffer| {
                 assert!(buffer.is_empty());
                 buffer.put_bytes(0, bytes);
             });
         }
-        strings.iter().for_each(|(cut, written)| assert_eq!(cut, written));
+        strings.iter().for_each(|(alloc, written)| assert_eq!(alloc, written));
     }
 
     #[test]
     fn long_loans_use_one_buffer_whatever_is_cut_between_them() {
         let mut arena = Arena::default();
-        let mut round = || (arena.lend(64 << 10, |lent| lent.as_ptr()), cut(&mut arena, 1, 24));
+        let mut round =
+            || (arena.with_scratch(64 << 10, |lent| lent.as_ptr()), alloc(&mut arena, 1, 24));
         let (first, second) = (round(), round());
         assert_eq!(first.0, second.0);
     }
@@ -97,7 +100,7 @@ mod tests {
         let mut arena = Arena::default();
         let lengths = [VALUE_COPIED_BYTES_MAX, VALUE_COPIED_BYTES_MAX + 1, 9];
         arena.reserve(lengths.into_iter());
-        let [first, long, last] = lengths.map(|bytes| cut(&mut arena, 1, bytes));
+        let [first, long, last] = lengths.map(|bytes| alloc(&mut arena, 1, bytes));
         assert_eq!(first.as_ptr_range().end, last.as_ptr());
         assert_eq!(long.try_into_mut().map(|own| own.capacity()), Ok(lengths[1]));
     }

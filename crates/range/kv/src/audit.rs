@@ -1,8 +1,12 @@
-//! The steps of transactions across ranges, reported to a simulation that compares all ranges.
+//! A test hook that reports the steps of two-phase commit to the simulation, which checks that all
+//! ranges (shards) agree on each transaction.
 //!
-//! A step is reported whenever a replica applies it, so an observer sees each step several times.
+//! An *attempt* is one run of the protocol. The *home* is the range that stores the decision, and a
+//! *part* is the prepared work of another range. A step is reported whenever a replica applies it,
+//! so an observer sees each step several times.
 //!
-//! Invariant: outside a simulation a report does nothing. Only those commands pay for it.
+//! Invariant: outside a simulation, a report does nothing. Only the commands of two-phase commit
+//! pay for the check.
 
 use std::cell::RefCell;
 
@@ -18,7 +22,7 @@ pub enum Step {
     Decided {
         /// The chosen branch.
         branch: Option<bool>,
-        /// A position of each part.
+        /// For each part, a position on the hash ring that its range owns.
         parts: Vec<u64>,
         /// The ID of the client's session, and the number of the request.
         session: Option<(u128, u64)>,
@@ -40,7 +44,6 @@ pub struct Applied {
     pub span: Span,
     /// The index of the entry.
     pub index: u64,
-    /// The step.
     pub step: Step,
 }
 

@@ -1,8 +1,13 @@
-//! The replicated state of a range for backups and restores: kept marks and suspension.
+//! The replicated state that a range (one shard) has for backups and restores.
+//!
+//! A backup reads a *cut*, which is one revision of each range. A *kept mark* protects the history
+//! from that revision on against compaction, so that the backup and its next increment can read it.
+//! During a restore, the range is *suspended*: it rejects clients and accepts imports. *Range time*
+//! is the replicated clock that log entries carry.
 //!
 //! Invariants:
 //! * A mark is kept at the current revision, which is never below the compacted one. So the oldest
-//!   revision that must stay readable never moves back.
+//!   revision that must stay readable never decreases.
 //! * The record is absent until a command has changed the state.
 
 use bytes::Bytes;
@@ -27,7 +32,7 @@ pub struct KeptMark {
     pub expires_at_ms: u64,
 }
 
-/// The state, which is also its record.
+/// The state, which is stored as one record.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct BackupState {
     /// In the order in which they were made, and thus by revision.
@@ -35,7 +40,8 @@ pub(crate) struct BackupState {
     pub kept: Vec<KeptMark>,
     #[prost(bool, tag = "2")]
     pub is_suspended: bool,
-    /// The highest order of a command that suspended, advanced or resumed the range.
+    /// The highest fencing number of a command that suspended, advanced or resumed the range.
+    /// Commands with a lower one are ignored.
     #[prost(uint64, tag = "3")]
     pub order: u64,
     /// The cursor of the last import since the range was suspended.
@@ -50,7 +56,8 @@ pub(crate) struct BackupState {
     /// Whether auth records have been imported since the range was suspended.
     #[prost(bool, tag = "7")]
     pub has_imported_users: bool,
-    /// The floor of the last advance that made all grants stale; 0 if there was none.
+    /// Leases and locks of a lower generation predate a restore or a recovery, and cannot be
+    /// renewed. It is 0 if no `Advance` has set it.
     #[prost(uint64, tag = "8")]
     pub stale_below: u64,
 }

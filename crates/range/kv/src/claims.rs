@@ -1,7 +1,16 @@
-//! The keys, intervals and leases that an operation uses, and the conflicts between operations.
+//! The locks of two-phase commit, and the conflicts between them.
 //!
-//! Two claims conflict if they overlap and one of them is exclusive. A part of a transaction keeps
-//! its claims from `Prepare` to `Finish`. Any other operation only has to find them free.
+//! A *claim* is a shared or exclusive lock on a key, an interval of keys, or a lease. Two claims
+//! conflict if they overlap and one of them is exclusive. For example, `if a = 1 then put b 2` has
+//! a shared claim on `a` and an exclusive one on `b`. It conflicts with a put of `a`, but not with
+//! a read of `a`.
+//!
+//! A *part*, the prepared work of a transaction in one range (shard), holds its claims from
+//! `Prepare` to `Finish`. Other operations hold none: their claims are only checked against those
+//! of the parts.
+//!
+//! A claim also *preserves* the keys with a TTL that its part has read: they do not expire until it
+//! is released. Such a claim is always exclusive.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +45,8 @@ pub(crate) struct KeyClaim {
     pub end: Bytes,
     #[prost(bool, tag = "3")]
     pub is_exclusive: bool,
-    /// If not 0, the claim keeps its keys from expiring, and the first is due at this range time.
+    /// If not 0, the claim keeps its keys from expiring, and this is the earliest of their expiry
+    /// times, in range time (the replicated clock).
     #[prost(uint64, tag = "4")]
     pub due_ms: u64,
 }
@@ -110,7 +120,7 @@ impl Claims {
         if defect!(COMPARE_UNCLAIMED) { self.add_steps(txn) } else { self.add_txn(txn) }
     }
 
-    /// Whether a key that is kept from expiring is due at range time `clock_ms`.
+    /// Whether the TTL of a preserved key has passed at range time `clock_ms`.
     pub fn is_overdue(&self, clock_ms: u64) -> bool {
         self.keys.iter().chain(&self.intervals).any(|claim| (1..=clock_ms).contains(&claim.due_ms))
     }
@@ -122,11 +132,13 @@ impl Claims {
     }
 
     fn add_txn(&mut self, txn: &Txn) {
-        // A lock needs no claim, because it is checked in the entry that decides.
+        // The guard on a lock of the client API needs no claim, because it is checked in the entry
+        // that decides.
         for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.names_lock()) {
-            match end.is_empty() {
-                true => self.add_key(key, false),
-                false => self.add_interval(key, end, false),
+            if end.is_empty() {
+                self.add_key(key, false)
+            } else {
+                self.add_interval(key, end, false)
             }
         }
         self.add_steps(txn);

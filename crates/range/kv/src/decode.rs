@@ -1,4 +1,7 @@
-//! Decoding and checking of entries, before any of them changes the state.
+//! Decodes a batch of committed log entries, before any of them changes the state.
+//!
+//! The whole batch is rejected if its indexes have a gap, or if an entry needs a newer release. A
+//! replica must stop at such an entry, because skipping it would make the replicas diverge.
 
 use bytes::Bytes;
 use holdfast_model::LogIndex;
@@ -25,7 +28,8 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    /// Returns the range time of the entry and its lag, if it has commands.
+    /// Returns the entry's timestamp (its range time) and the lag of that behind wall time, if it
+    /// has commands.
     pub fn stamp(&self) -> Option<(u64, Option<i64>)> {
         match self {
             Self::Envelope(envelope) => Some((envelope.stamp_ms, envelope.lag_ms)),
@@ -66,7 +70,7 @@ pub(crate) fn decode(
 
 fn decode_payload(index: LogIndex, payload: &Bytes) -> Result<Body> {
     let envelope = decode_envelope(index, payload)?;
-    // The replica has seeded the child only if it has recognised the entry in the same way.
+    // The replica has created the new range's state only if `is_split` recognized the entry.
     if envelope.apply_version >= SPLITS_APPLY_VERSION
         && Envelope::is_split(payload)
         && let [command] = envelope.commands.as_slice()

@@ -1,17 +1,22 @@
-//! The wall times at which a range has deleted keys, in bounded space.
+//! Records, in bounded space, the approximate wall times at which a range (one shard) has deleted
+//! keys.
 //!
-//! A tombstone has no time, so the range keeps marks between its deletions. An entry that deletes
-//! nothing adds none. Marks outlast the history, which shows whether a compaction has removed a
-//! deletion of some period, and dates the deletions in backups.
+//! A tombstone has a revision but no time. So the range keeps *marks* between its deletions. For
+//! example, the mark (revision 90, before 10:00, after 10:20) means that all deletions up to
+//! revision 90 happened by 10:00, and all later ones from 10:20 on. A log entry that deletes
+//! nothing adds no mark.
 //!
-//! A full record drops the mark that leaves the shortest interval relative to its age. Both halves
-//! of a split inherit the marks. An import or an advance discards them, because the range then has
-//! a past that it did not record.
+//! Marks outlive the history. They show whether a compaction has removed a deletion of some period,
+//! and they date the deletions in backups.
+//!
+//! When the list is full, it drops the mark whose removal leaves the shortest interval relative to
+//! its age. Both halves of a split inherit the marks. A restore or a recovery discards them,
+//! because the range then has a history that it did not record.
 //!
 //! Invariants:
 //! * Each mark is true by itself, so dropping one only makes times less precise.
 //! * Marks ascend by revision.
-//! * The record is absent before apply behaviour 4, and until the range may have deleted a key.
+//! * The record is absent before apply version 4, and until the range may have deleted a key.
 
 use holdfast_model::Revision;
 use prost::Message;
@@ -27,7 +32,6 @@ const UNBOUNDED_MS: u64 = u64::MAX;
 /// the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TimeMark {
-    /// The revision.
     pub revision: u64,
     /// All deletions up to and including the revision happened at or before this time.
     pub before_ms: u64,
@@ -84,7 +88,8 @@ impl DeletionTimes {
         let after_ms = now.wall_ms.unwrap_or(now.clock_ms);
         let latest_ms = now.wall_ms.map_or(UNBOUNDED_MS, |ms| ms.saturating_add(RESOLUTION_MS));
         let is_covered = match now.wall_ms {
-            // The agreed time differs slightly between leaders, which is no step of the clock.
+            // The agreed time differs slightly between leaders. That does not count as a clock
+            // step.
             Some(ms) => (ms..=latest_ms.saturating_add(RESOLUTION_MS)).contains(&self.latest_ms),
             None => self.latest_ms == UNBOUNDED_MS,
         };
@@ -93,7 +98,7 @@ impl DeletionTimes {
         }
         let bound_ms = now.wall_ms.unwrap_or(UNBOUNDED_MS);
         let mut marks = self.marks.clone();
-        // If the clock was set back, this deletion would contradict the marks in its future.
+        // If the clock was set back, this deletion would contradict the marks with later times.
         marks.retain(|mark| mark.after_ms <= bound_ms);
         let before_ms = self.latest_ms.min(bound_ms);
         marks.push(TimeMark { revision: revision.0 - 1, before_ms, after_ms });

@@ -1,6 +1,6 @@
-//! One key with its version data, and its record in the `data` family.
+//! A key-value entry with its metadata, and its encoding in the engine's `data` column family.
 //!
-//! Record of a live version (little-endian; the key and the revision are the engine's):
+//! The record of one version is little-endian. The engine itself stores the key and the revision.
 //! ```text
 //! offset  size  field
 //!      0     1  format: 1, plus 0x10 if a lease follows, plus 0x20 if an expiry follows
@@ -28,7 +28,6 @@ pub(crate) const HEADER_BYTES_MAX: usize = 33;
 /// One key with its version data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// The key.
     pub key: Bytes,
     /// The value; empty if only keys were requested.
     pub value: Bytes,
@@ -40,7 +39,7 @@ pub struct Entry {
     pub version: u64,
     /// The lease it is attached to; id 0 means none.
     pub lease: LeaseId,
-    /// Range time from which the entry is hidden, milliseconds; 0 means never.
+    /// Range time (the replicated clock) at which the entry expires, milliseconds; 0 means never.
     pub expires_at_ms: u64,
 }
 
@@ -64,8 +63,8 @@ pub fn record_head_bytes(record: &[u8]) -> usize {
     record.len().min(HEADER_BYTES_MIN + optional * size_of::<u64>())
 }
 
-/// Returns the record of an entry that was not read, because its value is long and is not needed.
-/// Only its expiry is known.
+/// Returns a placeholder for a record that was not read, because its value is long and is not
+/// needed. Only its expiry is known.
 pub(crate) fn unread_record(expires_at_ms: Option<u64>, _record_bytes: usize) -> Bytes {
     let entry = Entry { expires_at_ms: expires_at_ms.unwrap_or(0), ..Entry::default() };
     let mut record = BytesMut::with_capacity(HEADER_BYTES_MAX);

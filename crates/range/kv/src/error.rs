@@ -1,39 +1,39 @@
-//! Errors of the caller, errors of the environment, and damage, in this order.
+//! The errors of the state machine and its reader: first those of the caller, then those of the
+//! environment, then corruption.
+//!
+//! A command that the state does not allow is not an error here, but an outcome; see `Refusal`.
 
 use holdfast_model::{LogIndex, RangeEpoch, Revision};
 
 /// An error of the state machine or its reader.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    // The caller asked for something that is not available; nothing is broken.
+    // The request cannot be served, but nothing is broken.
     /// The revision is compacted; read at `oldest` or later.
     #[error("revision is compacted: the oldest readable revision is {oldest}")]
     Compacted {
         /// The oldest readable revision.
         oldest: Revision,
     },
-    /// This replica has not reached the revision or read point; wait for it or ask another replica.
+    /// This replica has not reached the revision or read point; wait for it or try another replica.
     #[error("revision is in the future: the newest revision is {newest}")]
     Future {
         /// The newest revision.
         newest: Revision,
     },
-    /// The key is not in the range's span; look it up again.
+    /// The key belongs to another range (shard); route the request again.
     #[error("key is not in this range at epoch {epoch}")]
     WrongSpan {
-        /// The range's epoch; 0 if it was never configured.
+        /// The range's epoch, which increases with each split; 0 if it was never configured.
         epoch: RangeEpoch,
     },
     /// The parameters of a read are invalid; report it to the client.
     #[error("{what}")]
-    Invalid {
-        /// The violated rule.
-        what: &'static str,
-    },
+    Invalid { what: &'static str },
     /// The state changed during a read of all of it; try again.
     #[error("the state changed while it was being read")]
     Unsettled,
-    /// The caller no longer waits for the read; it ended early.
+    /// The caller has cancelled the read.
     #[error("the read was canceled")]
     GivenUp,
     /// An entry does not continue the log; a bug in the caller.
@@ -54,7 +54,7 @@ pub enum Error {
     Poisoned,
 
     // The log or the state cannot be understood by this build; the replica stops.
-    /// An entry needs an apply behaviour this build does not know; upgrade the node.
+    /// An entry needs an apply version this build does not know; upgrade the node.
     #[error(
         "entry needs apply version {needed}, but this build supports only {known}; upgrade the \
          node"
@@ -69,14 +69,10 @@ pub enum Error {
     #[error(
         "entry {index} contains an operation that this build does not support; upgrade the node"
     )]
-    UnknownOperation {
-        /// The entry.
-        index: LogIndex,
-    },
+    UnknownOperation { index: LogIndex },
     /// An entry's payload cannot be decoded.
     #[error("entry {index} cannot be decoded: {source}")]
     MalformedEntry {
-        /// The entry.
         index: LogIndex,
         /// The decoder's error.
         #[source]
@@ -84,12 +80,7 @@ pub enum Error {
     },
     /// A record of the engine is not as it was written.
     #[error("malformed record in family {family}: {what}")]
-    MalformedRecord {
-        /// The family.
-        family: &'static str,
-        /// The violated expectation.
-        what: &'static str,
-    },
+    MalformedRecord { family: &'static str, what: &'static str },
 }
 
 impl Error {

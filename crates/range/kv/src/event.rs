@@ -1,4 +1,7 @@
 //! Watch events: the changes of each revision, in order.
+//!
+//! An event normally describes one key. A bulk deletion is instead one event with a *run*, a packed
+//! list of the deleted keys, which is unpacked when the events are sent.
 
 use std::ops::Range;
 
@@ -10,9 +13,7 @@ use crate::{Entry, KeyRun};
 /// All changes of one revision, in the order of its operations. Never split, never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionEvents {
-    /// The revision.
     pub revision: Revision,
-    /// Its changes.
     pub events: Vec<Event>,
 }
 
@@ -60,7 +61,6 @@ pub enum EventKind {
 /// One change of one key, or the deletion of a run of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its kind.
     pub kind: EventKind,
     /// The version that was written; for a removal only `key` and `revision` are set.
     pub entry: Entry,
@@ -133,6 +133,6 @@ impl Event {
 pub enum Previous {
     /// Known: this version, or none.
     Loaded(Option<Entry>),
-    /// Not loaded; `Reader::previous` reads it if a watcher asks for it.
+    /// Not loaded; `Reader::previous` reads it if a watcher requests it.
     OnDemand,
 }

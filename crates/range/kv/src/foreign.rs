@@ -1,10 +1,11 @@
-//! The positions of stored records, which decide the half of a split that each belongs to.
+//! Decides which half of a split a stored record belongs to.
 //!
-//! Tables are ordered by key and spans by hash, so after a split both halves store all records of
-//! their parent. Those outside the span are *foreign*. Each replica drops them at its own time, so
-//! nothing may depend on whether they are still there.
+//! A range (one shard) owns a *span*, an interval of key hashes, which are called *positions*. The
+//! engine orders records by key and not by hash, so after a split both halves store all records of
+//! the original range. Those outside a range's span are *foreign*. Each replica drops them at its
+//! own time, so no result may depend on whether they are still stored.
 //!
-//! | family | position |
+//! | column family | position |
 //! |---|---|
 //! | data, lock | of the key or name |
 //! | lease | of the lease, also for its attachments |
@@ -14,7 +15,7 @@
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Span, position};
 
-use crate::records::Due;
+use crate::records::ExpiryEntry;
 
 /// Whether a range with `span` owns the record under `key`. A malformed key counts as owned, so
 /// that it is reported and not dropped. Cost: at most one hash.
@@ -27,7 +28,7 @@ fn position_of(family: Family, key: &[u8]) -> Option<u64> {
     match family {
         Family::Data | Family::Lock => Some(position(key)),
         Family::Lease => key.first_chunk().map(|id| LeaseId(u64::from_be_bytes(*id)).position()),
-        Family::Expiry => Due::position_of(key),
+        Family::Expiry => ExpiryEntry::position_of(key),
         Family::Session | Family::Meta => None,
     }
 }
@@ -45,7 +46,7 @@ mod tests {
         let (lower, upper) = Span::ALL.halves().unwrap();
         // The position of "a" is e6c6…, that of "b" is 575a….
         let (high, low, lease) = (Bytes::from("a"), Bytes::from("b"), LeaseId(u64::MAX));
-        let due = |subject| (Family::Expiry, Due::new(9, subject).key());
+        let due = |subject| (Family::Expiry, ExpiryEntry::new(9, subject).key());
         for ((family, key), owners) in [
             ((Family::Data, low.clone()), (true, false)),
             ((Family::Lock, high.clone()), (false, true)),

@@ -1,12 +1,19 @@
-//! A hash of the whole logical state of a range.
+//! A hash of the whole logical state of a range (one shard). Replicas at the same log index have
+//! the same hash.
 //!
-//! Covered: revision and clock; the newest version of every key in the span; sessions with their
-//! remembered answers; leases with their attachments, locks with their queues, the expiry index;
-//! the range's configuration, compacted revision, marks, suspension, alarms, users and roles, its
-//! splits, its loose attachments, and the parts and decisions of transactions. Left out, since it
-//! may differ between replicas with the same state: old versions and foreign records (compaction
-//! drops them at any time), record numbers, the division of answers into chunks, and the log
-//! position of the state.
+//! It covers:
+//! * the revision, the clock, and the newest version of every key that the range owns;
+//! * sessions with their stored results, leases with their keys, locks with their queues, and the
+//!   expiry index;
+//! * the range's configuration, compacted revision, history marks, backup state, alarms, users and
+//!   roles;
+//! * its splits, the obstacles to its next split, and its prepared and decided transactions.
+//!
+//! It leaves out what may differ between replicas with the same state:
+//! * old versions, and the records of the other half of a split, which compaction drops at any
+//!   time;
+//! * the sequence numbers of internal records, and the division of session results into chunks;
+//! * the log position of the state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,23 +28,23 @@ use crate::auth::AuthStore;
 use crate::foreign::is_owned;
 use crate::reader::Published;
 use crate::records::{
-    AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, ChunkRecord, Remembered,
-    SessionRecord, session_from_key, unseal,
+    AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, ChunkRecord, ResultRecord,
+    SessionRecord, decode_record, session_from_key,
 };
 use crate::{Lineage, Result};
 
-/// Returns the hash of an engine's state at `point`. `goes_on` is called at every key with the
-/// number of keys so far, and may end the read with an error.
+/// Returns the hash of an engine's state at `point`. `check_cancelled` is called at every key with
+/// the number of keys so far, and may cancel the read by returning an error.
 pub(crate) fn state_hash(
     engine: &Engine,
     point: ReadPoint,
     published: &Published,
-    goes_on: &dyn Fn(usize) -> Result<()>,
+    check_cancelled: &dyn Fn(usize) -> Result<()>,
 ) -> Result<u64> {
     let mut hash = Xxh3::new();
     settings(&mut hash, point, published);
     for (keys, found) in scan(engine, Family::Data, point)?.enumerate() {
-        goes_on(keys)?;
+        check_cancelled(keys)?;
         let (key, record) = found?;
         if published.config.is_some_and(|config| config.owns(&key)) {
             field(&mut hash, &key);
@@ -60,7 +67,7 @@ pub(crate) fn state_hash(
     Ok(hash.digest())
 }
 
-/// Revision and clock, and what readers see besides the records of keys, leases and sessions.
+/// Hashes the revision, the clock, and the state that readers get from memory.
 pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published) {
     word(hash, point.revision.0);
     word(hash, point.clock_ms);
@@ -97,7 +104,7 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     }
 }
 
-/// Users and roles, by name.
+/// Hashes users and roles, in the order of their names.
 fn users(hash: &mut Xxh3, auth: &AuthStore) {
     field(hash, &AuthRecord::of(auth).encode_to_vec());
     for (name, user) in auth.users() {
@@ -110,21 +117,21 @@ fn users(hash: &mut Xxh3, auth: &AuthStore) {
     }
 }
 
-/// A session's record, and its answers by number.
-type StoredSession = (SessionRecord, BTreeMap<u64, Remembered>);
+/// A session's record, and its stored results by sequence number.
+type StoredSession = (SessionRecord, BTreeMap<u64, ResultRecord>);
 
-/// Sessions in order.
+/// Hashes all sessions, in the order of their IDs.
 pub(crate) fn sessions(hash: &mut Xxh3, records: Scan) -> Result<()> {
     session_table(records)?.iter().for_each(|(client, stored)| session(hash, *client, stored));
     Ok(())
 }
 
-/// A session with the answers at or above its watermark, by number.
-pub(crate) fn session(hash: &mut Xxh3, client: ClientId, (record, answers): &StoredSession) {
+/// Hashes a session with the results that its client has not acknowledged yet.
+pub(crate) fn session(hash: &mut Xxh3, client: ClientId, (record, results): &StoredSession) {
     field(hash, &client.to_bytes());
     field(hash, &record.encode_to_vec());
-    for (_, answer) in answers.range(record.watermark..) {
-        field(hash, &answer.encode_to_vec());
+    for (_, result) in results.range(record.watermark..) {
+        field(hash, &result.encode_to_vec());
     }
 }
 
@@ -134,12 +141,12 @@ pub(crate) fn session_table(records: Scan) -> Result<BTreeMap<ClientId, StoredSe
     for found in records {
         let (key, record) = found?;
         let (client, chunk) = session_from_key(&key)?;
-        let (session, answers) = table.entry(client).or_default();
+        let (session, results) = table.entry(client).or_default();
         match chunk {
-            None => *session = unseal("session", record.value)?,
+            None => *session = decode_record("session", record.value)?,
             Some(_) => {
-                let chunk: ChunkRecord = unseal("session", record.value)?;
-                answers.extend(chunk.answers.into_iter().map(|answer| (answer.seq, answer)));
+                let chunk: ChunkRecord = decode_record("session", record.value)?;
+                results.extend(chunk.results.into_iter().map(|result| (result.seq, result)));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Maps by key that are looked up, and whose order never matters.
+//! A hash map by key for the apply path. It is used for lookups, and no result may depend on its
+//! iteration order.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -15,7 +16,7 @@ pub(crate) struct KeyMap<V> {
 }
 
 impl<V> KeyMap<V> {
-    /// Makes room for `keys` more keys.
+    /// Reserves capacity for `keys` more keys.
     pub fn reserve(&mut self, keys: usize) {
         if keys > 1 {
             self.many.reserve(keys);
@@ -37,7 +38,7 @@ impl<V> KeyMap<V> {
         self.get(key).is_some()
     }
 
-    /// Sets the value of `key`; returns the one before.
+    /// Sets the value of `key`, and returns the previous one.
     pub fn insert(&mut self, key: Bytes, value: V) -> Option<V> {
         match &mut self.only {
             Some((only, old)) if *only == key => return Some(std::mem::replace(old, value)),

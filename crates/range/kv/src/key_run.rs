@@ -1,7 +1,8 @@
-//! Runs: the keys of a bulk deletion, stored once and without an event for each.
+//! A compact representation of the watch events of a bulk deletion.
 //!
-//! An [`Event`] takes over 200 bytes, and every watch has its own. A run takes 8 bytes besides each
-//! key, and is shared by all who hold a part of it.
+//! An [`Event`] takes over 200 bytes, and every watch has its own copy. That is too much for a
+//! deletion of millions of keys. A *run* is the sorted list of the deleted keys in one buffer. It
+//! takes 8 bytes besides each key, and all watches share it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -78,8 +79,8 @@ impl KeyRun {
         self.indexes.clone().map(move |at| run.bytes.slice(run.offset(at)..run.offset(at + 1)))
     }
 
-    /// Whether the interval from its first to its last key meets `[start, end)`. An empty end means
-    /// no upper bound.
+    /// Whether the interval from its first to its last key overlaps `[start, end)`. An empty end
+    /// means no upper bound.
     pub(crate) fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
         let Some(last) = self.count().checked_sub(1) else { return false };
         start <= self.key(last) && (end.is_empty() || self.key(0) < end)

@@ -1,10 +1,32 @@
-//! The deterministic state machine of one range, on an `lsm` engine.
+//! The deterministic state machine of one range, stored in an `lsm` engine.
 //!
-//! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTL by
-//! range time, leases, locks with fencing tokens, client sessions, history and its marks, watch
-//! events, users and their permissions, the size of live data, the reading and filling of a range
-//! for backups, its splits, its side of transactions across ranges, and the layout of all this in
-//! the engine's families.
+//! A *range* is one shard of a keyspace, replicated by one Raft group. Each replica passes the
+//! committed log entries to [`StateMachine`], and serves reads through [`Reader`].
+//!
+//! Terms that all modules use:
+//! * Keys are hashed to *positions* on a ring. The *span* of a range is the arc of the ring that it
+//!   owns. Keys with the same `{tag}` have the same position. A record outside the span is
+//!   *foreign*.
+//! * The *epoch* of a range increases whenever its span changes, as in a split.
+//! * A *revision* numbers the changes of a range, as in etcd. *History* is the old versions of
+//!   keys, back to the *compacted* revision.
+//! * *Range time* is a replicated clock: the leader puts a timestamp into each entry.
+//! * A *read point* identifies one state, by its revision, log index and range time.
+//! * A log entry holds *commands*, one per request. A command holds *items*, one per operation.
+//!   Each item has an [`Outcome`], which is a result or a [`Refusal`].
+//! * A *family* is a column family of the engine: `data` for keys, and five internal ones.
+//! * The *apply version* of a range selects the semantics of its commands, so that replicas of
+//!   different releases compute the same state during an upgrade.
+//!
+//! For example, a put is checked by `validate` and encoded by `command`. Once it is committed,
+//! `decode` parses the entry, `prefetch` loads the key's current version, and `apply` executes the
+//! put on the write buffer in `working`. Then `machine` writes that buffer to the engine, and
+//! returns the outcome and a watch event.
+//!
+//! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTLs,
+//! leases, locks with fencing tokens, client sessions, history, watch events, users and their
+//! permissions, the size of live data, backup reads and imports, splits, the range's side of
+//! two-phase commit, and the layout of all this in the engine.
 //! Must never know: openraft, tonic, a wall clock, randomness, floating point, the network.
 //! Invariants:
 //! * The state after an entry depends only on the entries up to it: not on how they were divided
@@ -12,9 +34,9 @@
 //! * All changes of one `apply` call form one atomic engine batch.
 //! * The revision grows by one for every transaction that changes something. Otherwise only an
 //!   import or an advance raises it.
-//! * Range time never goes back; nothing expires except by the time that entries carry.
-//! * A mutation tagged with a session is executed at most once, and its outcome is remembered until
-//!   the session's watermark passes it.
+//! * Range time never decreases, and only the timestamps of entries make something expire.
+//! * A mutation in a session is executed at most once. Its result is stored until the client
+//!   acknowledges it by raising the session's watermark.
 //! * A range that was never configured serves nothing, and no range serves a key outside its span.
 //! * No result and no digest depends on whether a record outside the span is still stored.
 //! Source: the exactly-once table follows Raft thesis §6.3; revisions follow etcd's data model.
@@ -91,5 +113,4 @@ pub use tally::{Counted, Precision};
 pub use transactions::{Decision, Parts, TxnPart};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 
-/// The result of a call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;

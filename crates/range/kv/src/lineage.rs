@@ -1,4 +1,9 @@
-//! The splits that a range has taken part in, as their parent or as their child.
+//! The split history of a range (one shard).
+//!
+//! In a split, the *parent* gives half of its keys to a new range, the *child*. A range records the
+//! split that created it (its *birth*) and its own latest split. Sessions use them to determine
+//! whether a stored result predates a split. Times are in *range time*, the replicated clock that
+//! log entries carry.
 
 use std::time::Duration;
 
@@ -6,8 +11,9 @@ use holdfast_model::{LogIndex, RangeId};
 
 use crate::records::{BirthRecord, SplitRecord};
 
-/// Range time after its birth for which a child is young: longer than a client keeps an old map.
-pub(crate) const YOUTH: Duration = Duration::from_secs(300);
+/// Range time after its creation for which a child counts as *young*. It is longer than a client
+/// keeps an outdated cluster map.
+pub(crate) const YOUNG_PERIOD: Duration = Duration::from_secs(300);
 
 /// The origin of a range, and its latest split. Empty for a range that took part in none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,10 +38,10 @@ pub struct Birth {
 }
 
 impl Lineage {
-    /// Whether the range is a child that was born less than five minutes before range time
-    /// `clock_ms`. Its clients may still take it for a part of its parent.
+    /// Whether a split created the range less than five minutes before range time `clock_ms`.
+    /// Clients may then still treat it as a part of its parent.
     pub fn is_young(&self, clock_ms: u64) -> bool {
-        let youth_ms = YOUTH.as_secs() * 1_000;
+        let youth_ms = YOUNG_PERIOD.as_secs() * 1_000;
         self.birth.is_some_and(|birth| clock_ms < birth.clock_ms.saturating_add(youth_ms))
     }
 
@@ -44,7 +50,8 @@ impl Lineage {
         self.birth.is_some_and(|birth| index <= birth.index.0)
     }
 
-    /// Whether the entry at `index` was applied to a wider span than the range has now.
+    /// Whether the range, or its ancestor, owned more keys at the entry at `index` than it does
+    /// now.
     pub(crate) fn was_wider_at(&self, index: u64) -> bool {
         self.is_inherited(index) || self.split_index.is_some_and(|split| index <= split.0)
     }

@@ -1,17 +1,17 @@
-//! The size of a range's live data, which the quota of its keyspace limits.
+//! Measures the live data of a range (one shard), which the quota of its keyspace limits.
 //!
-//! Live data is the newest version of each key, expired or not. A key counts with its length and
-//! that of its record. Older versions and files do not count, so that a deletion makes room at
+//! *Live data* is the newest version of each key, expired or not. A key counts with its length and
+//! that of its record. Older versions and files do not count, so that a deletion frees quota at
 //! once.
 //!
-//! A range is counted only while its replica is asked to. All keys are counted once, in a held
-//! state, while the state machine sums up what entries change. The sum is stored beside the applied
-//! position: it survives a restart and comes with snapshots. An earlier release leaves it out, and
-//! then the range is counted again. `tally.rs` keeps the sum, and divides it in a split.
+//! A replica counts only on request. It scans all keys once, in a snapshot of the engine, while the
+//! state machine adds up the changes of later entries. The sum is stored with the applied log
+//! position, so it survives a restart and is part of Raft snapshots. An earlier release drops it,
+//! and the range is then counted again. `tally.rs` maintains the sum, and divides it in a split.
 //!
 //! Invariants:
-//! * Nothing that apply changes or answers depends on the count, which replicas may lack.
-//! * If nothing is counted, apply reads nothing for it.
+//! * No change and no outcome of apply depends on the count, which some replicas may lack.
+//! * If nothing is counted, apply reads nothing for the count.
 
 use std::sync::Arc;
 
@@ -43,8 +43,8 @@ impl LiveData {
     }
 }
 
-/// A count of all live data of a range, in the state at which it began. Until it is dropped, the
-/// engine keeps that state in memory and on the disk.
+/// A scan that counts all live data of a range, in the state at which it began. Until it is
+/// dropped, the engine retains that state in memory and on disk.
 pub struct LiveCount {
     held: HeldState,
     scan: Option<Scan>,
@@ -65,20 +65,20 @@ impl LiveCount {
         Self { held, scan: None, span, shared, number, found: Arcs::new(arcs) }
     }
 
-    /// Lets go of the memory that the state takes, if all of it is in tables by now; returns
-    /// whether it is. Has no effect once keys were read.
+    /// Releases the memtables of the state if all of it has been flushed, and returns whether it
+    /// has. Has no effect once keys were read.
     pub fn leave_memory(&mut self) -> bool {
         self.held.leave_memory()
     }
 
-    /// Counts on until about `bytes_max` bytes were read, long values not included; returns whether
-    /// all keys are counted. Waits for the disk.
+    /// Continues the count until about `bytes_max` bytes were read, not including long values.
+    /// Returns whether all keys are counted. Blocks on disk reads.
     ///
     /// # Errors
     /// As [`Reader::lease`](crate::Reader::lease).
     pub fn read_on(&mut self, bytes_max: usize) -> Result<bool> {
         let read = self.read_keys(bytes_max);
-        self.shared.noted(read)
+        self.shared.report_damage(read)
     }
 
     fn read_keys(&mut self, bytes_max: usize) -> Result<bool> {
@@ -105,20 +105,20 @@ pub(crate) fn read_bytes(key: &[u8], record_bytes: usize) -> usize {
     key.len() + if record_bytes > LONG_BYTES { 0 } else { record_bytes }
 }
 
-/// The first byte of a stand-in for a record; no record begins with it.
-const STAND_IN: u8 = 0;
+/// The first byte of a placeholder for a record; no record begins with it.
+const PLACEHOLDER: u8 = 0;
 
-/// Returns what stands for a long record of which only the length is wanted.
+/// Returns a placeholder for a long record of which only the length is needed.
 fn length_of_long(_expires_at_ms: Option<u64>, record_bytes: usize) -> Bytes {
-    let mut stand_in = vec![STAND_IN];
-    stand_in.extend((record_bytes as u64).to_le_bytes());
-    stand_in.into()
+    let mut placeholder = vec![PLACEHOLDER];
+    placeholder.extend((record_bytes as u64).to_le_bytes());
+    placeholder.into()
 }
 
-/// Returns the length of a record, which may be a stand-in.
+/// Returns the length of a record, which may be a placeholder.
 fn length_of(record: &[u8]) -> usize {
     match record.split_first() {
-        Some((&STAND_IN, length)) => {
+        Some((&PLACEHOLDER, length)) => {
             let length = length.try_into().map_or(0, u64::from_le_bytes);
             usize::try_from(length).unwrap_or(usize::MAX)
         }

@@ -1,4 +1,8 @@
-//! The state machine's input, log entries, and its output.
+//! The input and output of the state machine: committed Raft entries, and the effects of applying
+//! them.
+//!
+//! A *read point* identifies a state by its revision, log index and *range time*, the replicated
+//! clock that entries carry.
 
 use bytes::Bytes;
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
@@ -16,18 +20,14 @@ pub type PerCommand<T> = SmallVec<[T; 1]>;
 pub struct LogPosition {
     /// Term of the leader that proposed it.
     pub term: Term,
-    /// That leader.
     pub leader: ReplicaId,
-    /// Its index.
     pub index: LogIndex,
 }
 
 /// One committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its position.
     pub position: LogPosition,
-    /// Its content.
     pub kind: Kind,
 }
 
@@ -57,7 +57,7 @@ pub struct Applied {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyResult {
     /// One outcome per item, grouped by entry and command, in log order. Here and in `revisions`,
-    /// entries that another replica answers have empty lists.
+    /// the lists are empty for entries whose clients get their responses from another replica.
     pub outcomes: PerEntry<PerCommand<Vec<Outcome>>>,
     /// The range's newest revision after each command, per entry. Other commands of the same batch
     /// may have raised it further since.
@@ -71,21 +71,22 @@ pub struct ApplyResult {
     pub config: Option<RangeConfig>,
     /// The compacted revision, if an entry moved it.
     pub compacted: Option<Revision>,
-    /// Whether an entry suspended or advanced the range. All watches must end then, and no events
-    /// up to `point` may be served from memory: imports and advances emit none.
+    /// Whether an entry suspended the range or raised its revision, as a restore does. All watches
+    /// must end then, and no events up to `point` may be served from memory, because imports and
+    /// advances emit none.
     pub ends_watches: bool,
     /// Whether an entry split the range. All watches and all waits for locks must end then.
     pub has_split: bool,
-    /// Whether an entry stored a part of a transaction.
+    /// Whether an entry prepared a transaction across ranges, and stored its *part*.
     pub has_new_parts: bool,
-    /// Whether an entry deleted a part: wake the callers that wait for claims.
+    /// Whether an entry deleted a part: wake the callers that wait for its locks (*claims*).
     pub has_ended_parts: bool,
-    /// Whether an entry stored a decision.
+    /// Whether an entry stored the commit decision of a transaction across ranges.
     pub has_new_decisions: bool,
     /// Whether an entry deleted a decision.
     pub has_ended_decisions: bool,
-    /// The earliest range time at which anything that these entries added or resumed may be due;
-    /// none if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
+    /// The earliest range time at which anything that these entries added or resumed may expire;
+    /// `None` if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
     pub due_ms: Option<u64>,
     /// The same for leases, locks and sessions only. See
     /// [`Reader::next_urgent_due_ms`](crate::Reader::next_urgent_due_ms).

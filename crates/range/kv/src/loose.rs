@@ -1,14 +1,21 @@
-//! The attachments and transactions that a split could break.
+//! Tracks the leases and transactions that a split of a range (one shard) could break.
 //!
-//! An attachment is *loose* if its position differs from its lease's in the upper 32 bits. A
-//! keyspace of eight ranges accepts one within the lease's eighth of the ring, so a keyspace that
-//! may split does too. They are counted by eighth: a split between two eighths parts none of them,
-//! and each half then knows its own number without a scan.
+//! Keys and leases have *positions* on a hash ring, and a range owns a *span* of it. An
+//! *attachment*, a key or lock that belongs to a lease, must stay in the same range as its lease.
+//! It is *loose* if the two positions differ in their upper 32 bits, because a split could then
+//! separate them.
 //!
-//! A transaction is loose if its positions differ in the same way. Nothing tells when a program
-//! has sent its last one, so it marks its eighth until a split divides that. The mark holds back
-//! only automatic splits, including one that was planned before it was set. From apply behaviour 4
-//! on, transactions cross ranges and set no marks. Existing marks stay.
+//! A keyspace of eight fixed ranges accepts any attachment within the lease's *eighth* of the ring,
+//! so a keyspace that may split does too. Loose attachments are counted per eighth. The first three
+//! levels of splits fall between eighths and separate nothing, and each half then knows its own
+//! counts without a scan. For example, a range with eighths 0 and 1 can split despite a loose
+//! attachment in eighth 1. The new range with only eighth 1 cannot split until that attachment is
+//! gone.
+//!
+//! A transaction is loose if the positions of its keys differ in the same way. The range cannot
+//! know whether a client will send it again, so it flags its eighth until a split divides that
+//! eighth. The flag blocks only automatic splits, including one that was planned before it was set.
+//! From apply version 4 on, transactions can cross ranges and set no flags. Existing flags stay.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.
@@ -24,7 +31,7 @@ const EIGHTHS: usize = 8;
 /// Bits of a position that do not select its eighth.
 const EIGHTH_BITS: u32 = u64::BITS - EIGHTHS.ilog2();
 
-/// The numbers of a range's loose attachments, and the marks of its loose transactions.
+/// The counts of a range's loose attachments, and the flags of its loose transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Loose {
     /// Those in the eighth of their lease, by eighth.
@@ -41,14 +48,15 @@ impl Loose {
         if !are_separable(position, lease.position()) {
             return;
         }
-        let count = match crosses_eighths(lease, position) {
-            true => &mut self.crossing,
-            false => &mut self.within[eighth(position)],
+        let count = if crosses_eighths(lease, position) {
+            &mut self.crossing
+        } else {
+            &mut self.within[eighth(position)]
         };
         *count = count.saturating_add_signed(change);
     }
 
-    /// Returns the number of attachments that a split of `span` could part from their lease.
+    /// Returns the number of attachments that a split of `span` could separate from their lease.
     pub fn at_risk(&self, span: Span) -> u64 {
         if span.halves().is_none() {
             return 0;

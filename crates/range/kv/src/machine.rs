@@ -1,4 +1,15 @@
-//! The state machine: entries in, outcomes and events out.
+//! The state machine of a range (one shard): it applies committed log entries, and returns outcomes
+//! and watch events.
+//!
+//! A replica applies a batch of entries in three steps. [`StateMachine::prepare`] decodes them, and
+//! looks up their records in memory. The replica reads the *cold* records, which need the disk, on
+//! other threads. [`StateMachine::apply_prepared`] then executes the commands and writes one engine
+//! batch.
+//!
+//! Readers run concurrently. They get keys from the engine, and the configuration, users and
+//! similar state from a *published* copy in memory. A *read point* identifies a state by its
+//! revision, log index and range time (the replicated clock). The *span* is the interval of key
+//! hashes that the range owns.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -10,7 +21,7 @@ use holdfast_lsm::{Batch, Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, RangeEpoch, ReplicaId, Revision, Span, Term};
 
 use crate::apply::{Applier, Changes, Half};
-use crate::auth::{AuthPart, AuthRole, AuthStore};
+use crate::auth::{AuthRecordId, AuthRole, AuthStore};
 use crate::command::{Configure, Split};
 use crate::decode::{Body, Decoded, decode};
 use crate::deletion_times::DeletionTimes;
@@ -18,16 +29,16 @@ use crate::digest::Digester;
 use crate::foreign::is_owned;
 use crate::live::LiveCount;
 use crate::loose::Loose;
-use crate::prefetch::{Known, Prepared, Scope};
+use crate::prefetch::{Prefetched, Prepared, Scope};
 use crate::progress::Progress;
 use crate::reader::{Published, Reader, SharedState, first_due_ms};
 use crate::records::{
     ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
-    Class, CompactedRecord, DELETIONS, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, RUNS,
-    SPLIT, auth_part_from_key, auth_parts, unseal,
+    CompactedRecord, DELETIONS, ExpiryClass, ExpiryFloors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG,
+    RUNS, SPLIT, auth_record_bounds, auth_record_id_from_key, decode_record,
 };
 use crate::sessions::Sessions;
-use crate::swept::Swept;
+use crate::swept::EmptyInterval;
 use crate::tally::{ARCS, Tally};
 use crate::transactions::Transactions;
 use crate::working::Working;
@@ -36,16 +47,15 @@ use crate::{
     RangeConfig, Result,
 };
 
-/// Removals from the expiry index after which the first live entry is located again, so that
-/// readers and `Expire` do not scan through tombstones.
+/// Number of removals from the expiry index after which its first live entry is located again, so
+/// that readers and `Expire` do not scan through tombstones.
 const UNINDEXED_MAX: u64 = 4_096;
 
-/// The state with which the child of a split begins, relative to the state of its parent.
+/// The first state of the new range (the *child*) in a split, relative to the state of its parent.
 pub struct Seed {
-    /// The split.
     pub split: Split,
-    /// The records that make the child's state out of the parent's just before the split. They
-    /// put its applied position and its membership at the split's index, with term and leader 0.
+    /// The records that turn the parent's state just before the split into the child's. They put
+    /// its applied position and its membership at the split's index, with term and leader 0.
     pub batch: Batch,
     /// The child's first read point.
     pub point: ReadPoint,
@@ -59,13 +69,15 @@ pub struct StateMachine {
     shared: Arc<SharedState>,
     progress: Progress,
     sessions: Sessions,
-    floors: Floors,
+    /// The times at which scans of the expiry index start, to skip tombstones.
+    floors: ExpiryFloors,
     /// Entries removed from the expiry index since its floors were last raised.
     unindexed: u64,
-    swept: Swept,
-    /// Counts of the live data that were begun.
+    /// A key interval known to be empty, which scans skip.
+    swept: EmptyInterval,
+    /// Number of scans of the live data that were started. It identifies the latest one.
     counts_begun: u64,
-    /// Whether a count has ended since the last entry.
+    /// Whether such a scan has finished since the last entry.
     has_unstored_count: bool,
     poisoned: bool,
 }
@@ -85,9 +97,9 @@ impl StateMachine {
             sessions: Sessions::default(),
             engine,
             shared,
-            floors: Floors::default(),
+            floors: ExpiryFloors::default(),
             unindexed: 0,
-            swept: Swept::default(),
+            swept: EmptyInterval::default(),
             counts_begun: 0,
             has_unstored_count: false,
             poisoned: false,
@@ -130,43 +142,44 @@ impl StateMachine {
         };
         let mut published = Published { since: point.index, ..Published::default() };
         if let Some(record) = self.engine.get(Family::Meta, &RANGE_CONFIG, point)? {
-            let configure: Configure = unseal("meta", record.value)?;
+            let configure: Configure = decode_record("meta", record.value)?;
             let bad = Error::MalformedRecord { family: "meta", what: "range has no span" };
             let config = RangeConfig::of(&configure).ok_or(bad)?;
-            self.tell_span(config, LogIndex(record.seq));
+            self.set_engine_span(config, LogIndex(record.seq));
             published.config = Some(config);
         }
         if let Some(value) = meta(&COMPACTED)? {
-            let record: CompactedRecord = unseal("meta", value)?;
+            let record: CompactedRecord = decode_record("meta", value)?;
             published.compacted = Revision(record.revision);
         }
         if let Some(value) = meta(&MARKS)? {
-            let record: MarksRecord = unseal("meta", value)?;
+            let record: MarksRecord = decode_record("meta", value)?;
             published.marks = record.marks;
         }
         if let Some(value) = meta(&DELETIONS)? {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid times of deletions" };
-            published.deletions = Arc::new(DeletionTimes::of(&unseal("meta", value)?).ok_or(bad)?);
+            published.deletions =
+                Arc::new(DeletionTimes::of(&decode_record("meta", value)?).ok_or(bad)?);
         }
         if let Some(value) = meta(&ALARMS)? {
-            let record: AlarmsRecord = unseal("meta", value)?;
+            let record: AlarmsRecord = decode_record("meta", value)?;
             published.alarms = record.alarms()?;
         }
         if let Some(value) = meta(&AUTH)? {
-            published.auth = Arc::new(self.load_auth(unseal("meta", value)?, point)?);
+            published.auth = Arc::new(self.load_auth(decode_record("meta", value)?, point)?);
         }
         if let Some(value) = meta(&BACKUP)? {
-            published.backup = Arc::new(unseal("meta", value)?);
+            published.backup = Arc::new(decode_record("meta", value)?);
         }
         if let Some(value) = meta(&SPLIT)? {
-            published.lineage = Lineage::of(&unseal("meta", value)?);
+            published.lineage = Lineage::of(&decode_record("meta", value)?);
         }
         if let Some(value) = meta(&RUNS)? {
-            published.runs = Arc::new(unseal("meta", value)?);
+            published.runs = Arc::new(decode_record("meta", value)?);
         }
         if let Some(value) = meta(&LOOSE)? {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
-            published.loose = Loose::of(unseal("meta", value)?).ok_or(bad)?;
+            published.loose = Loose::of(decode_record("meta", value)?).ok_or(bad)?;
         }
         published.transactions = Transactions::load(&self.engine, point)?;
         self.shared.parts.show(Some(published.transactions.parts.clone()));
@@ -174,10 +187,10 @@ impl StateMachine {
         self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
         self.shared.published.store(Arc::new(published));
         self.sessions = Sessions::load(&self.engine, point)?;
-        self.floors = Floors::default();
+        self.floors = ExpiryFloors::default();
         self.raise_floors(point.clock_ms)?;
         self.unindexed = 0;
-        self.swept = Swept::default();
+        self.swept = EmptyInterval::default();
         self.publish_counters();
         self.shared.indexed_since.store(point.revision.0, Ordering::SeqCst);
         self.publish_tally(&self.progress.tally);
@@ -186,20 +199,20 @@ impl StateMachine {
 
     fn load_auth(&self, state: AuthRecord, point: ReadPoint) -> Result<AuthStore> {
         let mut auth = state.store()?;
-        let (first, last) = auth_parts();
+        let (first, last) = auth_record_bounds();
         let bounds = (Bound::Included(first), Bound::Excluded(last));
         for found in self.engine.scan(Family::Meta, bounds, point, false)? {
             let (key, record) = found?;
-            match auth_part_from_key(&key)? {
-                AuthPart::User(name) => {
-                    let record: AuthUserRecord = unseal("meta", record.value)?;
+            match auth_record_id_from_key(&key)? {
+                AuthRecordId::User(name) => {
+                    let record: AuthUserRecord = decode_record("meta", record.value)?;
                     auth.set_user(&name, Some(record.user()));
                 }
-                AuthPart::Role(name) => {
-                    let record: AuthRoleRecord = unseal("meta", record.value)?;
+                AuthRecordId::Role(name) => {
+                    let record: AuthRoleRecord = decode_record("meta", record.value)?;
                     auth.set_role(&name, Some(AuthRole::new(record.permissions)));
                 }
-                AuthPart::State => {}
+                AuthRecordId::State => {}
             }
         }
         Ok(auth)
@@ -225,16 +238,16 @@ impl StateMachine {
         &self.engine
     }
 
-    /// Holds the state as it is now, to compare it with those of other replicas at the same entry.
+    /// Takes a snapshot of the state, to compare it with those of other replicas at the same entry.
     /// Cost: memory only; the engine seals its memtable.
     pub fn capture(&self) -> Digester {
         Digester::new(self.engine.hold(), self.shared.clone())
     }
 
-    /// Begins to count the live data, if [`Reader::lacks_count`]. Read the state with
-    /// [`LiveCount::read_on`] while entries go on being applied, then call
-    /// [`StateMachine::end_count`]. A count that was begun before is given up. Cost: memory only;
-    /// the engine seals its memtable.
+    /// Starts to count the live data, if [`Reader::lacks_count`]. Read the state with
+    /// [`LiveCount::read_on`] while entries continue to be applied, then call
+    /// [`StateMachine::end_count`]. An earlier count is abandoned. Cost: memory only; the engine
+    /// seals its memtable.
     pub fn count_live(&mut self) -> Option<LiveCount> {
         let config = self.shared.published.load().config?;
         if !self.reader().lacks_count() {
@@ -248,15 +261,15 @@ impl StateMachine {
         Some(LiveCount::new(held, config.span, shared, self.counts_begun, arcs))
     }
 
-    /// Takes over the result of a count that has read all keys. From the next entry on it is
-    /// stored, and readers know it at once ([`Reader::live`]).
+    /// Installs the result of a count that has read all keys. It is stored with the next entry, and
+    /// readers see it at once ([`Reader::live`]).
     pub fn end_count(&mut self, count: &LiveCount) {
         self.progress.tally.end(count.number, &count.found);
         self.has_unstored_count = true;
         self.publish_tally(&self.progress.tally);
     }
 
-    /// Counts the live data no longer.
+    /// Stops counting the live data.
     pub fn forget_live(&mut self) {
         self.progress.tally = Tally::default();
         self.publish_tally(&self.progress.tally);
@@ -273,9 +286,9 @@ impl StateMachine {
         self.prepare_for(entries, true)
     }
 
-    /// Does the same as [`StateMachine::prepare`] for entries whose callers another replica
-    /// answers. They change the state in the same way. Their lists of outcomes and revisions are
-    /// empty, and no entry is read for the answer to a put or a delete.
+    /// Like [`StateMachine::prepare`], for entries whose clients get their responses from another
+    /// replica. The entries change the state in the same way. Their lists of outcomes and revisions
+    /// are empty, and no value is read for the response to a put or a delete.
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].
@@ -283,7 +296,7 @@ impl StateMachine {
         self.prepare_for(entries, false)
     }
 
-    fn prepare_for(&self, entries: &[LogEntry], is_answered: bool) -> Result<Prepared> {
+    fn prepare_for(&self, entries: &[LogEntry], responds: bool) -> Result<Prepared> {
         if self.poisoned {
             return Err(Error::Poisoned);
         }
@@ -295,7 +308,7 @@ impl StateMachine {
             may_split: published.config.is_some_and(|config| config.may_split),
             counts: self.progress.tally.counts(),
         };
-        let decoded = (decoded, is_answered);
+        let decoded = (decoded, responds);
         let in_memory = (&self.sessions, &*published.transactions.parts);
         Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, in_memory, scope)
     }
@@ -314,8 +327,9 @@ impl StateMachine {
         }
         let decoded = decode(std::slice::from_ref(entry), self.progress.next_index())?.pop();
         let Some(Decoded { position, body: Body::Split(entry) }) = decoded else { return Ok(None) };
-        let (base, swept) = (self.progress.applied().point, Swept::default());
-        let work = Working::new(&self.engine, base, Known::default(), self.floors, swept, false);
+        let (base, swept) = (self.progress.applied().point, EmptyInterval::default());
+        let work =
+            Working::new(&self.engine, base, Prefetched::default(), self.floors, swept, false);
         let published = self.shared.published.load_full();
         // A split changes no session; the child loads the stored ones.
         let mut sessions = Sessions::default();
@@ -382,14 +396,14 @@ impl StateMachine {
         gate: u64,
     ) -> Result<ApplyResult> {
         prepared.count_lookups();
-        let Prepared { decoded, known, base, is_answered, .. } = prepared;
+        let Prepared { decoded, known, base, responds, .. } = prepared;
         let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
         let swept = std::mem::take(&mut self.swept);
         let (lag_ms, tally) = (self.progress.lag_ms, std::mem::take(&mut self.progress.tally));
         let work = Working::new(&self.engine, base, known, self.floors, swept, tally.counts());
         let published = self.shared.published.load_full();
         let mut applier = Applier::new(work, &mut self.sessions, &published, lag_ms, tally);
-        applier.is_answered = is_answered;
+        applier.responds = responds;
         let mut outcomes = PerEntry::with_capacity(positions.len());
         let mut revisions = PerEntry::with_capacity(positions.len());
         let mut memberships = Vec::new();
@@ -397,14 +411,14 @@ impl StateMachine {
         let mut previous = self.progress.applied().position;
         for Decoded { position, body } in decoded {
             applier.note_run(previous.replace(position), position, body.stamp());
-            let (answered, at) = match body {
+            let (entry_outcomes, at) = match body {
                 Body::Envelope(envelope) => applier.envelope(envelope, position)?,
                 Body::Split(entry) => {
                     let split =
                         applier.split_entry(&entry, position.index, members, Half::Parent)?;
                     let outcomes = PerCommand::from_buf([vec![split]]);
                     let revisions = PerCommand::from_buf([applier.revision()]);
-                    if is_answered { (outcomes, revisions) } else { Default::default() }
+                    if responds { (outcomes, revisions) } else { Default::default() }
                 }
                 Body::Membership(membership) => {
                     members = Some(position.index);
@@ -413,7 +427,7 @@ impl StateMachine {
                 }
                 Body::Blank => Default::default(),
             };
-            outcomes.push(answered);
+            outcomes.push(entry_outcomes);
             revisions.push(at);
         }
         let mut changes = applier.finish(last, memberships.last())?;
@@ -448,9 +462,9 @@ impl StateMachine {
 
     /// Takes the batch and the published state out of `changes`, and makes them visible.
     fn write(&mut self, changes: &mut Changes, gate: u64) -> Result<()> {
-        // Before readers see the span: the sums of a count would include its foreign keys.
+        // Before readers see the new span, or a count of keys would include those outside it.
         if let Some(config) = changes.config {
-            self.tell_span(config, changes.point.index);
+            self.set_engine_span(config, changes.point.index);
         }
         // This comes before the batch: a reader may refuse a state that is still readable, but must
         // never read one that is not.
@@ -477,7 +491,7 @@ impl StateMachine {
             self.publish_tally(&changes.tally);
         }
         self.engine.write(std::mem::take(&mut changes.batch), changes.point, gate)?;
-        // A replay after a crash would not bring the count back.
+        // Flush a new count, because a replay of the log after a crash would not restore it.
         if std::mem::take(&mut self.has_unstored_count) {
             self.engine.seal();
         }
@@ -510,7 +524,7 @@ impl StateMachine {
 
     /// Lets the engine drop the records that are outside the span since the entry at `since`, or an
     /// earlier one. Readers and apply check the span themselves and never see them.
-    fn tell_span(&self, config: RangeConfig, since: LogIndex) {
+    fn set_engine_span(&self, config: RangeConfig, since: LogIndex) {
         // A range that has always owned everything has nothing to drop.
         if config.span != Span::ALL || config.epoch > RangeEpoch(1) {
             let owns = move |family, key: &[u8]| is_owned(config.span, family, key);
@@ -524,13 +538,13 @@ impl StateMachine {
 
     fn publish_counters(&self) {
         let shared = &self.shared;
-        // Most entries change none. A look costs much less than a change, for which each thread
-        // that reads is asked whether it still uses the old value.
+        // Most entries change no floor. A load costs much less than a store, which has to
+        // synchronize with every reading thread.
         if **shared.floors.load() != self.floors {
             shared.floors.store(Arc::new(self.floors));
         }
         shared.sessions.store(self.sessions.len(), Ordering::Relaxed);
-        shared.session_answers.store(self.sessions.answers(), Ordering::Relaxed);
+        shared.session_results.store(self.sessions.results(), Ordering::Relaxed);
         shared.session_bytes.store(self.sessions.bytes(), Ordering::Relaxed);
     }
 
@@ -538,7 +552,7 @@ impl StateMachine {
     /// none, no later entry can be due before `clock_ms`.
     fn raise_floors(&mut self, clock_ms: u64) -> Result<()> {
         let span = self.shared.published.load().span();
-        for class in Class::ALL {
+        for class in ExpiryClass::ALL {
             let floor_ms = self.floors.of(class);
             let first = first_due_ms(&self.engine, span, class, floor_ms)?;
             self.floors.set(class, first.unwrap_or(clock_ms).max(floor_ms));

@@ -1,4 +1,9 @@
-//! The outcome of an item of a command: one [`Outcome`] each, the same on every replica.
+//! The outcome of each *item*, that is, of one operation of a command. It is the same on every
+//! replica.
+//!
+//! Times are in *range time*, the replicated clock of the range (one shard). Some outcomes belong
+//! to two-phase commit, in which an *attempt* is one run of the protocol, a *share* is the work of
+//! one range, and a *part* is a share that is prepared and holds locks (*claims*).
 
 use bytes::Bytes;
 use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};
@@ -20,7 +25,7 @@ pub enum Outcome {
     },
     /// A transaction ran one of its branches.
     Txn(TxnOutcome),
-    /// A part of a transaction was stored.
+    /// A part of a transaction was prepared, and this is its vote.
     Voted(Box<Vote>),
     /// The decision of an attempt: whether its compares held, or `None` for an abort.
     Resolved(Option<bool>),
@@ -37,7 +42,7 @@ pub enum Outcome {
         /// Idle range time after which the session ends, milliseconds; 0 after a close.
         idle_max_ms: u64,
     },
-    /// Due keys, leases, locks and sessions were handled.
+    /// Expired keys, leases, locks and sessions were removed.
     Expired {
         /// Number of removed keys, including those of leases.
         keys: u64,
@@ -55,12 +60,13 @@ pub enum Outcome {
     EtcdAuth(AuthAnswer),
     /// The range's configuration was set.
     Configured(RangeConfig),
-    /// The range gave the upper half of its span to a child.
+    /// The range gave the upper half of its span (its interval of key hashes) to a new range.
     Split {
         /// The epoch of both halves.
         epoch: RangeEpoch,
     },
-    /// The range was marked, or marks were released.
+    /// The state at a `Mark`, which records the range's revision for a backup, or at a
+    /// `ReleaseMarks`.
     Marked {
         /// The range's revision at this command.
         revision: Revision,
@@ -76,8 +82,8 @@ pub enum Outcome {
         /// although a transaction that requires it may still commit.
         has_overdue_part: bool,
     },
-    /// The state of the range after a `Suspend`, `Import`, `Advance` or `Resume`, which may have
-    /// been ignored.
+    /// The state of the range after a command of a restore (`Suspend`, `Import`, `Advance` or
+    /// `Resume`), which may have been ignored.
     Filled {
         /// Whether the range is suspended.
         suspended: bool,
@@ -107,7 +113,6 @@ pub enum Outcome {
 /// A lease, for the comparison with its copy in another keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseDigest {
-    /// The lease.
     pub id: LeaseId,
     /// A hash of its locks, and of its keys with their revisions; 0 if it has none.
     pub attached: u64,
@@ -118,7 +123,6 @@ pub struct LeaseDigest {
 /// An alarm of an etcd keyspace. Sorted by kind, the most severe last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// Its kind.
     pub kind: EtcdAlarmKind,
     /// The member it is about.
     pub member: u64,
@@ -133,8 +137,8 @@ pub struct Mutation {
     pub create_revision: Revision,
     /// The key's version count; 0 after a delete.
     pub version: u64,
-    /// The previous entry, if requested. For a retry that the session answers, it is read again,
-    /// and left out if history no longer has it.
+    /// The previous entry, if requested. For a retry, it is read again, and left out if history no
+    /// longer has it.
     pub previous: Option<Entry>,
     /// Number of keys written or removed.
     pub count: u64,
@@ -156,7 +160,7 @@ pub struct TxnOutcome {
     /// One result per step of the branch that ran. Empty for a retry whose results are no longer
     /// available (`results_lost`).
     pub results: Vec<TxnResult>,
-    /// Whether this answers a retry, and history no longer has the data for the results.
+    /// Whether this is the outcome of a retry, and history no longer has the data for the results.
     pub results_lost: bool,
     /// Present for a transaction of several ranges, and for each of its shares.
     pub across: Option<Box<Across>>,
@@ -316,7 +320,6 @@ pub enum EtcdResult {
 /// A lease after a grant or revoke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseOutcome {
-    /// The lease.
     pub id: LeaseId,
     /// Its time to live, milliseconds; 0 after a revoke.
     pub ttl_ms: u64,
@@ -331,7 +334,6 @@ pub struct LeaseOutcome {
 /// The result for one lease of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// The lease.
     pub id: LeaseId,
     /// Its time to live, milliseconds; 0 if it does not exist or has expired.
     pub ttl_ms: u64,
@@ -364,10 +366,11 @@ pub enum LockStanding {
 pub struct LockOutcome {
     /// The caller's relation to the lock.
     pub standing: LockStanding,
-    /// Range time at which the lock or the place in the queue expires without a keep-alive,
-    /// milliseconds; 0 if the caller has neither.
+    /// Range time at which the lock or the queue entry expires without a keep-alive, milliseconds;
+    /// 0 if the caller has neither.
     pub expires_at_ms: u64,
-    /// For a release: whether it gave up a lock or a place. Otherwise: whether something changed.
+    /// For a release: whether it released the lock or left the queue. Otherwise: whether something
+    /// changed.
     pub changed: bool,
     /// The lock as it is now.
     pub state: LockState,
@@ -410,8 +413,8 @@ pub struct LockGrant {
     pub expires_at_ms: u64,
 }
 
-/// The reason why the state of a range refused an item. Deterministic: every replica refuses it
-/// alike, and the same item gets the same answer until the state changes.
+/// The reason why the state of a range refused an item. It is deterministic: every replica refuses
+/// the item, with the same reason until the state changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The session was never opened, has ended, or the id was used before.
@@ -426,17 +429,14 @@ pub enum Refusal {
     /// The seq was already used for another payload.
     #[error("the sequence number was already used for a different operation")]
     SessionPayload,
-    /// The session has too many unanswered operations.
+    /// The session has too many unacknowledged operations.
     #[error(
         "the session has reached the limit of {limit} unacknowledged operations; advance its \
          watermark"
     )]
-    SessionUnanswered {
-        /// The bound.
-        limit: u64,
-    },
-    /// The remembered answers of all sessions of the range have reached their size limit; nothing
-    /// was executed, but the command's watermark was applied. Try again later.
+    SessionUnanswered { limit: u64 },
+    /// The stored results of all sessions of the range have reached their size limit. Nothing was
+    /// executed, but the command's watermark was applied. Try again later.
     #[error(
         "the sessions of the range have reached the limit of {limit} bytes; advance their \
          watermarks"
@@ -447,10 +447,7 @@ pub enum Refusal {
     },
     /// The range has reached its limit of sessions.
     #[error("the range has reached the limit of {limit} sessions")]
-    SessionTableFull {
-        /// The bound.
-        limit: u64,
-    },
+    SessionTableFull { limit: u64 },
     /// The session belongs to another user.
     #[error("the session belongs to another user")]
     SessionOwner,
@@ -477,16 +474,10 @@ pub enum Refusal {
     LeaseExists,
     /// The lease has as many keys and locks as one revoke can remove.
     #[error("the lease has reached the limit of {limit} keys")]
-    LeaseFull {
-        /// The bound.
-        limit: u64,
-    },
+    LeaseFull { limit: u64 },
     /// A range delete in a transaction would exceed its limit of removed keys.
     #[error("a range delete in a transaction cannot remove more than {limit} keys")]
-    TooManyKeys {
-        /// The bound.
-        limit: u64,
-    },
+    TooManyKeys { limit: u64 },
     /// The results of a transaction would exceed their size limit.
     #[error("the results of a transaction are at most {limit} bytes")]
     ResultTooLarge {
@@ -495,10 +486,7 @@ pub enum Refusal {
     },
     /// The lock's queue is full.
     #[error("the lock has reached the limit of {limit} waiters")]
-    LockQueueFull {
-        /// The bound.
-        limit: u64,
-    },
+    LockQueueFull { limit: u64 },
     /// The caller neither holds the lock under that token nor waits for it.
     #[error("the lock is not held with this fencing token")]
     LockNotHeld,
@@ -525,8 +513,8 @@ pub enum Refusal {
     /// it is cleared.
     #[error("a corruption alarm is active: the data of a replica is corrupt")]
     Corrupt,
-    /// The range is suspended. Nothing was executed, and a session does not remember this refusal.
-    /// It does not tell whether an earlier attempt was executed.
+    /// The range is suspended. Nothing was executed, and a session does not store this refusal. An
+    /// earlier attempt may or may not have been executed.
     #[error("the range is suspended because its keyspace is being restored or was replaced")]
     Suspended,
     /// An import requires a suspended range.
@@ -534,10 +522,7 @@ pub enum Refusal {
     NotSuspended,
     /// The limit of raised alarms is reached.
     #[error("the limit of {limit} active alarms has been reached")]
-    TooManyAlarms {
-        /// The bound.
-        limit: u64,
-    },
+    TooManyAlarms { limit: u64 },
     /// The user's permissions or the state of authentication do not allow it.
     #[error(transparent)]
     Auth(#[from] AuthRefusal),
@@ -547,7 +532,7 @@ pub enum Refusal {
         /// The range's epoch.
         epoch: RangeEpoch,
     },
-    /// A transaction has claimed something that the item needs. A session does not remember this
+    /// A transaction has claimed something that the item needs. A session does not store this
     /// refusal, or the next three.
     #[error("a transaction in progress has claimed the key or lease")]
     Claimed {
@@ -574,10 +559,7 @@ pub enum Refusal {
     Unsplittable(SplitObstacle),
     /// The operation breaks a rule that is checked before proposing.
     #[error("the operation is malformed: {what}")]
-    Malformed {
-        /// The violated rule.
-        what: &'static str,
-    },
+    Malformed { what: &'static str },
 }
 
 /// The reason why a range refused to split.
@@ -606,8 +588,5 @@ pub enum SplitObstacle {
         "keys or locks that do not share the {{tag}} of their lease could be separated from it \
          ({count} in total); wait until they are deleted or their leases end"
     )]
-    LooseAttachments {
-        /// Their number.
-        count: u64,
-    },
+    LooseAttachments { count: u64 },
 }

@@ -1,7 +1,9 @@
-//! The last applied log position, in memory and durably.
+//! Tracks the last applied log position, and the last one that would survive a crash.
 //!
-//! The engine knows the log index that its tables cover; openraft needs the full position and the
-//! membership as of it. Positions are kept as runs: one for each change of term or leader.
+//! The engine knows only the log index up to which it has flushed. Raft also needs the term and
+//! leader of that entry, and the membership at that index. So this module keeps the first position
+//! of each *run* of entries with the same term and leader, and the memberships, until they are
+//! flushed.
 
 use std::collections::VecDeque;
 
@@ -11,14 +13,18 @@ use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
 
 use crate::arena::Arena;
 use crate::command::SPLIT_LIMITS_APPLY_VERSION;
-use crate::records::{APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, seal, seal_in, unseal};
+use crate::records::{
+    APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, decode_record, encode_record,
+    encode_record_in,
+};
 use crate::tally::Tally;
 use crate::{Applied, LogPosition, Result};
 
 /// The applied position, and enough of its past to determine the durable one.
 pub(crate) struct Progress {
     applied: Applied,
-    /// The lag of range time behind wall time at the last entry with commands, milliseconds.
+    /// The lag of the range's replicated clock behind wall time at the last entry with commands,
+    /// milliseconds.
     pub lag_ms: Option<i64>,
     /// The size of the live data after the last entry.
     pub tally: Tally,
@@ -39,12 +45,12 @@ impl Progress {
         let mut lag_ms = None;
         let mut tally = Tally::default();
         if let Some(record) = get(&APPLIED)? {
-            let record: AppliedRecord = unseal("meta", record.value)?;
+            let record: AppliedRecord = decode_record("meta", record.value)?;
             applied.position = Some(position(record.term, record.leader, record.index));
             (lag_ms, tally) = (record.current_lag_ms(), Tally::stored(&record));
         }
         if let Some(record) = get(&MEMBERSHIP)? {
-            let record: MembershipRecord = unseal("meta", record.value)?;
+            let record: MembershipRecord = decode_record("meta", record.value)?;
             let position = position(record.term, record.leader, record.index);
             applied.membership = Some((position, record.membership));
         }
@@ -140,12 +146,12 @@ pub(crate) fn applied_record(
         ..AppliedRecord::default()
     };
     tally.store(&mut record, apply_version >= SPLIT_LIMITS_APPLY_VERSION);
-    seal_in(arena, &record)
+    encode_record_in(arena, &record)
 }
 
 /// Returns the record of a membership.
 pub(crate) fn membership_record(position: LogPosition, membership: &Bytes) -> Bytes {
-    seal(&MembershipRecord {
+    encode_record(&MembershipRecord {
         term: position.term.0,
         leader: position.leader.0,
         index: position.index.0,
@@ -186,7 +192,7 @@ mod tests {
         let (last, lag_ms) = (position(1, 5, 3), Some(7));
         let sealed =
             applied_record(&mut Arena::default(), last, point(3), lag_ms, &Tally::default(), 1);
-        let record: AppliedRecord = unseal("meta", sealed).unwrap();
+        let record: AppliedRecord = decode_record("meta", sealed).unwrap();
         assert_eq!(record.current_lag_ms(), lag_ms);
         assert_eq!(AppliedRecord { is_lag_current: false, ..record }.current_lag_ms(), None);
     }

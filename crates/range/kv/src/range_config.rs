@@ -1,4 +1,5 @@
-//! The range's own replicated configuration; cluster maps only cache it.
+//! The configuration of a range (one shard), as set by its own Raft log. The cluster map only
+//! caches it.
 
 use holdfast_model::limits::SPLITTABLE_FACTOR;
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
@@ -6,17 +7,16 @@ use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
 /// A range's span, epoch, keyspace and settings, as set by its own log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeConfig {
-    /// The range.
     pub range: RangeId,
     /// The keyspace it belongs to.
     pub keyspace: KeyspaceId,
-    /// The arc of the ring it owns.
+    /// The arc of the hash ring that it owns.
     pub span: Span,
     /// Number of span changes, counted from 1.
     pub epoch: RangeEpoch,
     /// Retention of old versions.
     pub history: History,
-    /// The apply behaviour of the range; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
+    /// The apply version of the range; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
     pub apply_version: u32,
     /// Whether it accepts a split. It then attaches a key or lock only to a lease of the same
     /// eighth of the ring.

@@ -1,11 +1,14 @@
-//! The layout of a range's state in the engine's internal families.
+//! The storage format of everything in a range (one shard) other than its keys: sessions, the
+//! expiry index, leases, locks and metadata.
 //!
-//! Keys (integers big-endian, so that bytes sort like numbers; `‖` is concatenation):
+//! Each of these has its own column *family* in the engine. Times are in *range time*, the
+//! replicated clock that log entries carry. In the keys below, numbers are sizes in bytes, and `‖`
+//! is concatenation. Integers are big-endian, so that their bytes sort like numbers.
 //! ```text
 //! family   key                                    value
 //! session  client 16                              SessionRecord
-//! session  client 16 ‖ log index 8                ChunkRecord: the answers that entry gave
-//! expiry   class 1 ‖ due ms 8 ‖ kind 1 ‖ subject  empty; a key with a lease: lease 8; see `Due`
+//! session  client 16 ‖ log index 8                ChunkRecord: the results of that entry
+//! expiry   class 1 ‖ due ms 8 ‖ kind 1 ‖ subject  empty; a key with a lease: lease 8
 //! lease    lease 8                                LeaseRecord
 //! lease    lease 8 ‖ 1 ‖ key                      empty: the key is attached
 //! lease    lease 8 ‖ 2 ‖ lock name                empty: a holder or waiter has this lease
@@ -37,7 +40,7 @@ use prost::Message;
 use prost::encoding::message;
 
 use crate::arena::Arena;
-use crate::auth::{AuthPart, AuthRole, AuthStore, AuthUser};
+use crate::auth::{AuthRecordId, AuthRole, AuthStore, AuthUser};
 use crate::command::{AuthPermission, EtcdAlarmKind, SpanPoint};
 use crate::{Alarm, Error, LiveData, Result};
 
@@ -51,21 +54,21 @@ pub(crate) const MEMBERSHIP: Bytes = Bytes::from_static(b"membership");
 pub(crate) const RANGE_CONFIG: Bytes = Bytes::from_static(b"truth");
 /// `meta`: the compacted revision.
 pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
-/// `meta`: the marks of history.
+/// `meta`: samples of the revision at past times, for the compaction of history.
 pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
 /// `meta`: the times of deletions.
 pub(crate) const DELETIONS: Bytes = Bytes::from_static(b"deletions");
-/// `meta`: kept marks and suspension.
+/// `meta`: the revisions that are retained for backups, and the state of a restore.
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
-/// `meta`: the range's birth and its latest child.
+/// `meta`: the split that created the range, and its own latest split.
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
-/// `meta`: loose attachments and transactions.
+/// `meta`: the leases and transactions that a split could break.
 pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
-/// `meta`: the latest runs of the log.
+/// `meta`: the latest changes of the leader.
 pub(crate) const RUNS: Bytes = Bytes::from_static(b"runs");
-/// `meta`: the prefix of the parts of transactions.
+/// `meta`: the prefix of prepared transactions.
 pub(crate) const PART: &[u8] = b"part/";
-/// `meta`: the prefix of the decisions of transactions.
+/// `meta`: the prefix of the commit decisions of transactions.
 pub(crate) const DECISION: &[u8] = b"decision/";
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
@@ -75,36 +78,39 @@ const AUTH_USER: &[u8] = b"etcd/auth/user/";
 const AUTH_ROLE: &[u8] = b"etcd/auth/role/";
 
 /// Encodes a record.
-pub(crate) fn seal(record: &impl Message) -> Bytes {
+pub(crate) fn encode_record(record: &impl Message) -> Bytes {
     let mut buffer = BytesMut::with_capacity(1 + record.encoded_len());
     buffer.put_u8(FORMAT);
     record.encode_raw(&mut buffer);
     buffer.freeze()
 }
 
-/// Encodes a record like [`seal`], into `arena`.
-pub(crate) fn seal_in(arena: &mut Arena, record: &impl Message) -> Bytes {
-    arena.cut(1 + record.encoded_len(), |buffer| {
+/// Encodes a record like [`encode_record`], into `arena`.
+pub(crate) fn encode_record_in(arena: &mut Arena, record: &impl Message) -> Bytes {
+    arena.alloc(1 + record.encoded_len(), |buffer| {
         buffer.put_u8(FORMAT);
         record.encode_raw(buffer);
     })
 }
 
-/// Encodes the [`ChunkRecord`] of `answers` into `arena`, without collecting them.
-pub(crate) fn seal_chunk<'a>(
+/// Encodes the [`ChunkRecord`] of `results` into `arena`, without collecting them.
+pub(crate) fn encode_chunk<'a>(
     arena: &mut Arena,
-    answers: impl Iterator<Item = &'a Remembered> + Clone,
+    results: impl Iterator<Item = &'a ResultRecord> + Clone,
 ) -> Bytes {
-    const ANSWERS_TAG: u32 = 1;
-    let lengths = answers.clone().map(|answer| message::encoded_len(ANSWERS_TAG, answer));
-    arena.cut(1 + lengths.sum::<usize>(), |buffer| {
+    const RESULTS_TAG: u32 = 1;
+    let lengths = results.clone().map(|result| message::encoded_len(RESULTS_TAG, result));
+    arena.alloc(1 + lengths.sum::<usize>(), |buffer| {
         buffer.put_u8(FORMAT);
-        answers.for_each(|answer| message::encode(ANSWERS_TAG, answer, buffer));
+        results.for_each(|result| message::encode(RESULTS_TAG, result, buffer));
     })
 }
 
 /// Decodes a record of `family`.
-pub(crate) fn unseal<M: Message + Default>(family: &'static str, mut value: Bytes) -> Result<M> {
+pub(crate) fn decode_record<M: Message + Default>(
+    family: &'static str,
+    mut value: Bytes,
+) -> Result<M> {
     if value.first() != Some(&FORMAT) {
         return Err(Error::MalformedRecord { family, what: "unknown format" });
     }
@@ -140,7 +146,8 @@ pub(crate) struct AppliedRecord {
     /// See [`AppliedRecord::current_lag_ms`].
     #[prost(sint64, optional, tag = "6")]
     pub lag_ms: Option<i64>,
-    /// If it is counted. An earlier release drops it with the next entry.
+    /// The size of the live data, if it is counted. An earlier release drops it with the next
+    /// entry.
     #[prost(message, optional, tag = "7")]
     pub live: Option<LiveData>,
     /// Whether `lag_ms` is from the last entry with commands. An earlier release does not set it,
@@ -155,7 +162,7 @@ pub(crate) struct AppliedRecord {
 impl AppliedRecord {
     /// Returns the lag of range time at the last entry with commands, if it is known.
     pub fn current_lag_ms(&self) -> Option<i64> {
-        self.lag_ms.filter(|_| self.is_lag_current)
+        if self.is_lag_current { self.lag_ms } else { None }
     }
 }
 
@@ -172,7 +179,6 @@ pub(crate) struct MembershipRecord {
     pub membership: Bytes,
 }
 
-/// The compacted revision.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CompactedRecord {
     #[prost(uint64, tag = "1")]
@@ -183,13 +189,13 @@ pub(crate) struct CompactedRecord {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MarksRecord {
     #[prost(message, repeated, tag = "1")]
-    pub marks: Vec<Mark>,
+    pub marks: Vec<RevisionSample>,
 }
 
 /// At range time `clock_ms` the revision was `revision`; every later revision was made
 /// after that time.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Mark {
+pub(crate) struct RevisionSample {
     #[prost(uint64, tag = "1")]
     pub clock_ms: u64,
     #[prost(uint64, tag = "2")]
@@ -241,7 +247,6 @@ pub(crate) struct AlarmsRecord {
     pub alarms: Vec<AlarmRecord>,
 }
 
-/// An alarm.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct AlarmRecord {
     #[prost(enumeration = "EtcdAlarmKind", tag = "1")]
@@ -278,7 +283,6 @@ pub(crate) struct AuthRecord {
     pub token_key: Option<Bytes>,
 }
 
-/// A user.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct AuthUserRecord {
     #[prost(bytes = "bytes", tag = "1")]
@@ -291,7 +295,6 @@ pub(crate) struct AuthUserRecord {
     pub tokens_from: u64,
 }
 
-/// A role.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct AuthRoleRecord {
     /// By key and range end.
@@ -352,22 +355,21 @@ pub(crate) fn auth_role_key(name: &str) -> Bytes {
 }
 
 /// The interval of the records of users and roles.
-pub(crate) fn auth_parts() -> (Bytes, Bytes) {
+pub(crate) fn auth_record_bounds() -> (Bytes, Bytes) {
     (Bytes::from_static(b"etcd/auth/"), Bytes::from_static(b"etcd/auth0"))
 }
 
 /// Reads the key of the record of a user or role.
-pub(crate) fn auth_part_from_key(key: &Bytes) -> Result<AuthPart> {
+pub(crate) fn auth_record_id_from_key(key: &Bytes) -> Result<AuthRecordId> {
     const BAD: Error = Error::MalformedRecord { family: "meta", what: "not a user or role" };
     let name = |name: &[u8]| std::str::from_utf8(name).map(str::to_owned).map_err(|_| BAD);
     match (key.strip_prefix(AUTH_USER), key.strip_prefix(AUTH_ROLE)) {
-        (Some(user), _) => Ok(AuthPart::User(name(user)?)),
-        (None, Some(role)) => Ok(AuthPart::Role(name(role)?)),
+        (Some(user), _) => Ok(AuthRecordId::User(name(user)?)),
+        (None, Some(role)) => Ok(AuthRecordId::Role(name(role)?)),
         (None, None) => Err(BAD),
     }
 }
 
-/// A lease.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LeaseRecord {
     #[prost(uint64, tag = "1")]
@@ -393,10 +395,10 @@ pub(crate) struct LeaseRecord {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LockRecord {
     #[prost(message, optional, tag = "1")]
-    pub holder: Option<Party>,
+    pub holder: Option<Contender>,
     /// In order of arrival.
     #[prost(message, repeated, tag = "2")]
-    pub waiters: Vec<Party>,
+    pub waiters: Vec<Contender>,
     /// Its time in the expiry index; 0 if it is not in the index.
     #[prost(uint64, tag = "3")]
     pub indexed_ms: u64,
@@ -404,7 +406,7 @@ pub(crate) struct LockRecord {
 
 /// The holder of a lock or a waiter.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Party {
+pub(crate) struct Contender {
     #[prost(bytes = "bytes", tag = "1")]
     pub owner: Bytes,
     /// Revision of the grant; 0 while waiting.
@@ -423,7 +425,7 @@ pub(crate) struct Party {
     pub value: Bytes,
 }
 
-/// A session without its answers.
+/// A session without its stored results.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct SessionRecord {
     /// The user it is bound to; none if the cluster has no users.
@@ -439,45 +441,46 @@ pub(crate) struct SessionRecord {
     /// Whether it has ended; the record prevents its id from being opened again.
     #[prost(bool, tag = "5")]
     pub ended: bool,
-    /// The range that opened it; 0 before apply behaviour 3. A child has inherited the session if
+    /// The range that opened it; 0 before apply version 3. A child has inherited the session if
     /// this is not its own id.
     #[prost(uint64, tag = "6")]
     pub range: u64,
 }
 
-/// The answers of one entry to one session.
+/// The results that one log entry stored in one session.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ChunkRecord {
     #[prost(message, repeated, tag = "1")]
-    pub answers: Vec<Remembered>,
+    pub results: Vec<ResultRecord>,
 }
 
-/// One remembered answer.
+/// The stored result of one operation of a session.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Remembered {
+pub(crate) struct ResultRecord {
     #[prost(uint64, tag = "1")]
     pub seq: u64,
     /// xxh3 of the operation's bytes.
     #[prost(fixed64, tag = "2")]
     pub payload: u64,
     #[prost(message, required, tag = "3")]
-    pub answer: Answer,
-    /// Present if a `Decide` gave the answer.
+    pub result: StoredResult,
+    /// Present if the operation was a `Decide`.
     #[prost(message, optional, boxed, tag = "4")]
     pub votes: Option<Box<VotesRecord>>,
 }
 
-/// The bases of the votes of a transaction; none if it had too many parts.
+/// The states on which the parts of a transaction were prepared; empty if it had too many parts.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VotesRecord {
     #[prost(message, repeated, tag = "1")]
     pub bases: Vec<SpanPoint>,
 }
 
-/// The data from which an outcome is rebuilt for a retry; values are read from history.
+/// The numbers from which an outcome is rebuilt for a retry. Values are read from history.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Answer {
-    /// The kind of outcome; see `session::answer`.
+pub(crate) struct StoredResult {
+    /// The kind of outcome, which determines the meaning of the other fields; see
+    /// `apply/session.rs`.
     #[prost(uint32, tag = "1")]
     pub code: u32,
     /// Revision after the operation.
@@ -515,14 +518,14 @@ pub(crate) enum Subject {
 /// A class of the expiry index. The index is scanned class by class, so that many expired keys do
 /// not delay a lock that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Class {
+pub(crate) enum ExpiryClass {
     /// Leases, locks and sessions: few, and clients wait for them.
     Urgent,
     /// Keys.
     Keys,
 }
 
-impl Class {
+impl ExpiryClass {
     /// In scan order.
     pub const ALL: [Self; 2] = [Self::Urgent, Self::Keys];
 
@@ -550,23 +553,23 @@ impl Class {
 /// Per class, a range time before which the index has no live entry; scans start there to skip the
 /// many tombstones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Floors {
+pub(crate) struct ExpiryFloors {
     urgent_ms: u64,
     keys_ms: u64,
 }
 
-impl Floors {
-    pub fn of(&self, class: Class) -> u64 {
+impl ExpiryFloors {
+    pub fn of(&self, class: ExpiryClass) -> u64 {
         match class {
-            Class::Urgent => self.urgent_ms,
-            Class::Keys => self.keys_ms,
+            ExpiryClass::Urgent => self.urgent_ms,
+            ExpiryClass::Keys => self.keys_ms,
         }
     }
 
-    pub fn set(&mut self, class: Class, at_ms: u64) {
+    pub fn set(&mut self, class: ExpiryClass, at_ms: u64) {
         match class {
-            Class::Urgent => self.urgent_ms = at_ms,
-            Class::Keys => self.keys_ms = at_ms,
+            ExpiryClass::Urgent => self.urgent_ms = at_ms,
+            ExpiryClass::Keys => self.keys_ms = at_ms,
         }
     }
 }
@@ -574,19 +577,23 @@ impl Floors {
 /// One entry of the expiry index. A key has one exactly while its newest version expires
 /// at that time, unless it is overdue and a part of a transaction preserves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Due {
+pub(crate) struct ExpiryEntry {
     pub at_ms: u64,
     pub subject: Subject,
 }
 
-impl Due {
+impl ExpiryEntry {
     pub fn new(at_ms: u64, subject: Subject) -> Self {
         Self { at_ms, subject }
     }
 
     /// The class it is scanned with.
-    pub fn class(&self) -> Class {
-        if matches!(self.subject, Subject::Key(_)) { Class::Keys } else { Class::Urgent }
+    pub fn class(&self) -> ExpiryClass {
+        if matches!(self.subject, Subject::Key(_)) {
+            ExpiryClass::Keys
+        } else {
+            ExpiryClass::Urgent
+        }
     }
 
     /// Returns the index value of a key that is attached to `lease`.
@@ -594,7 +601,7 @@ impl Due {
         if lease.0 == 0 { Bytes::new() } else { Bytes::copy_from_slice(&lease.0.to_be_bytes()) }
     }
 
-    /// Reads a value made by [`Due::value`].
+    /// Reads a value made by [`ExpiryEntry::value`].
     pub fn lease(value: &[u8]) -> Result<LeaseId> {
         const BAD: Error = Error::MalformedRecord { family: "expiry", what: "not a lease" };
         match value {
@@ -721,12 +728,12 @@ pub(crate) fn attachment_from_key(key: &Bytes) -> Result<Attachment> {
 
 /// The key of a session's record.
 pub(crate) fn session_key(arena: &mut Arena, client: ClientId) -> Bytes {
-    arena.cut(16, |buffer| buffer.put_slice(&client.to_bytes()))
+    arena.alloc(16, |buffer| buffer.put_slice(&client.to_bytes()))
 }
 
-/// Returns the key of the answers that entry `index` gave to a session.
+/// Returns the key of the results that entry `index` stored in a session.
 pub(crate) fn chunk_key(arena: &mut Arena, client: ClientId, index: u64) -> Bytes {
-    arena.cut(24, |buffer| {
+    arena.alloc(24, |buffer| {
         buffer.put_slice(&client.to_bytes());
         buffer.put_u64(index);
     })
@@ -758,8 +765,8 @@ mod tests {
         for subjects in [urgent.as_slice(), &[Subject::Key("k".into())]] {
             for at_ms in [0, 1, 255, 256, u64::MAX] {
                 for subject in subjects {
-                    let due = Due::new(at_ms, subject.clone());
-                    assert_eq!(Due::from_key(&due.key()).unwrap(), due);
+                    let due = ExpiryEntry::new(at_ms, subject.clone());
+                    assert_eq!(ExpiryEntry::from_key(&due.key()).unwrap(), due);
                     assert!(last < due.key());
                     assert!(due.class().first_key(at_ms) <= due.key());
                     last = due.key();
@@ -768,33 +775,33 @@ mod tests {
         }
         let of_another_class = [&[0][..], &[0; 8], &[1], b"k"].concat();
         for bad in [&b"\x0012345678"[..], b"\x0012345678\x09x", &of_another_class] {
-            assert!(Due::from_key(&Bytes::copy_from_slice(bad)).is_err());
+            assert!(ExpiryEntry::from_key(&Bytes::copy_from_slice(bad)).is_err());
         }
     }
 
     #[test]
     fn records_in_an_arena_have_the_same_bytes_as_others() {
         let mut arena = Arena::default();
-        let answer = |seq| Answer { revision: seq, ..Answer::default() };
+        let result = |seq| StoredResult { revision: seq, ..StoredResult::default() };
         for count in [0, 1, 2, 1_000] {
-            let answers = (0..count).map(|seq| Remembered {
+            let results = (0..count).map(|seq| ResultRecord {
                 seq,
                 payload: !seq,
-                answer: answer(seq),
+                result: result(seq),
                 votes: None,
             });
-            let chunk = ChunkRecord { answers: answers.collect() };
-            assert_eq!(seal_in(&mut arena, &chunk), seal(&chunk));
-            assert_eq!(seal_chunk(&mut arena, chunk.answers.iter()), seal(&chunk));
+            let chunk = ChunkRecord { results: results.collect() };
+            assert_eq!(encode_record_in(&mut arena, &chunk), encode_record(&chunk));
+            assert_eq!(encode_chunk(&mut arena, chunk.results.iter()), encode_record(&chunk));
         }
     }
 
     #[test]
     fn an_index_entry_tells_the_lease_of_its_key() {
         for lease in [LeaseId(0), LeaseId(1), LeaseId(u64::MAX)] {
-            assert_eq!(Due::lease(&Due::value(lease)).unwrap(), lease);
+            assert_eq!(ExpiryEntry::lease(&ExpiryEntry::value(lease)).unwrap(), lease);
         }
-        assert!(Due::lease(b"1234567").is_err());
+        assert!(ExpiryEntry::lease(b"1234567").is_err());
     }
 
     #[test]

@@ -1,7 +1,11 @@
-//! The latest runs of the applied log. A *run* is the consecutive entries of one leader.
+//! Records which leaders wrote the most recent parts of the applied log, in order to detect
+//! diverged replicas.
 //!
-//! They outlive the log and travel with snapshots, so a leader can still show which entries its
-//! history has after it has purged them. That exposes a replica with a different history.
+//! A *run* is the consecutive entries of one leader in one term, such as "term 4, replica 2, from
+//! index 900". Runs are part of the replicated state, so they outlive log compaction and are
+//! included in snapshots. A leader can therefore still compare its log with a follower's after it
+//! has purged the entries. That exposes a replica with a different committed history, as after a
+//! rollback of its disk.
 //!
 //! Invariants:
 //! * The runs are consecutive. The oldest one may begin before its `first_index`.
@@ -33,7 +37,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// Returns the fingerprint of a run whose first command has this range time and lag; never 0.
+    /// Returns the fingerprint of a run whose first command has this timestamp and lag behind wall
+    /// time; never 0.
     ///
     /// A replica on a rolled-back disk can win the same term twice. Its two runs then have the same
     /// log IDs, but they begin at different times.

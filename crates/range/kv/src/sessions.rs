@@ -1,15 +1,26 @@
-//! The session table: remembered answers, with which retries are answered.
+//! The session table of a range (one shard), which stores the results of recent writes so that a
+//! retry is not executed twice.
 //!
-//! It is kept in memory as a whole, since every tagged mutation consults it, and written through to
-//! the `session` family: one record per session, and one chunk of answers per session and entry. A
-//! chunk is removed when the watermark has passed all its answers.
+//! A client opens a *session*, and gives each write a sequence number. It also sends its
+//! *watermark*, the lowest number that it may still retry. For example, if the table has the
+//! results 4, 5 and 6, a write with number 7 and watermark 6 discards the results 4 and 5. A retry
+//! of 6 then gets its stored result, and a retry of 5 is refused as stale.
 //!
-//! Owns: sessions, their watermarks, remembered answers, their end.
-//! Must never know: how an outcome is rebuilt from an answer.
+//! The whole table is kept in memory, since every write in a session consults it. It is written
+//! through to the engine's `session` column family: one record per session, and one *chunk* of
+//! results per session and log entry. A chunk is deleted when the watermark has passed all its
+//! results.
+//!
+//! An idle session ends after some *range time*, the replicated clock that log entries carry. In a
+//! split, the new range (the *child*) inherits all sessions.
+//!
+//! Owns: sessions, their watermarks, their stored results, their expiry.
+//! Must never know: how an outcome is rebuilt from a stored result.
 //! Invariants:
-//! * A session that has ended, or was never opened, remembers nothing and admits nothing.
-//! * The id of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
-//! * The table never grows beyond [`SESSION_TABLE_BYTES_MAX`], times the factor of `scaled`.
+//! * A session that has ended, or was never opened, has no results and accepts no operation.
+//! * The ID of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
+//! * No result is stored that would take the table beyond [`SESSION_TABLE_BYTES_MAX`], times the
+//!   factor of `scaled`.
 //! * The table after loading equals the table that was written.
 //! Source: Raft thesis §6.3.
 
@@ -30,8 +41,8 @@ use smallvec::SmallVec;
 use crate::arena::Arena;
 use crate::command::{SPLIT_LIMITS_APPLY_VERSION, SPLITS_APPLY_VERSION, Vote};
 use crate::records::{
-    Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, VotesRecord, chunk_key,
-    seal_chunk, seal_in, session_from_key, session_key, unseal,
+    ChunkRecord, ExpiryEntry, ResultRecord, SessionRecord, StoredResult, Subject, VotesRecord,
+    chunk_key, decode_record, encode_chunk, encode_record_in, session_from_key, session_key,
 };
 use crate::working::Working;
 use crate::{Refusal, Result};
@@ -42,24 +53,24 @@ const ENDED_KEPT: Duration = Duration::from_secs(300);
 /// Maximum size of a range's session table in bytes (64 MiB). Beyond it no operation is executed
 /// in sessions; watermarks still rise, so that the table recovers by itself.
 pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
-/// Bytes counted for a remembered answer.
-const ANSWER_BYTES: u64 = 128;
-/// Bytes counted for the base of a vote in an answer.
+/// Bytes counted for a stored result.
+const RESULT_BYTES: u64 = 128;
+/// Bytes counted for the base of a vote in a result.
 const VOTE_BYTES: u64 = 64;
-/// Maximum number of votes that an answer stores. With more parts, a retry gets no results.
+/// Maximum number of votes that a result stores. With more parts, a retry gets no results.
 const VOTES_MAX: usize = 128;
-/// Bytes counted for a session, without its answers.
+/// Bytes counted for a session, without its results.
 const SESSION_BYTES: u64 = 256;
-/// Number of answers up to which a session can count as sequential.
-const SEQUENTIAL_ANSWERS_MAX: usize = 8;
+/// Number of results up to which a session can count as sequential.
+const SEQUENTIAL_RESULTS_MAX: usize = 8;
 
 const _: () = assert!(
     SESSIONS_PER_RANGE_MAX as u64 * SESSION_BYTES < SESSION_TABLE_BYTES_MAX,
     "a full table without answers is within its budget"
 );
 const _: () = assert!(ENDED_KEPT.as_secs() >= 2 * REQUEST_DEADLINE_MAX.as_secs());
-// A young child must not inherit a session again that has ended in it.
-const _: () = assert!(ENDED_KEPT.as_secs() >= crate::lineage::YOUTH.as_secs());
+// A new child may open a session of its parent, and must not reopen one that has ended in it.
+const _: () = assert!(ENDED_KEPT.as_secs() >= crate::lineage::YOUNG_PERIOD.as_secs());
 
 /// Range time after which an idle session ends, milliseconds.
 pub(crate) fn idle_max_ms() -> u64 {
@@ -72,36 +83,37 @@ const ENDED_KEPT_MS: u64 = ENDED_KEPT.as_secs() * 1_000;
 #[derive(Default)]
 pub(crate) struct Sessions {
     table: BTreeMap<ClientId, Session>,
-    answers: u64,
-    /// Number of votes in the answers.
+    results: u64,
+    /// Number of votes in the results.
     votes: u64,
-    /// The apply behaviour of the range.
+    /// The apply version of the range.
     pub apply_version: u32,
     /// Sessions that the entries being applied have changed, once for each change.
     dirty: SmallVec<[ClientId; 1]>,
-    /// Answers of the entries being applied, each with its chunk, in the order they were given.
-    fresh: SmallVec<[((ClientId, u64), Remembered); 1]>,
+    /// Results of the entries being applied, each with the ID of its chunk, in the order of
+    /// execution.
+    unstored: SmallVec<[((ClientId, u64), ResultRecord); 1]>,
 }
 
 #[derive(Default)]
 struct Session {
     record: SessionRecord,
-    answers: BTreeMap<u64, Kept>,
-    /// Number of remaining answers per chunk, by log index.
+    results: BTreeMap<u64, CachedResult>,
+    /// Number of remaining results per chunk, by log index.
     chunks: BTreeMap<u64, u32>,
 }
 
-/// A remembered answer.
+/// A stored result, as the table keeps it in memory.
 #[derive(Clone)]
-pub(crate) struct Kept {
+pub(crate) struct CachedResult {
     payload: u64,
-    /// The index of the entry that gave it.
+    /// The index of the log entry that executed the operation.
     pub index: u64,
-    pub answer: Answer,
+    pub result: StoredResult,
     pub votes: Option<Box<VotesRecord>>,
 }
 
-impl Kept {
+impl CachedResult {
     fn vote_count(&self) -> u64 {
         self.votes.as_ref().map_or(0, |votes| votes.bases.len() as u64)
     }
@@ -109,10 +121,10 @@ impl Kept {
 
 /// The table's decision about an operation.
 pub(crate) enum Verdict {
-    /// It has not been executed: execute it, then call [`Sessions::remember`].
+    /// It has not been executed: execute it, then call [`Sessions::store_result`].
     Execute,
-    /// It has been executed: return its answer again.
-    Answered(Kept),
+    /// It is a retry: return the stored result.
+    Duplicate(CachedResult),
 }
 
 impl Sessions {
@@ -125,38 +137,39 @@ impl Sessions {
             let (client, chunk) = session_from_key(&key)?;
             match chunk {
                 None => {
-                    let record = unseal("session", record.value)?;
+                    let record = decode_record("session", record.value)?;
                     sessions.table.insert(client, Session { record, ..Session::default() });
                 }
                 Some(index) => {
-                    let chunk: ChunkRecord = unseal("session", record.value)?;
-                    sessions.adopt(client, index, chunk);
+                    let chunk: ChunkRecord = decode_record("session", record.value)?;
+                    sessions.load_chunk(client, index, chunk);
                 }
             }
         }
         Ok(sessions)
     }
 
-    /// Returns a limit for the apply behaviour. Whether the range may split does not matter: that
+    /// Returns a limit for the apply version. Whether the range may split does not matter: that
     /// can end at any time, and a table above its limit would refuse every write.
     fn scaled(&self, limit: u64) -> u64 {
-        match self.apply_version >= SPLIT_LIMITS_APPLY_VERSION {
-            true => limit * SPLITTABLE_FACTOR as u64,
-            false => limit,
+        if self.apply_version >= SPLIT_LIMITS_APPLY_VERSION {
+            limit * SPLITTABLE_FACTOR as u64
+        } else {
+            limit
         }
     }
 
-    /// Loads a stored chunk, without the answers below the watermark.
-    fn adopt(&mut self, client: ClientId, index: u64, chunk: ChunkRecord) {
+    /// Loads a stored chunk, without the results below the watermark.
+    fn load_chunk(&mut self, client: ClientId, index: u64, chunk: ChunkRecord) {
         // A session's record sorts before its chunks.
         let Some(session) = self.table.get_mut(&client) else { return };
-        for Remembered { seq, payload, answer, votes } in chunk.answers {
+        for ResultRecord { seq, payload, result, votes } in chunk.results {
             if seq >= session.record.watermark {
-                let kept = Kept { payload, index, answer, votes };
-                self.votes += kept.vote_count();
-                session.answers.insert(seq, kept);
+                let cached = CachedResult { payload, index, result, votes };
+                self.votes += cached.vote_count();
+                session.results.insert(seq, cached);
                 *session.chunks.entry(index).or_default() += 1;
-                self.answers += 1;
+                self.results += 1;
             }
         }
     }
@@ -166,14 +179,14 @@ impl Sessions {
         self.table.len() as u64
     }
 
-    /// Number of remembered answers.
-    pub fn answers(&self) -> u64 {
-        self.answers
+    /// Number of stored results.
+    pub fn results(&self) -> u64 {
+        self.results
     }
 
     /// Size of the table, bytes.
     pub fn bytes(&self) -> u64 {
-        self.len() * SESSION_BYTES + self.answers * ANSWER_BYTES + self.votes * VOTE_BYTES
+        self.len() * SESSION_BYTES + self.results * RESULT_BYTES + self.votes * VOTE_BYTES
     }
 
     /// Whether the table has a session that another range than `range` opened.
@@ -181,7 +194,7 @@ impl Sessions {
         self.table.get(&client).is_some_and(|session| session.record.range != range.0)
     }
 
-    /// Returns the keys of all stored chunks of answers.
+    /// Returns the keys of all stored chunks of results.
     pub fn chunk_keys(&self) -> Vec<Bytes> {
         let (mut arena, mut keys) = (Arena::default(), Vec::new());
         for (client, session) in &self.table {
@@ -199,9 +212,9 @@ impl Sessions {
         work: &mut Working<'_>,
     ) -> std::result::Result<(), Refusal> {
         let is_closed = self.table.get(&client).is_some_and(|session| session.record.ended);
-        let begins_anew = defect!(SESSION_OPENED_ANEW) && !is_closed
+        let reopens = defect!(SESSION_OPENED_ANEW) && !is_closed
             || defect!(CLOSED_SESSION_REOPENED) && is_closed;
-        if self.table.contains_key(&client) && !begins_anew {
+        if self.table.contains_key(&client) && !reopens {
             return self.touch(client, user, 0, work);
         }
         let limit = self.scaled(SESSIONS_PER_RANGE_MAX as u64);
@@ -209,7 +222,7 @@ impl Sessions {
             return Err(Refusal::SessionTableFull { limit });
         }
         let indexed_ms = work.clock_ms.saturating_add(idle_max_ms());
-        work.index(&Due::new(indexed_ms, Subject::Session(client)), LeaseId(0));
+        work.index(&ExpiryEntry::new(indexed_ms, Subject::Session(client)), LeaseId(0));
         let record = SessionRecord {
             user: user.cloned(),
             watermark: 0,
@@ -225,10 +238,10 @@ impl Sessions {
 
     /// Returns the range time at which an open session was last used, if its client appears to send
     /// one small request at a time. Concurrent requests hold the watermark back, so that the
-    /// answers of several entries remain. Large batches are usually sent several at a time.
+    /// results of several entries remain. Large batches are usually sent several at a time.
     pub fn last_sequential_use_ms(&self, client: ClientId) -> Option<u64> {
-        let Session { record, answers, chunks } = self.table.get(&client)?;
-        let is_sequential = chunks.len() <= 1 && answers.len() <= SEQUENTIAL_ANSWERS_MAX;
+        let Session { record, results, chunks } = self.table.get(&client)?;
+        let is_sequential = chunks.len() <= 1 && results.len() <= SEQUENTIAL_RESULTS_MAX;
         (is_sequential && !record.ended).then_some(record.active_at_ms)
     }
 
@@ -267,7 +280,7 @@ impl Sessions {
         session.record.active_at_ms = work.clock_ms;
         if watermark > session.record.watermark {
             session.record.watermark = watermark;
-            self.answers -= session.forget(client, ..watermark, &mut self.votes, work);
+            self.results -= session.discard(client, ..watermark, &mut self.votes, work);
         }
         self.dirty.push(client);
         Ok(())
@@ -285,27 +298,27 @@ impl Sessions {
         if seq < watermark {
             return Err(Refusal::SessionStale { watermark });
         }
-        let answers_max = self.scaled(SESSION_UNANSWERED_MAX as u64);
+        let results_max = self.scaled(SESSION_UNANSWERED_MAX as u64);
         let bytes_max = self.scaled(SESSION_TABLE_BYTES_MAX);
-        let known = session.answers.get(&seq);
+        let known = session.results.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {
-            Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.clone())),
+            Some(cached) if cached.payload == payload => Ok(Verdict::Duplicate(cached.clone())),
             Some(_) => Err(Refusal::SessionPayload),
-            None if session.answers.len() as u64 >= answers_max => {
-                Err(Refusal::SessionUnanswered { limit: answers_max })
+            None if session.results.len() as u64 >= results_max => {
+                Err(Refusal::SessionUnanswered { limit: results_max })
             }
-            None if self.bytes() + ANSWER_BYTES > bytes_max => {
+            None if self.bytes() + RESULT_BYTES > bytes_max => {
                 Err(Refusal::SessionMemory { limit: bytes_max })
             }
             None => Ok(Verdict::Execute),
         }
     }
 
-    /// Returns the record of `votes` for the next answer, if the table has space for both.
+    /// Returns the record of `votes` for the next result, if the table has space for both.
     pub fn record_of(&self, votes: &[Vote]) -> std::result::Result<VotesRecord, Refusal> {
         let stored = if votes.len() <= VOTES_MAX { votes } else { &[] };
         let limit = self.scaled(SESSION_TABLE_BYTES_MAX);
-        if self.bytes() + ANSWER_BYTES + stored.len() as u64 * VOTE_BYTES > limit {
+        if self.bytes() + RESULT_BYTES + stored.len() as u64 * VOTE_BYTES > limit {
             return Err(Refusal::SessionMemory { limit });
         }
         Ok(VotesRecord { bases: stored.iter().map(|vote| vote.base).collect() })
@@ -316,21 +329,21 @@ impl Sessions {
         self.table.get(&client).is_some_and(|session| session.belongs_to(user))
     }
 
-    /// Whether a session has the answer to its operation `seq`.
-    pub fn has_answer(&self, client: ClientId, seq: u64) -> bool {
-        self.table.get(&client).is_some_and(|session| session.answers.contains_key(&seq))
+    /// Whether a session has the result of its operation `seq`.
+    pub fn has_result(&self, client: ClientId, seq: u64) -> bool {
+        self.table.get(&client).is_some_and(|session| session.results.contains_key(&seq))
     }
 
-    /// Remembers an answer that entry `index` gave.
-    pub fn remember(&mut self, client: ClientId, index: u64, remembered: Remembered) {
+    /// Stores the result of an operation that entry `index` executed.
+    pub fn store_result(&mut self, client: ClientId, index: u64, record: ResultRecord) {
         let Some(session) = self.table.get_mut(&client) else { return };
-        let Remembered { seq, payload, answer, .. } = remembered;
-        let kept = Kept { payload, index, answer, votes: remembered.votes.clone() };
-        self.votes += kept.vote_count();
-        session.answers.insert(seq, kept);
+        let ResultRecord { seq, payload, result, .. } = record;
+        let cached = CachedResult { payload, index, result, votes: record.votes.clone() };
+        self.votes += cached.vote_count();
+        session.results.insert(seq, cached);
         *session.chunks.entry(index).or_default() += 1;
-        self.answers += 1;
-        self.fresh.push(((client, index), remembered));
+        self.results += 1;
+        self.unstored.push(((client, index), record));
     }
 
     /// Ends a session at its client's request; closing an ended session changes nothing.
@@ -365,17 +378,18 @@ impl Sessions {
         }
     }
 
-    /// Ends a session: removes its answers; its id stays refused for a while.
+    /// Ends a session: removes its results; its id stays refused for a while.
     fn end(&mut self, client: ClientId, work: &mut Working<'_>) {
         let Some(session) = self.table.get_mut(&client) else { return };
-        self.answers -= match self.apply_version {
-            // This keeps an answer with the number 2^64 - 1. Replicas must not differ in that.
-            0 | 1 => session.forget(client, ..u64::MAX, &mut self.votes, work),
-            _ => session.forget(client, .., &mut self.votes, work),
+        self.results -= match self.apply_version {
+            // This keeps a result with the number 2^64 - 1, as earlier releases do. Replicas must
+            // not differ in that.
+            0 | 1 => session.discard(client, ..u64::MAX, &mut self.votes, work),
+            _ => session.discard(client, .., &mut self.votes, work),
         };
-        if session.answers.is_empty() {
+        if session.results.is_empty() {
             // Empty maps keep a kilobyte, and the session stays for minutes.
-            (session.answers, session.chunks) = Default::default();
+            (session.results, session.chunks) = Default::default();
         }
         session.record.ended = true;
         session.index(client, work.clock_ms.saturating_add(ENDED_KEPT_MS), work);
@@ -384,23 +398,24 @@ impl Sessions {
 
     /// Writes all changes to `work`.
     pub fn store(&mut self, work: &mut Working<'_>) {
-        // The sort is stable, so the answers of a chunk stay in their order.
-        self.fresh.sort_by_key(|(chunk, _)| *chunk);
-        for answers in self.fresh.chunk_by(|a, b| a.0 == b.0) {
-            let Some(&((client, index), _)) = answers.first() else { continue };
-            let lives = self.table.get(&client).is_some_and(|s| s.chunks.contains_key(&index));
-            if lives && !defect!(SESSION_ANSWERS_NOT_STORED) {
+        // The sort is stable, so the results of a chunk stay in their order.
+        self.unstored.sort_by_key(|(chunk, _)| *chunk);
+        for results in self.unstored.chunk_by(|a, b| a.0 == b.0) {
+            let Some(&((client, index), _)) = results.first() else { continue };
+            let is_live = self.table.get(&client).is_some_and(|s| s.chunks.contains_key(&index));
+            if is_live && !defect!(SESSION_ANSWERS_NOT_STORED) {
                 let key = chunk_key(&mut work.arena, client, index);
-                let chunk = seal_chunk(&mut work.arena, answers.iter().map(|(_, one)| one));
+                let chunk = encode_chunk(&mut work.arena, results.iter().map(|(_, one)| one));
                 work.set(Family::Session, key, Some(chunk));
             }
         }
-        self.fresh = SmallVec::new();
+        self.unstored = SmallVec::new();
         self.dirty.sort_unstable();
         self.dirty.dedup();
         for client in std::mem::take(&mut self.dirty) {
             let key = session_key(&mut work.arena, client);
-            let record = self.table.get(&client).map(|one| seal_in(&mut work.arena, &one.record));
+            let record =
+                self.table.get(&client).map(|one| encode_record_in(&mut work.arena, &one.record));
             work.set(Family::Session, key, record);
         }
     }
@@ -419,24 +434,24 @@ impl Session {
 
     /// Moves the session's entry in the expiry index.
     fn index(&mut self, client: ClientId, at_ms: u64, work: &mut Working<'_>) {
-        work.unindex(&Due::new(self.record.indexed_ms, Subject::Session(client)));
+        work.unindex(&ExpiryEntry::new(self.record.indexed_ms, Subject::Session(client)));
         self.record.indexed_ms = at_ms;
-        work.index(&Due::new(at_ms, Subject::Session(client)), LeaseId(0));
+        work.index(&ExpiryEntry::new(at_ms, Subject::Session(client)), LeaseId(0));
     }
 
-    /// Forgets the answers of `seqs`, which has no lower bound, and the chunks left without
-    /// answers. Returns the number of answers, and subtracts their votes from `votes`.
-    fn forget(
+    /// Discards the results of `seqs`, which has no lower bound, and the chunks left without
+    /// results. Returns the number of results, and subtracts their votes from `votes`.
+    fn discard(
         &mut self,
         client: ClientId,
         seqs: impl RangeBounds<u64>,
         votes: &mut u64,
         work: &mut Working<'_>,
     ) -> u64 {
-        let before = self.answers.len();
-        while let Some(first) = self.answers.first_entry().filter(|e| seqs.contains(e.key())) {
-            let kept @ Kept { index, .. } = first.remove();
-            *votes -= kept.vote_count();
+        let before = self.results.len();
+        while let Some(first) = self.results.first_entry().filter(|e| seqs.contains(e.key())) {
+            let cached @ CachedResult { index, .. } = first.remove();
+            *votes -= cached.vote_count();
             let Some(left) = self.chunks.get_mut(&index) else { continue };
             *left -= 1;
             if *left == 0 {
@@ -448,7 +463,7 @@ impl Session {
                 }
             }
         }
-        (before - self.answers.len()) as u64
+        (before - self.results.len()) as u64
     }
 }
 
@@ -461,18 +476,18 @@ mod tests {
         let client = ClientId(1);
         let mut sessions = Sessions::default();
         sessions.table.insert(client, Session::default());
-        let answer = Answer { revision: 7, ..Answer::default() };
-        sessions.remember(client, 1, Remembered { seq: 1, payload: 9, answer, votes: None });
+        let result = StoredResult { revision: 7, ..StoredResult::default() };
+        sessions.store_result(client, 1, ResultRecord { seq: 1, payload: 9, result, votes: None });
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
-        let room = (SESSION_TABLE_BYTES_MAX - SESSION_BYTES) / ANSWER_BYTES;
-        sessions.answers = room - 1;
+        let room = (SESSION_TABLE_BYTES_MAX - SESSION_BYTES) / RESULT_BYTES;
+        sessions.results = room - 1;
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
         assert!(sessions.record_of(&[]).is_ok() && sessions.record_of(&[Vote::default()]).is_err());
-        sessions.answers = room;
+        sessions.results = room;
         let refused = Refusal::SessionMemory { limit: SESSION_TABLE_BYTES_MAX };
         assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
         let retried = sessions.verdict(client, 1, 9);
-        assert!(matches!(retried, Ok(Verdict::Answered(kept)) if kept.answer == answer));
+        assert!(matches!(retried, Ok(Verdict::Duplicate(cached)) if cached.result == result));
         sessions.apply_version = SPLIT_LIMITS_APPLY_VERSION;
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
     }

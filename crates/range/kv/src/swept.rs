@@ -1,9 +1,9 @@
-//! An interval known to be empty after the last bulk removal.
+//! A hint that lets apply skip a key interval that a large deletion has emptied.
 //!
-//! Millions of keys are removed in many steps, and each step begins at the first key of the whole
-//! interval. Removed versions stay for as long as history keeps them, so every step would read
-//! through the tombstones of all earlier steps. The interval is kept in memory only and affects
-//! only where apply begins to scan.
+//! Millions of keys are deleted in many requests, each of which scans from the start of the whole
+//! interval. Tombstones stay until history is compacted, so every request would read through those
+//! of all earlier ones. With this hint, it starts after the last deleted key. The hint is kept in
+//! memory only, and affects only where a scan begins.
 
 use std::mem::take;
 
@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 /// An interval without visible keys. Empty if no such interval is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Swept {
+pub(crate) struct EmptyInterval {
     start: Bytes,
     end: Bytes,
 }
 
-impl Swept {
+impl EmptyInterval {
     /// Returns the key from which to scan for keys at or after `start`.
     pub fn skip(&self, start: &Bytes) -> Bytes {
         if self.contains(start) { self.end.clone() } else { start.clone() }
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn steps_go_on_where_the_last_one_ended_until_a_key_is_written_there() {
         let key = |text: &'static str| Bytes::from(text);
-        let mut swept = Swept::default();
+        let mut swept = EmptyInterval::default();
         assert_eq!(swept.skip(&key("")), "");
         swept.sweep(&key("a"), &key("c"));
         assert_eq!(swept.skip(&key("a")), "c\0");

@@ -1,9 +1,13 @@
-//! The running count of a range's [live data](crate::live), kept such that a split can divide it.
+//! The running size of a range's [live data](crate::live) (the newest version of each key), kept
+//! such that a split can divide it.
 //!
-//! A range that may split is counted in [`ARCS`] equal arcs of its span. Each half of a split takes
-//! its arcs along, and so knows its exact size without reading anything. A range with one arc left
-//! is counted again before its next split, while its total stays exact. If it splits regardless,
-//! each half continues from half of the total, as an estimate.
+//! A range (one shard) owns a *span* of the hash ring. If it may split, its size is kept as
+//! [`ARCS`] counts, one for each equal *arc* of the span. Each half of a split takes its arcs
+//! along, and so knows its exact size without reading anything. For example, the counts `1 2 3 4 5
+//! 6 7 8` become `1 2 3 4` and `5 6 7 8`.
+//!
+//! A range with one arc left is counted again before its next split, while its total stays exact.
+//! If it splits regardless, each half continues from half of the total, as an estimate.
 //!
 //! Invariants:
 //! * The number of arcs is 0 or a power of two.
@@ -24,7 +28,6 @@ pub(crate) const ARCS: usize = 8;
 pub struct Counted {
     /// The span of the range at that moment.
     pub span: Span,
-    /// The size.
     pub live: LiveData,
     /// The precision of that size.
     pub precision: Precision,
@@ -109,16 +112,17 @@ impl Arcs {
 pub(crate) struct Tally {
     sizes: Arcs,
     is_estimate: bool,
-    /// The number of the count that is in progress, and the changes since it began.
+    /// The ID of the scan that is in progress, and the changes since it began.
     begun: Option<(u64, Arcs)>,
 }
 
 impl Tally {
     /// Returns the tally that [`Tally::store`] has put into `record`.
     pub fn stored(record: &AppliedRecord) -> Self {
-        let sizes = match record.live_arcs.len().is_power_of_two() {
-            true => record.live_arcs.as_slice(),
-            false => record.live.as_slice(),
+        let sizes = if record.live_arcs.len().is_power_of_two() {
+            record.live_arcs.as_slice()
+        } else {
+            record.live.as_slice()
         };
         Self {
             sizes: Arcs(sizes.iter().copied().map(Sum::of).collect()),
@@ -129,7 +133,7 @@ impl Tally {
 
     /// Puts the exact total into `record`, and the arcs or the estimate if it `may_have_arcs`.
     pub fn store(&self, record: &mut AppliedRecord, may_have_arcs: bool) {
-        record.live = self.sizes.total().filter(|_| !self.is_estimate);
+        record.live = if self.is_estimate { None } else { self.sizes.total() };
         if may_have_arcs && self.precision() != Precision::Total {
             record.live_arcs = self.sizes.0.iter().copied().map(Sum::live).collect();
         }
@@ -161,12 +165,12 @@ impl Tally {
         }
     }
 
-    /// Begins the count `number`, and gives up any other.
+    /// Starts the scan with the ID `number`, and abandons any other.
     pub fn begin(&mut self, number: u64, arcs: usize) {
         self.begun = Some((number, Arcs::new(arcs)));
     }
 
-    /// Takes over what the count `number` has found, unless it was given up.
+    /// Installs the result of the scan with the ID `number`, unless it was abandoned.
     pub fn end(&mut self, number: u64, found: &Arcs) {
         if let Some((_, changes)) = self.begun.take_if(|(begun, _)| *begun == number) {
             let sums = found.0.iter().zip(changes.0).map(|(found, change)| found.and(change));
@@ -175,7 +179,7 @@ impl Tally {
         }
     }
 
-    /// Returns the tally of one half after a split. A count in progress is given up.
+    /// Returns the tally of one half after a split. A scan in progress is abandoned.
     pub fn of_half(&self, half: Half) -> Self {
         let (lower, upper) = self.sizes.0.split_at(self.sizes.0.len() / 2);
         let sizes = match (self.sizes.0.as_slice(), half) {

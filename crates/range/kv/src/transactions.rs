@@ -1,6 +1,20 @@
-//! The parts and decisions that a range stores for transactions across ranges.
+//! The state of two-phase commit in one range (shard): its prepared transactions and its commit
+//! decisions.
 //!
-//! They are kept in memory as a whole, and written through to the `meta` family.
+//! * An *attempt* is one run of the protocol. The *home* is the range that coordinates it.
+//! * A *share* is the compares and steps that concern one range. Its *base* is the state on which
+//!   it runs.
+//! * A *part* is a share that a range other than the home has prepared. It holds *claims*, which
+//!   are locks on keys and leases.
+//! * A *decision* is the home's record that an attempt has committed.
+//!
+//! For a transfer from `alice` in range 1 to `bob` in range 2, range 2 stores a part with a claim
+//! on `bob` from `Prepare` to `Finish`. Range 1 stores a decision from `Decide` to `Forget`.
+//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives
+//! way*). This *wait-die* rule prevents deadlocks.
+//!
+//! All parts and decisions are kept in memory, and written through to the engine's `meta` column
+//! family. Times are in *range time*, the replicated clock that log entries carry.
 //!
 //! Invariant: the claims of two stored parts do not conflict.
 
@@ -14,11 +28,11 @@ use holdfast_model::{LeaseId, Revision};
 use prost::Message;
 
 use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, SpanPoint};
-use crate::records::{DECISION, Mark, PART, attempt_key, unseal};
+use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
-/// Range time for which automatic compaction spares the state on which a share ran. The
-/// coordinator reads wide intervals and lost results there.
+/// Range time for which automatic compaction retains the base of a share. The coordinator reads
+/// intervals there, and results that it has lost.
 const BASE_KEPT_MS: u64 = 10_000;
 /// Minimum range time between two recorded bases.
 const BASE_SPACING_MS: u64 = 1_000;
@@ -26,10 +40,9 @@ const BASE_SPACING_MS: u64 = 1_000;
 /// A share of a transaction that waits for its decision.
 #[derive(Clone, PartialEq, Message)]
 pub struct TxnPart {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub attempt: Attempt,
-    /// The position of the transaction's first key.
+    /// The hash of the transaction's first key, which identifies the home.
     #[prost(fixed64, tag = "2")]
     pub home: u64,
     /// Range time of its `Prepare`, milliseconds.
@@ -38,7 +51,6 @@ pub struct TxnPart {
     /// Its steps. The compares are not stored.
     #[prost(message, required, tag = "4")]
     pub share: Share,
-    /// Its claims.
     #[prost(message, required, tag = "5")]
     pub claims: Claims,
     /// Hashes of the results that `Prepare` got for the failure and the success branch.
@@ -55,7 +67,7 @@ pub struct Decision {
     /// Whether all compares held.
     #[prost(bool, tag = "2")]
     pub succeeded: bool,
-    /// A position of each part.
+    /// For each part, a position on the hash ring that its range owns.
     #[prost(fixed64, repeated, tag = "3")]
     pub parts: Vec<u64>,
     /// Range time of its `Decide`, milliseconds.
@@ -75,8 +87,9 @@ pub struct Parts {
 pub(crate) struct Transactions {
     pub parts: Arc<Parts>,
     pub decisions: Arc<BTreeMap<u64, Arc<Decision>>>,
-    /// Recent bases of shares, ascending. They only advise the leader, and are not replicated.
-    bases: Vec<Mark>,
+    /// Recent bases of shares, ascending. They are only a hint for the leader, and are not
+    /// replicated.
+    bases: Vec<RevisionSample>,
 }
 
 impl Parts {
@@ -115,7 +128,8 @@ impl Parts {
         self.refusal_of(&Claims::of(operation), operation.attempt())
     }
 
-    /// Returns the same for the claims of an attempt, or of an operation without one.
+    /// Like [`Parts::refusal`], for the claims of the attempt `own`, or of an operation without
+    /// one.
     pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
         let gives_way = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
@@ -123,7 +137,7 @@ impl Parts {
         (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, gives_way })
     }
 
-    /// Whether a part preserves a key that is due at range time `clock_ms`.
+    /// Whether a part keeps a key alive whose TTL has passed at range time `clock_ms`.
     pub(crate) fn has_overdue(&self, clock_ms: u64) -> bool {
         self.iter().any(|part| part.claims.is_overdue(clock_ms))
     }
@@ -133,7 +147,7 @@ impl Parts {
         self.iter().any(|it| it.claims.leases.contains_key(&id.0)) && !defect!(CLAIMED_LEASE_ENDS)
     }
 
-    pub(crate) fn has_room_for(&self, part: &TxnPart) -> bool {
+    pub(crate) fn has_capacity_for(&self, part: &TxnPart) -> bool {
         self.len() < PARTS_MAX && self.bytes + part.encoded_len() <= PARTS_BYTES_MAX
     }
 
@@ -165,10 +179,10 @@ impl Transactions {
         };
         let (mut parts, mut decisions) = (Parts::default(), BTreeMap::new());
         for found in records(PART)? {
-            parts.insert(&Arc::new(unseal("meta", found?.1.value)?));
+            parts.insert(&Arc::new(decode_record("meta", found?.1.value)?));
         }
         for found in records(DECISION)? {
-            let decision: Decision = unseal("meta", found?.1.value)?;
+            let decision: Decision = decode_record("meta", found?.1.value)?;
             decisions.insert(decision.attempt, Arc::new(decision));
         }
         Ok(Self { parts: Arc::new(parts), decisions: Arc::new(decisions), bases: Vec::new() })
@@ -177,9 +191,10 @@ impl Transactions {
     /// Records that a share runs on `base`.
     pub fn note_base(&mut self, SpanPoint { clock_ms, revision, .. }: SpanPoint) {
         self.bases.retain(|base| is_recent(base, clock_ms));
-        let is_apart = |last: &Mark| clock_ms.saturating_sub(last.clock_ms) >= BASE_SPACING_MS;
+        let is_apart =
+            |last: &RevisionSample| clock_ms.saturating_sub(last.clock_ms) >= BASE_SPACING_MS;
         if self.bases.last().is_none_or(is_apart) {
-            self.bases.push(Mark { clock_ms, revision });
+            self.bases.push(RevisionSample { clock_ms, revision });
         }
     }
 
@@ -189,6 +204,6 @@ impl Transactions {
     }
 }
 
-fn is_recent(base: &Mark, now_ms: u64) -> bool {
+fn is_recent(base: &RevisionSample, now_ms: u64) -> bool {
     now_ms.saturating_sub(base.clock_ms) < BASE_KEPT_MS + BASE_SPACING_MS
 }

@@ -1,4 +1,14 @@
-//! The state while entries are applied: the engine's state overlaid with uncommitted changes.
+//! The write buffer of one `apply` call: the engine's state, overlaid with the changes of the log
+//! entries applied so far.
+//!
+//! Reads see those changes, so a later command observes an earlier one of the same batch. A
+//! transaction takes a savepoint, and rolls back to it if a step is refused. At the end, the buffer
+//! becomes one engine batch and a list of watch events.
+//!
+//! Keys are in the engine's `data` column family, and have versions. The *internal* families hold
+//! leases, locks, sessions, the expiry index and metadata, without versions. A *run* is a bulk
+//! deletion, stored as one write with a packed list of keys. A record is *foreign* if it belongs to
+//! another range (shard) since a split.
 //!
 //! Owns: reads that see earlier changes of the same `apply` call, savepoints, the final batch.
 //! Must never know: the meaning of an operation.
@@ -6,10 +16,10 @@
 //! * Nothing reaches the engine before [`Working::into_batch`]; one call makes one batch.
 //! * A read returns the same whether the record is in the engine, was prefetched, or was changed
 //!   earlier in the call.
-//! * A cleared interval contains only records that were set after the clearing, none of
-//!   the engine's.
-//! * Reads of internal families never return a foreign record. Callers check keys of data.
-//! * A run hides the engine's attachments of its keys, like the keys themselves.
+//! * A cleared interval contains only records that were set after the clearing, and none of the
+//!   engine's.
+//! * Reads of internal families never return a foreign record. For `data`, the caller checks that.
+//! * A run hides its keys in the engine, and also the records that attach them to leases.
 //! * After [`Working::roll_back`] every read returns the same as at the savepoint.
 
 use std::cell::RefCell;
@@ -32,11 +42,12 @@ use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
 use crate::live::record_lengths;
 use crate::loose::Loose;
-use crate::prefetch::Known;
+use crate::prefetch::Prefetched;
 use crate::records::{
-    Attachment, Class, Due, Floors, attachment_from_key, attachment_key, family_name, unseal,
+    Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, attachment_from_key, attachment_key,
+    decode_record, family_name,
 };
-use crate::swept::Swept;
+use crate::swept::EmptyInterval;
 use crate::tally::{Sum, Tally};
 use crate::{Entry, Error, Event, EventKind, KeyRun, Previous, Result};
 
@@ -51,9 +62,9 @@ const HELD_BYTES_MAX: usize = 8 << 20;
 /// A stored version of a key, perhaps without its value.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
-    /// The value is empty unless `is_whole`.
+    /// The value is empty unless `has_value`.
     pub entry: Entry,
-    pub is_whole: bool,
+    pub has_value: bool,
     /// Length of the value, even if it is left out.
     pub value_bytes: usize,
 }
@@ -62,18 +73,18 @@ impl Version {
     /// The version with its value.
     pub fn whole(entry: Entry) -> Self {
         let value_bytes = entry.value.len();
-        Self { entry, is_whole: true, value_bytes }
+        Self { entry, has_value: true, value_bytes }
     }
 
     /// The version without its value.
     pub fn bare(entry: Entry) -> Self {
         let value_bytes = entry.value.len();
-        Self { entry: Entry { value: Bytes::new(), ..entry }, is_whole: false, value_bytes }
+        Self { entry: Entry { value: Bytes::new(), ..entry }, has_value: false, value_bytes }
     }
 
     /// Returns the version as the previous one in the event of the write that replaces it.
     pub fn into_previous(self) -> Previous {
-        if self.is_whole { Previous::Loaded(Some(self.entry)) } else { Previous::OnDemand }
+        if self.has_value { Previous::Loaded(Some(self.entry)) } else { Previous::OnDemand }
     }
 }
 
@@ -87,35 +98,35 @@ pub(crate) fn detached(value: Bytes) -> Bytes {
 }
 
 /// A budget for values in memory, bytes.
-pub(crate) struct Room(AtomicUsize);
+pub(crate) struct ByteBudget(AtomicUsize);
 
-impl Room {
+impl ByteBudget {
     pub fn new(bytes: usize) -> Self {
         Self(AtomicUsize::new(bytes))
     }
 
     /// Takes `bytes` from the budget; returns false and takes nothing if less is left.
-    pub fn takes(&self, bytes: usize) -> bool {
+    pub fn try_take(&self, bytes: usize) -> bool {
         let less = |left: usize| left.checked_sub(bytes);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Uses up the budget.
-    pub fn fill(&self) {
+    pub fn exhaust(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
 
-    pub fn is_full(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 0
     }
 }
 
 /// A budget for values that only watchers may need.
-pub(crate) struct ValueBudget(Room);
+pub(crate) struct ValueBudget(ByteBudget);
 
 impl Default for ValueBudget {
     fn default() -> Self {
-        Self(Room::new(HELD_BYTES_MAX))
+        Self(ByteBudget::new(HELD_BYTES_MAX))
     }
 }
 
@@ -130,24 +141,27 @@ impl ValueBudget {
     /// Does the same for an entry whose value is [`detached`] already.
     pub fn keep_detached(&self, entry: Entry) -> Version {
         let is_short = entry.value.len() <= VALUE_HELD_BYTES_MAX;
-        match is_short && self.0.takes(entry.value.len()) {
-            true => Version::whole(entry),
-            false => Version::bare(entry),
+        if is_short && self.0.try_take(entry.value.len()) {
+            Version::whole(entry)
+        } else {
+            Version::bare(entry)
         }
     }
 
     /// Returns the previous version for an event, on demand if the budget does not allow its value.
     fn previous(&self, previous: Previous) -> Previous {
         match previous {
-            Previous::Loaded(Some(entry)) if !self.0.takes(entry.value.len()) => Previous::OnDemand,
+            Previous::Loaded(Some(entry)) if !self.0.try_take(entry.value.len()) => {
+                Previous::OnDemand
+            }
             previous => previous,
         }
     }
 }
 
-/// The lengths of records at `base` that scans have met, so that removals need not look them up
-/// again: those of one deletion. One call may apply a thousand commands that only compare keys, and
-/// all of these would take gigabytes.
+/// The lengths of records at `base` that scans have seen, so that deletions need not look them up
+/// again. It holds at most the keys of one deletion: one call may apply a thousand commands that
+/// only compare keys, and all of these would take gigabytes.
 #[derive(Default)]
 struct Lengths(KeyMap<usize>);
 
@@ -163,9 +177,9 @@ impl Lengths {
     }
 }
 
-/// The place of a write among the others.
+/// The metadata of a write.
 #[derive(Clone, Copy)]
-struct Order {
+struct WriteInfo {
     ordinal: u32,
     /// Whether it was imported, and so has no event.
     is_imported: bool,
@@ -243,14 +257,14 @@ pub(crate) struct Working<'a> {
     pub revision: Revision,
     /// Range time of the entry being applied.
     pub clock_ms: u64,
-    /// The span of the range; records outside it are foreign.
+    /// The key hashes that the range owns; records outside are foreign.
     pub span: Span,
-    /// The loose attachments and transactions.
+    /// The leases and transactions that a split could break.
     pub loose: Loose,
     /// The expiry index has no live entries before these times, except foreign ones.
-    pub floors: Floors,
+    pub floors: ExpiryFloors,
     /// An interval known to be empty, which scans skip.
-    pub swept: Swept,
+    pub swept: EmptyInterval,
     /// The earliest entry that this call put into the expiry index, even if it was rolled back.
     pub earliest_due_ms: u64,
     /// As `earliest_due_ms`, for leases, locks and sessions only.
@@ -272,7 +286,7 @@ pub(crate) struct Working<'a> {
     /// The changes of keys. They end up as the events of the call, without being moved.
     writes: Vec<Event>,
     /// One for each of `writes`.
-    orders: SmallVec<[Order; 1]>,
+    infos: SmallVec<[WriteInfo; 1]>,
     /// The last write of each key, apart from runs.
     latest: KeyMap<usize>,
     runs: Vec<Run>,
@@ -281,8 +295,8 @@ pub(crate) struct Working<'a> {
     /// Intervals of internal families whose stored records are deleted.
     cleared: Vec<Interval>,
     undo: Option<Vec<Undo>>,
-    /// The entry that was completed last: many items may need the same long value, and each needs
-    /// it more than once.
+    /// The last entry whose value was loaded on demand. Many items may need the same long value,
+    /// and each needs it more than once.
     completed: RefCell<Option<Entry>>,
     /// `None` if live data is not counted.
     scanned: Option<RefCell<Lengths>>,
@@ -291,14 +305,14 @@ pub(crate) struct Working<'a> {
 }
 
 impl<'a> Working<'a> {
-    /// Returns the state at `base`, with the prefetched records `known` (revision 1 if nothing was
-    /// ever applied). `counts` says whether [`Working::live_change`] will be asked for.
+    /// Returns the state at `base` (revision 1 if nothing was ever applied), with the prefetched
+    /// records `known`. `counts` is whether [`Working::count_changes`] has to count live data.
     pub fn new(
         engine: &'a Engine,
         base: ReadPoint,
-        known: Known,
-        floors: Floors,
-        swept: Swept,
+        known: Prefetched,
+        floors: ExpiryFloors,
+        swept: EmptyInterval,
         counts: bool,
     ) -> Self {
         // Most keys are prefetched because they are written.
@@ -324,7 +338,7 @@ impl<'a> Working<'a> {
             held_in_events: ValueBudget::default(),
             records: known.records,
             writes: Vec::with_capacity(keys),
-            orders: SmallVec::with_capacity(keys),
+            infos: SmallVec::with_capacity(keys),
             latest,
             runs: Vec::new(),
             sorted: RefCell::default(),
@@ -347,7 +361,7 @@ impl<'a> Working<'a> {
     fn write_upto(&self, key: &Bytes, revision: Revision) -> Option<&Event> {
         let mut own = self.latest.get(key).copied();
         while let Some(later) = own.filter(|at| self.writes[*at].entry.revision > revision) {
-            own = self.orders[later].before;
+            own = self.infos[later].before;
         }
         let run = self.runs.iter().rfind(|run| run.revision <= revision && run.keys.contains(key));
         self.writes.get(own.max(run.map(|run| run.at))?)
@@ -360,7 +374,7 @@ impl<'a> Working<'a> {
 
     /// Returns the newest versions of those of `keys` that exist, in the order of `keys`, for their
     /// removal: values may be missing, and entries with long ones unread ([`Entry::is_unread`]).
-    pub fn doomed(&self, keys: &[Bytes]) -> Result<Vec<Entry>> {
+    pub fn entries_to_delete(&self, keys: &[Bytes]) -> Result<Vec<Entry>> {
         let is_unknown =
             |key: &&Bytes| !self.latest.contains_key(key) && !self.fetched.contains_key(key);
         let unknown = keys.iter().filter(is_unknown).cloned().collect();
@@ -394,14 +408,14 @@ impl<'a> Working<'a> {
 
     /// Returns the entry of a version from [`Working::newest`], with its value.
     pub fn complete(&self, version: &Version) -> Result<Entry> {
-        if version.is_whole {
+        if version.has_value {
             return Ok(version.entry.clone());
         }
         // A version written by this call is whole, so this one is stored in the engine.
         let Entry { key, revision, .. } = &version.entry;
         let mut completed = self.completed.borrow_mut();
-        let is_asked = |entry: &&Entry| entry.revision == *revision && entry.key == *key;
-        if let Some(entry) = completed.as_ref().filter(is_asked) {
+        let is_requested = |entry: &&Entry| entry.revision == *revision && entry.key == *key;
+        if let Some(entry) = completed.as_ref().filter(is_requested) {
             return Ok(entry.clone());
         }
         let record = self.engine.get(Family::Data, key, self.base)?;
@@ -442,7 +456,7 @@ impl<'a> Working<'a> {
         merge(stored, overlay, |key, value| {
             if matches!(value, Merged::Stored(_)) && runs.iter().any(|run| run.keys.contains(&key))
             {
-                return Ok(Visit::On);
+                return Ok(Visit::Continue);
             }
             visit(match value {
                 Merged::Stored(record) => {
@@ -483,23 +497,23 @@ impl<'a> Working<'a> {
     /// state.
     pub fn limit_scans(&mut self, records_max: Option<usize>) {
         self.scan_limit = records_max.map(|records_max| -> IsWanted {
-            let left = Room::new(records_max);
-            Arc::new(move || left.takes(Scan::RECORDS_UNASKED_MAX))
+            let left = ByteBudget::new(records_max);
+            Arc::new(move || left.try_take(Scan::RECORDS_UNASKED_MAX))
         });
     }
 
     /// Whether `key`, which does not exist, was deleted at or after `revision`. Deletions before
-    /// this call are examined only with `asks_engine`; `revision` must not be compacted then.
+    /// this call are examined only with `checks_engine`; `revision` must not be compacted then.
     pub fn is_deleted_since(
         &self,
         key: &Bytes,
         revision: Revision,
-        asks_engine: bool,
+        checks_engine: bool,
     ) -> Result<bool> {
         if let Some(write) = self.last_write(key) {
             return Ok(write.entry.revision >= revision);
         }
-        if !asks_engine || revision > self.base.revision {
+        if !checks_engine || revision > self.base.revision {
             return Ok(false);
         }
         let newest = self.engine.versions(key, self.base, 1, 1)?;
@@ -530,8 +544,8 @@ impl<'a> Working<'a> {
     /// versions of its key. `existed` is whether [`Working::newest`] finds the key.
     pub fn import(&mut self, kind: EventKind, entry: Entry, ordinal: u32, existed: bool) {
         self.revision = self.revision.max(entry.revision);
-        let order = Order { ordinal, is_imported: true, existed, before: None };
-        self.push(Event { kind, entry, previous: Previous::OnDemand, run: None }, order);
+        let info = WriteInfo { ordinal, is_imported: true, existed, before: None };
+        self.push(Event { kind, entry, previous: Previous::OnDemand, run: None }, info);
     }
 
     /// Records one change of a key under `entry.revision`. A removal needs only the key and
@@ -546,8 +560,8 @@ impl<'a> Working<'a> {
     ) {
         assert!(entry.revision > self.base.revision, "a change is newer than what is applied");
         let previous = self.held_in_events.previous(previous);
-        let order = Order { ordinal, is_imported: false, existed, before: None };
-        self.push(Event { kind, entry, previous, run: None }, order);
+        let info = WriteInfo { ordinal, is_imported: false, existed, before: None };
+        self.push(Event { kind, entry, previous, run: None }, info);
     }
 
     /// Records the deletion of existing keys, and of the attachments that `removed` names. Their
@@ -563,17 +577,17 @@ impl<'a> Working<'a> {
         let Some(write) = Event::of_run(keys.clone(), revision) else { return };
         self.runs.push(Run { at: self.writes.len(), revision, keys, removed });
         self.writes.push(write);
-        self.orders.push(Order { ordinal, is_imported: false, existed: true, before: None });
+        self.infos.push(WriteInfo { ordinal, is_imported: false, existed: true, before: None });
     }
 
     #[inline]
-    fn push(&mut self, write: Event, order: Order) {
+    fn push(&mut self, write: Event, info: WriteInfo) {
         if write.kind == EventKind::Put {
             self.swept.fill(&write.entry.key);
         }
         let before = self.latest.insert(write.entry.key.clone(), self.writes.len());
         self.writes.push(write);
-        self.orders.push(Order { before, ..order });
+        self.infos.push(WriteInfo { before, ..info });
     }
 
     /// Adds the changes of this call within the span to `tally`, if they are counted. Reads the
@@ -584,8 +598,8 @@ impl<'a> Working<'a> {
         for (key, removed) in self.removed_by_runs().filter(|(_, old)| old.record_bytes > 0) {
             tally.add(self.span, &key, Sum::removed(&key, removed.record_bytes));
         }
-        for (at, (write, order)) in self.writes.iter().zip(&self.orders).enumerate() {
-            if order.before.is_some() || write.run.is_some() {
+        for (at, (write, info)) in self.writes.iter().zip(&self.infos).enumerate() {
+            if info.before.is_some() || write.run.is_some() {
                 continue;
             }
             let key = &write.entry.key;
@@ -638,7 +652,7 @@ impl<'a> Working<'a> {
 
     /// Returns the record of `key` in an internal family.
     pub fn record<M: Message + Default>(&self, family: Family, key: &Bytes) -> Result<Option<M>> {
-        self.raw(family, key)?.map(|value| unseal(family_name(family), value)).transpose()
+        self.raw(family, key)?.map(|value| decode_record(family_name(family), value)).transpose()
     }
 
     fn raw(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>> {
@@ -700,7 +714,7 @@ impl<'a> Working<'a> {
         if limit > 0 {
             self.visit_records(family, interval, |key, value| {
                 all.push((key, value));
-                Ok(if all.len() < limit { Visit::On } else { Visit::Stop })
+                Ok(if all.len() < limit { Visit::Continue } else { Visit::Stop })
             })?;
         }
         Ok(all)
@@ -730,7 +744,7 @@ impl<'a> Working<'a> {
             let is_visited = is_owned(self.span, family, &key)
                 || family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED);
             match found {
-                _ if !is_visited => Ok(Visit::On),
+                _ if !is_visited => Ok(Visit::Continue),
                 Merged::Stored(record) => visit(key, record.value),
                 Merged::Overlaid(value) => visit(key, value),
             }
@@ -739,27 +753,35 @@ impl<'a> Working<'a> {
 
     /// Returns at most `limit` entries of a class of the expiry index that are due before `to_ms`,
     /// in order, each with the lease its key is attached to.
-    pub fn due(&self, class: Class, to_ms: u64, limit: usize) -> Result<Vec<(Due, LeaseId)>> {
+    pub fn due(
+        &self,
+        class: ExpiryClass,
+        to_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(ExpiryEntry, LeaseId)>> {
         let interval = class.interval(self.floors.of(class), to_ms);
         let records = self.records(Family::Expiry, interval, limit)?;
-        records.iter().map(|(key, value)| Ok((Due::from_key(key)?, Due::lease(value)?))).collect()
+        records
+            .iter()
+            .map(|(key, value)| Ok((ExpiryEntry::from_key(key)?, ExpiryEntry::lease(value)?)))
+            .collect()
     }
 
     /// Adds `due` to the expiry index; `lease` is the one its key is attached to.
-    pub fn index(&mut self, due: &Due, lease: LeaseId) {
+    pub fn index(&mut self, due: &ExpiryEntry, lease: LeaseId) {
         let class = due.class();
         self.floors.set(class, self.floors.of(class).min(due.at_ms));
         self.earliest_due_ms = self.earliest_due_ms.min(due.at_ms);
-        if class == Class::Urgent {
+        if class == ExpiryClass::Urgent {
             self.earliest_urgent_ms = self.earliest_urgent_ms.min(due.at_ms);
         }
-        self.set(Family::Expiry, due.key(), Some(Due::value(lease)));
+        self.set(Family::Expiry, due.key(), Some(ExpiryEntry::value(lease)));
     }
 
     /// Removes `due` from the expiry index.
-    pub fn unindex(&mut self, due: &Due) {
+    pub fn unindex(&mut self, due: &ExpiryEntry) {
         self.unindexed += 1;
-        self.has_unindexed_keys |= due.class() == Class::Keys;
+        self.has_unindexed_keys |= due.class() == ExpiryClass::Keys;
         self.set(Family::Expiry, due.key(), None);
     }
 
@@ -782,14 +804,14 @@ impl<'a> Working<'a> {
         self.revision = savepoint.revision;
         self.loose = savepoint.loose;
         // Removed keys are visible again.
-        self.swept = Swept::default();
+        self.swept = EmptyInterval::default();
         self.cleared.truncate(savepoint.cleared);
         self.runs.retain(|run| run.at < savepoint.writes);
         let sorted = self.sorted.get_mut();
         sorted.writes = sorted.writes.min(savepoint.writes);
         while self.writes.len() > savepoint.writes {
-            let Some((write, order)) = self.writes.pop().zip(self.orders.pop()) else { break };
-            match order.before {
+            let Some((write, info)) = self.writes.pop().zip(self.infos.pop()) else { break };
+            match info.before {
                 _ if write.run.is_some() => None,
                 Some(before) => self.latest.insert(write.entry.key, before),
                 None => self.latest.remove(&write.entry.key),
@@ -811,7 +833,7 @@ impl<'a> Working<'a> {
         let of_runs: usize = removed.map(|old| 1 + usize::from(old.lease.0 != 0)).sum();
         let mut batch = Batch::with_capacity(self.writes.len() + of_runs + self.internal.len());
         self.arena.reserve(self.writes.iter().filter_map(live).map(Entry::record_bytes_max));
-        for (write, &Order { ordinal, existed, .. }) in self.writes.iter().zip(&self.orders) {
+        for (write, &WriteInfo { ordinal, existed, .. }) in self.writes.iter().zip(&self.infos) {
             let Entry { key, revision, .. } = &write.entry;
             if let Some(run) = &write.run {
                 for (key, ordinal) in run.keys().zip(ordinal..) {
@@ -820,7 +842,7 @@ impl<'a> Working<'a> {
                 continue;
             }
             let record = live(write)
-                .map(|live| self.arena.cut(live.record_bytes_max(), |to| live.encode(to)));
+                .map(|live| self.arena.alloc(live.record_bytes_max(), |to| live.encode(to)));
             batch.change(key.clone(), revision.0, ordinal, record, existed);
         }
         // A key may have been attached again since. That record follows, and wins.
@@ -840,9 +862,9 @@ impl<'a> Working<'a> {
                 None => batch.delete(family, key, index, 0),
             }
         }
-        if self.orders.iter().any(|order| order.is_imported) {
-            let mut orders = self.orders.iter();
-            self.writes.retain(|_| orders.next().is_some_and(|order| !order.is_imported));
+        if self.infos.iter().any(|info| info.is_imported) {
+            let mut infos = self.infos.iter();
+            self.writes.retain(|_| infos.next().is_some_and(|info| !info.is_imported));
         }
         (batch, self.writes)
     }
@@ -851,7 +873,7 @@ impl<'a> Working<'a> {
 /// Whether to continue a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visit {
-    On,
+    Continue,
     Stop,
 }
 

@@ -1,39 +1,42 @@
-//! Alarms of an etcd keyspace, and the operations they forbid.
+//! Applies etcd's alarm requests, and rejects the operations that an active alarm forbids.
+//!
+//! As in etcd, a `NoSpace` alarm blocks writes that add data, and a `Corrupt` alarm blocks all
+//! client operations on keys and leases. Alarms are replicated state, and stay until they are
+//! cleared.
 
 use holdfast_lsm::Family;
 
 use super::{Applier, OrStop};
 use crate::command::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind, Operation};
 use crate::outcome::Alarm;
-use crate::records::{ALARMS, AlarmsRecord, seal};
+use crate::records::{ALARMS, AlarmsRecord, encode_record};
 use crate::{Outcome, Refusal};
 
-/// Maximum number of alarms raised at the same time: there are few members, but clients can name
-/// any number.
+/// Maximum number of active alarms. A cluster has few members, but clients can send any member ID.
 pub(crate) const ALARMS_MAX: usize = 1_024;
 
 impl Applier<'_> {
-    pub(super) fn etcd_alarm(&mut self, asked: &EtcdAlarm) -> OrStop<Outcome> {
+    pub(super) fn etcd_alarm(&mut self, request: &EtcdAlarm) -> OrStop<Outcome> {
         self.configured()?;
         let unknown = |_| Refusal::Malformed { what: "alarm action or type is unknown" };
-        let action = EtcdAlarmAction::try_from(asked.action).map_err(unknown)?;
-        let kind = EtcdAlarmKind::try_from(asked.kind).map_err(unknown)?;
-        let alarm = Alarm { kind, member: asked.member };
-        let place = self.alarms.binary_search(&alarm);
-        let alarms = match (action, place) {
+        let action = EtcdAlarmAction::try_from(request.action).map_err(unknown)?;
+        let kind = EtcdAlarmKind::try_from(request.kind).map_err(unknown)?;
+        let alarm = Alarm { kind, member: request.member };
+        let index = self.alarms.binary_search(&alarm);
+        let alarms = match (action, index) {
             (EtcdAlarmAction::List, _) => self.listed(kind),
             (EtcdAlarmAction::Raise, _) if kind == EtcdAlarmKind::None => Vec::new(),
             (EtcdAlarmAction::Raise, Ok(_)) => vec![alarm],
             (EtcdAlarmAction::Raise, Err(_)) if self.alarms.len() >= ALARMS_MAX => {
                 return Err(Refusal::TooManyAlarms { limit: ALARMS_MAX as u64 }.into());
             }
-            (EtcdAlarmAction::Raise, Err(place)) => {
-                self.alarms.insert(place, alarm);
+            (EtcdAlarmAction::Raise, Err(index)) => {
+                self.alarms.insert(index, alarm);
                 self.store_alarms();
                 vec![alarm]
             }
-            (EtcdAlarmAction::Clear, Ok(place)) => {
-                self.alarms.remove(place);
+            (EtcdAlarmAction::Clear, Ok(index)) => {
+                self.alarms.remove(index);
                 self.store_alarms();
                 vec![alarm]
             }
@@ -50,7 +53,7 @@ impl Applier<'_> {
     fn store_alarms(&mut self) {
         self.alarms_changed = true;
         let record = AlarmsRecord::of(&self.alarms);
-        self.work.set(Family::Meta, ALARMS, Some(seal(&record)));
+        self.work.set(Family::Meta, ALARMS, Some(encode_record(&record)));
     }
 
     /// Refuses operations that a raised alarm forbids.
@@ -107,7 +110,7 @@ fn touches_data(operation: &Operation) -> bool {
     }
 }
 
-/// Whether an operation may store something.
+/// Whether an operation may add data.
 fn stores(operation: &Operation) -> bool {
     match operation {
         Operation::Put(_)

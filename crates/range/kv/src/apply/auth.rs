@@ -1,8 +1,10 @@
-//! Users of an etcd keyspace: operations on them, and checks of commands that a user sent.
+//! Applies changes to the users and roles of an etcd keyspace, and rechecks the authorization of
+//! commands.
 //!
-//! A command was authorized before it was proposed, by the rules of the auth revision it carries.
-//! Apply only checks that those rules are still current. It also checks what only it can know: the
-//! keys that are attached to a lease.
+//! A command is authorized before it is proposed, and carries the *auth revision*, the version of
+//! the permissions that were used. Permissions can change before the command is applied, so apply
+//! checks that this revision is still current. It also checks the permissions for the keys of a
+//! lease, because only apply knows which keys are attached.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,43 +12,45 @@ use std::sync::Arc;
 use holdfast_lsm::Family;
 
 use super::{Applier, OrStop};
-use crate::auth::{AuthAccess, AuthPart, AuthRefusal, leases_of};
+use crate::auth::{AuthAccess, AuthRecordId, AuthRefusal, leases_of};
 use crate::command::{EtcdAuth, EtcdKeys, Operation, User};
 use crate::records::{
     AUTH, Attachment, AuthRecord, AuthRoleRecord, AuthUserRecord, attachment_from_key,
-    attachments_of, auth_role_key, auth_user_key, seal,
+    attachments_of, auth_role_key, auth_user_key, encode_record,
 };
 use crate::{Outcome, Refusal};
 
 impl Applier<'_> {
-    pub(super) fn etcd_auth(&mut self, asked: &EtcdAuth, user: Option<&User>) -> OrStop<Outcome> {
+    pub(super) fn etcd_auth(&mut self, request: &EtcdAuth, user: Option<&User>) -> OrStop<Outcome> {
         self.configured()?;
         let unknown = Refusal::Malformed { what: "auth operation is missing" };
-        let change = asked.change.as_ref().ok_or(unknown)?;
+        let change = request.change.as_ref().ok_or(unknown)?;
         self.auth.may(name_of(user), change).map_err(Refusal::Auth)?;
         if change.only_reads() {
-            return Ok(Outcome::EtcdAuth(self.auth.answer(change).map_err(Refusal::Auth)?));
+            return Ok(Outcome::EtcdAuth(self.auth.response(change).map_err(Refusal::Auth)?));
         }
         let mut touched = BTreeSet::new();
         // Readers use the previous store until this one is published.
         let auth = Arc::make_mut(&mut self.auth);
-        let answer = auth.change(change, &mut touched).map_err(Refusal::Auth)?;
-        for part in touched {
-            self.store_auth(&part);
+        let response = auth.change(change, &mut touched).map_err(Refusal::Auth)?;
+        for record_id in touched {
+            self.store_auth(&record_id);
         }
-        Ok(Outcome::EtcdAuth(answer))
+        Ok(Outcome::EtcdAuth(response))
     }
 
-    pub(super) fn store_auth(&mut self, part: &AuthPart) {
+    pub(super) fn store_auth(&mut self, record_id: &AuthRecordId) {
         self.auth_changed = true;
-        let (key, record) = match part {
-            AuthPart::State => (AUTH, Some(seal(&AuthRecord::of(&self.auth)))),
-            AuthPart::User(name) => {
-                let record = self.auth.user(name).map(|user| seal(&AuthUserRecord::of(user)));
+        let (key, record) = match record_id {
+            AuthRecordId::State => (AUTH, Some(encode_record(&AuthRecord::of(&self.auth)))),
+            AuthRecordId::User(name) => {
+                let record =
+                    self.auth.user(name).map(|user| encode_record(&AuthUserRecord::of(user)));
                 (auth_user_key(name), record)
             }
-            AuthPart::Role(name) => {
-                let record = self.auth.role(name).map(|role| seal(&AuthRoleRecord::of(role)));
+            AuthRecordId::Role(name) => {
+                let record =
+                    self.auth.role(name).map(|role| encode_record(&AuthRoleRecord::of(role)));
                 (auth_role_key(name), record)
             }
         };
@@ -70,8 +74,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Refuses to end a lease, or to attach to it, while it has a key that the user may not write:
-    /// a user that attaches a key must be able to end the lease.
+    /// Refuses to revoke a lease, or to attach a key to it, while it has a key that the user may
+    /// not write. A user that attaches a key must be able to revoke the lease.
     pub(super) fn check_leases(&self, operation: &Operation, user: Option<&User>) -> OrStop<()> {
         if !self.auth.is_enabled() || user.is_none() {
             return Ok(());

@@ -1,4 +1,14 @@
-//! Kept marks, and the suspension, advance and resumption of a range.
+//! Applies the commands of backups and restores to a range (one shard).
+//!
+//! A backup reads a *cut*: one revision of each range, which together form a consistent state. The
+//! command `Mark` returns this range's revision for a cut. It can also store a *kept mark*, which
+//! protects the history from that revision on against compaction, until the mark expires or its
+//! *holder*, a backup schedule, releases it.
+//!
+//! A restore uses four commands. `Suspend` makes the range reject clients, `Import` loads the data,
+//! `Advance` raises the revision to a minimum (the *floor*), and `Resume` admits clients again. All
+//! but `Import` carry an *order*, a fencing number. For example, once the range has seen `Resume`
+//! with order 6, it ignores a delayed `Suspend` with order 5 from a previous coordinator.
 
 use std::sync::Arc;
 
@@ -12,7 +22,7 @@ use crate::command::{
     Advance, KEPT_MARKS_MAX, MARK_KEEP_MS_MAX, Mark, Operation, REVISION_MAX, ReleaseMarks, Resume,
     Suspend,
 };
-use crate::records::{BACKUP, seal};
+use crate::records::{BACKUP, encode_record};
 use crate::working::Visit;
 use crate::{Error, Outcome, Refusal, Result};
 
@@ -61,7 +71,8 @@ impl Applier<'_> {
         let revision = self.work.revision.0;
         let kept = &mut self.backup_mut().kept;
         match kept.iter_mut().find(|kept| is_same(kept)) {
-            // The caller may have received the outcome of either command.
+            // This is a retry. The caller may have received the outcome of either command, so the
+            // older revision stays.
             Some(same) => same.expires_at_ms = same.expires_at_ms.max(expires_at_ms),
             None => {
                 // A copy, which does not keep the log entry in memory.
@@ -69,8 +80,8 @@ impl Applier<'_> {
                 kept.push(KeptMark { holder, cut: mark.cut, revision, expires_at_ms });
             }
         }
-        // Snapshots keep marks for a shorter time than backups, and must not displace theirs.
-        // The last mark is the one that this command acknowledges.
+        // Evict the mark that expires first, so that the short-lived marks of snapshots do not
+        // displace those of backups. Never evict the last mark, which this command acknowledges.
         if kept.len() > KEPT_MARKS_MAX
             && let Some(first) = (0..kept.len() - 1).min_by_key(|at| kept[*at].expires_at_ms)
         {
@@ -114,50 +125,50 @@ impl Applier<'_> {
     }
 
     fn suspend(&mut self, suspend: &Suspend) -> OrStop<Outcome> {
-        if self.obeys(suspend.order) && !self.backup.is_suspended {
+        if self.accept_order(suspend.order) && !self.backup.is_suspended {
             self.backup_mut().is_suspended = true;
             self.ends_watches = true;
         }
-        let is_empty = self.is_answered && self.is_empty()?;
-        Ok(self.filled(is_empty))
+        let is_empty = self.responds && self.is_empty()?;
+        Ok(self.restore_status(is_empty))
     }
 
     fn resume(&mut self, resume: &Resume) -> Outcome {
-        if self.obeys(resume.order) && self.backup.is_suspended {
+        if self.accept_order(resume.order) && self.backup.is_suspended {
             let clock_ms = self.work.clock_ms;
             let backup = self.backup_mut();
             backup.is_suspended = false;
             backup.cursor = Bytes::new();
             backup.has_imported_users = false;
             backup.resumed_at_ms = clock_ms;
-            // Anything may have become due meanwhile, so the leader has to look.
+            // Anything may have expired during the suspension, so make the leader check.
             self.work.earliest_due_ms = self.work.earliest_due_ms.min(clock_ms);
             self.work.earliest_urgent_ms = self.work.earliest_urgent_ms.min(clock_ms);
         }
-        self.filled(false)
+        self.restore_status(false)
     }
 
     fn advance(&mut self, advance: &Advance) -> OrStop<Outcome> {
         if advance.floor > REVISION_MAX {
             return Err(Refusal::Malformed { what: "revision floor exceeds 2^62" }.into());
         }
-        if !self.obeys(advance.order) {
-            return Ok(self.filled(false));
+        if !self.accept_order(advance.order) {
+            return Ok(self.restore_status(false));
         }
         if advance.outdates_leases && advance.floor > self.backup.stale_below {
             self.backup_mut().stale_below = advance.floor;
         }
         let floor = Revision(advance.floor);
         let is_new = floor > self.compacted;
-        // A repetition must not drop the marks that were made since the first one.
+        // A retry must not drop the marks that were made since the first attempt.
         self.drop_marks(|kept| is_new || kept.revision < floor.0);
         if is_new {
-            // A keyspace that is being created has no past. A recovery gives no order, and all
+            // A keyspace that is being created has no history. A recovery sends order 0, and all
             // other advances are for suspended ranges.
             let is_creation = self.work.revision == Revision(1)
                 && advance.order != 0
                 && !self.backup.is_suspended;
-            self.has_undated_past |= !is_creation;
+            self.has_undated_history |= !is_creation;
             let has_no_deletions = self.backup.has_no_deletions(self.work.revision);
             self.work.revision = self.work.revision.max(floor);
             if has_no_deletions {
@@ -166,18 +177,19 @@ impl Applier<'_> {
             self.compact_to(floor);
             self.ends_watches = true;
         }
-        Ok(self.filled(false))
+        Ok(self.restore_status(false))
     }
 
-    /// Stores the order of a command; returns false if the command is outdated.
-    pub(super) fn obeys(&mut self, order: u64) -> bool {
+    /// Stores the fencing number of a command. Returns false if the command is outdated.
+    pub(super) fn accept_order(&mut self, order: u64) -> bool {
         if order > self.backup.order {
             self.backup_mut().order = order;
         }
         order == 0 || order == self.backup.order
     }
 
-    pub(super) fn filled(&self, is_empty: bool) -> Outcome {
+    /// Returns the state that every command of a restore reports.
+    pub(super) fn restore_status(&self, is_empty: bool) -> Outcome {
         Outcome::Filled {
             suspended: self.backup.is_suspended,
             cursor: self.backup.cursor.clone(),
@@ -214,7 +226,7 @@ impl Applier<'_> {
         let mut is_found = false;
         self.work.scan(&Bytes::new(), &Bytes::new(), self.work.revision, |entry| {
             is_found = !entry.is_expired(self.work.clock_ms) && self.owns(&entry.key);
-            Ok(if is_found { Visit::Stop } else { Visit::On })
+            Ok(if is_found { Visit::Stop } else { Visit::Continue })
         })?;
         Ok(is_found)
     }
@@ -227,7 +239,7 @@ impl Applier<'_> {
     /// Stores the state if it has changed.
     pub(super) fn store_backup(&mut self) {
         if self.backup_changed {
-            self.work.set(Family::Meta, BACKUP, Some(seal(&**self.backup)));
+            self.work.set(Family::Meta, BACKUP, Some(encode_record(&**self.backup)));
         }
     }
 }

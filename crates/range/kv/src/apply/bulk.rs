@@ -1,7 +1,9 @@
-//! The deletion of an interval by a bulk transaction.
+//! Deletes an interval of keys for a *bulk* transaction: an etcd transaction that may exceed the
+//! default limit on deleted keys.
 //!
-//! It has the same effect as deleting each key, but records one [run](crate::KeyRun), and changes
-//! each lease once.
+//! The effect is the same as deleting each key, but it takes less memory. The keys are recorded as
+//! one packed list (a [run](crate::KeyRun)) instead of one event each, and each lease is updated
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +11,23 @@ use bytes::Bytes;
 use holdfast_model::LeaseId;
 
 use super::OrStop;
-use super::transaction::Live;
+use super::transaction::LiveState;
 use crate::Entry;
 use crate::key_run::RunBuilder;
 use crate::records::Attachment;
 use crate::working::Removed;
 
-/// The parts of the entries of an interval that their deletion needs.
+/// The keys to delete, with the metadata that their deletion needs.
 #[derive(Default)]
-pub(crate) struct Doomed {
+pub(crate) struct BulkDeletion {
     keys: RunBuilder,
     /// One for each key.
     versions: Vec<Removed>,
-    /// The expiry times of those that have one, by position.
+    /// The expiry times of the keys that have a TTL, by their index in `keys`.
     expiries: BTreeMap<usize, u64>,
 }
 
-impl Doomed {
+impl BulkDeletion {
     /// Adds an entry that was read with its value.
     pub fn push(&mut self, entry: &Entry) {
         if entry.expires_at_ms != 0 {
@@ -37,10 +39,11 @@ impl Doomed {
     }
 }
 
-impl Live<'_, '_> {
-    /// Deletes all visible keys from `start` to the last doomed one, and returns their number.
-    pub(super) fn delete_run(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64> {
-        let Doomed { keys, mut versions, expiries } = doomed;
+impl LiveState<'_, '_> {
+    /// Deletes the collected keys, which are all visible keys from `start` to the last of them.
+    /// Returns their number.
+    pub(super) fn delete_run(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64> {
+        let BulkDeletion { keys, mut versions, expiries } = to_delete;
         let run = keys.finish();
         let Some(last) = run.keys().next_back() else { return Ok(0) };
         let first_ordinal = self.ordinal;

@@ -1,11 +1,33 @@
-//! The two-phase commit of transactions across ranges, at a part and at the home.
+//! Applies the two-phase commit of transactions whose keys are in several ranges (shards).
+//!
+//! * The *home* is the range of the first key. Its leader coordinates the commit.
+//! * A *share* is the compares and steps that concern one range.
+//! * A *part* is a share that a range other than the home stores until it learns the decision.
+//! * A *claim* is the lock that a part holds on a key, an interval or a lease.
+//! * An *attempt* is one run of the protocol, with a random ID and the coordinator's Raft term.
+//! * A *trial* is a dry run of one branch, which reports its errors and its use of limits.
+//!
+//! Take `if alice = 100 and bob = 50 then put alice 90, put bob 60`, with `alice` in range 1 (the
+//! home) and `bob` in range 2:
+//!
+//! 1. Range 2 applies `Prepare`. It evaluates its compare, tries both branches and rolls them back,
+//!    claims `bob`, stores the part, and returns its *vote*.
+//! 2. Range 1 applies `Decide` with that vote. All compares hold, so it writes `alice` and stores
+//!    the *decision*. The transaction is now committed.
+//! 3. Range 2 applies `Finish`, which writes `bob` and releases the claim.
+//! 4. Range 1 applies `Forget`, which deletes the decision.
+//!
+//! If the coordinator dies after step 1, range 2 has the home apply `Resolve`. That finds no
+//! decision, so the part aborts. `Replay` rebuilds the results of a finished part for a retry.
 //!
 //! Invariants:
-//! * `Finish` gets the results that `Prepare` tried. Claims keep other operations away, nothing
-//!   that a part has read expires, and `Finish` runs at the range time of `Prepare`.
+//! * `Finish` gets the same results as the trial in `Prepare`. Claims block other operations,
+//!   nothing that a part has read expires, and `Finish` runs at the range time (the replicated
+//!   clock) of `Prepare`.
 //! * A decision is stored only by an entry of its attempt's term. Once that attempt has stopped
 //!   running, a missing decision is therefore final.
-//! * A key whose entry has left the expiry index is removed when its claim ends.
+//! * A key whose TTL passed while it was claimed is no longer in the expiry index, and is deleted
+//!   when its claim is released.
 
 use std::sync::Arc;
 
@@ -18,7 +40,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::data::lease_of;
 use super::session::refusal;
-use super::transaction::{Live, Phase, RESULT_TOO_LARGE, TOO_MANY_KEYS, TxnState, Walk};
+use super::transaction::{Evaluator, LiveState, Phase, RESULT_TOO_LARGE, TOO_MANY_KEYS, TxnState};
 use super::{Applier, OrStop, Stop};
 use crate::audit::{self, Step};
 use crate::claims::KeyClaim;
@@ -27,7 +49,7 @@ use crate::command::{
     TRANSACTIONS_APPLY_VERSION, Trial, Txn, TxnOperation, Vote,
 };
 use crate::hash::{field, word};
-use crate::records::{DECISION, PART, attempt_key, seal, unseal};
+use crate::records::{DECISION, PART, attempt_key, decode_record, encode_record};
 use crate::working::Visit;
 use crate::{Across, Claims, Decision, Outcome, Refusal, Result, TxnOutcome, TxnPart, TxnResult};
 
@@ -57,7 +79,7 @@ impl Trial {
 
 impl Applier<'_> {
     /// Whether the range takes part in transactions across ranges.
-    pub(super) fn transacts_across(&self) -> bool {
+    pub(super) fn allows_cross_range(&self) -> bool {
         self.sessions.apply_version >= TRANSACTIONS_APPLY_VERSION
     }
 
@@ -94,21 +116,23 @@ impl Applier<'_> {
         if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
             return Err(refusal.into());
         }
-        let holds = Walk::of_share(&mut Live::new(self)).compares(&share.txn)?;
+        let holds = Evaluator::of_share(&mut LiveState::new(self)).compares(&share.txn)?;
         let (failure, on_failure) = self.try_branch(&share, false, &mut claims)?;
         let (success, on_success) = self.try_branch(&share, true, &mut claims)?;
         share.txn.compares.clear();
         let (clock_ms, tried) = (self.work.clock_ms, vec![on_failure, on_success]);
         let part = TxnPart { attempt, home, clock_ms, share, claims, tried };
         self.check_part(&part)?;
-        // `Replay` relies on it: the next version of a written key is the transaction's own.
-        Live::new(self).clear(&part.share.txn.success)?;
-        Live::new(self).clear(&part.share.txn.failure)?;
-        let (record, base) = (seal(&part), self.span_point());
+        // Delete expired versions now. `Replay` relies on the next version of a written key being
+        // the transaction's own.
+        LiveState::new(self).clear(&part.share.txn.success)?;
+        LiveState::new(self).clear(&part.share.txn.failure)?;
+        let (record, base) = (encode_record(&part), self.span_point());
         let transactions = self.transactions.to_mut();
         transactions.note_base(base);
         // A copy, which does not keep the log entry in memory.
-        Arc::make_mut(&mut transactions.parts).insert(&Arc::new(unseal("meta", record.clone())?));
+        Arc::make_mut(&mut transactions.parts)
+            .insert(&Arc::new(decode_record("meta", record.clone())?));
         self.work.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
         self.commits.has_new_parts = true;
         self.report(attempt.id, || Step::Prepared);
@@ -120,7 +144,7 @@ impl Applier<'_> {
         if self.reach_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
         }
-        if !self.transacts_across() {
+        if !self.allows_cross_range() {
             return Err(Refusal::NotReady.into());
         }
         crate::validate::share_shape(share).map_err(|what| Refusal::Malformed { what }.into())
@@ -153,14 +177,14 @@ impl Applier<'_> {
         succeeded: bool,
         claims: &mut Claims,
     ) -> Result<(Trial, u64)> {
-        // A rollback forgets it, which would slow down a deletion of many keys elsewhere.
+        // A rollback clears this hint, which would slow down a deletion of many keys elsewhere.
         let swept = self.work.swept.clone();
         let savepoint = self.work.savepoint();
-        let mut live = Live { phase: Phase::Trying(claims), ..Live::new(self) };
-        let ran = Walk::of_share(&mut live).branch(share, succeeded);
+        let mut live = LiveState { phase: Phase::Trying(claims), ..LiveState::new(self) };
+        let outcome = Evaluator::of_share(&mut live).branch(share, succeeded);
         self.work.roll_back(savepoint);
         self.work.swept = swept;
-        ran.map(|(results, trial)| (trial, hash_of(&results)))
+        outcome.map(|(results, trial)| (trial, hash_of(&results)))
     }
 
     /// Refuses a part that cannot be stored now.
@@ -178,7 +202,7 @@ impl Applier<'_> {
                 return Err(Refusal::Claimed { by: 0, gives_way: true }.into());
             }
         }
-        if parts.has_room_for(part) { Ok(()) } else { Err(Refusal::TooManyParts.into()) }
+        if parts.has_capacity_for(part) { Ok(()) } else { Err(Refusal::TooManyParts.into()) }
     }
 
     #[inline(never)]
@@ -190,9 +214,9 @@ impl Applier<'_> {
         }
         self.check_guard(&share.txn)?;
         let succeeded = votes.iter().all(|vote| vote.holds)
-            && Walk::of_share(&mut Live::new(self)).compares(&share.txn)?;
-        let ran = self.run_share(share, succeeded, Phase::Running, votes)?;
-        let revision = ran.revision.0 - u64::from(ran.changed);
+            && Evaluator::of_share(&mut LiveState::new(self)).compares(&share.txn)?;
+        let outcome = self.run_share(share, succeeded, Phase::Running, votes)?;
+        let revision = outcome.revision.0 - u64::from(outcome.changed);
         let base = SpanPoint { revision, ..self.span_point() };
         let parts = votes.iter().map(|vote| vote.base.span_start).collect();
         let decision = Decision { attempt: attempt.id, succeeded, parts, clock_ms: base.clock_ms };
@@ -201,13 +225,17 @@ impl Applier<'_> {
             parts: decision.parts.clone(),
             session: self.deciding_request,
         });
-        self.work.set(Family::Meta, attempt_key(DECISION, attempt.id), Some(seal(&decision)));
+        self.work.set(
+            Family::Meta,
+            attempt_key(DECISION, attempt.id),
+            Some(encode_record(&decision)),
+        );
         let transactions = self.transactions.to_mut();
         transactions.note_base(base);
         Arc::make_mut(&mut transactions.decisions).insert(attempt.id, Arc::new(decision));
         self.commits.has_new_decisions = true;
         let bases = [base].into_iter().chain(votes.iter().map(|vote| vote.base)).collect();
-        Ok(self.share_outcome(ran, Across { bases, ..Across::default() }))
+        Ok(self.share_outcome(outcome, Across { bases, ..Across::default() }))
     }
 
     /// Runs a branch in one revision, unless it is refused together with the trials of `votes`.
@@ -219,8 +247,8 @@ impl Applier<'_> {
         votes: &[Vote],
     ) -> OrStop<TxnOutcome> {
         let savepoint = self.work.savepoint();
-        let mut live = Live { phase, ..Live::new(self) };
-        let (results, mut trial) = Walk::of_share(&mut live).branch(share, succeeded)?;
+        let mut live = LiveState { phase, ..LiveState::new(self) };
+        let (results, mut trial) = Evaluator::of_share(&mut live).branch(share, succeeded)?;
         let changed = live.ordinal > 0;
         trial.steps.extend(votes.iter().flat_map(|vote| &vote.trial(succeeded).steps));
         trial.steps.sort_by_key(|tried| tried.step);
@@ -235,15 +263,16 @@ impl Applier<'_> {
 
     #[inline(never)]
     pub(super) fn finish_part(&mut self, finish: &Finish) -> OrStop<Outcome> {
-        self.own_position(finish.position)?;
+        self.check_position_owned(finish.position)?;
         if !self.transactions.parts.contains(finish.attempt) && defect!(MISSING_PART_AWAITED) {
             return Err(Refusal::NotReady.into());
         }
-        let ran = self.end_part(finish.attempt, finish.branch)?;
-        Ok(ran.map_or(Outcome::Noop, |ran| self.share_outcome(ran, Across::default())))
+        let outcome = self.end_part(finish.attempt, finish.branch)?;
+        Ok(outcome.map_or(Outcome::Noop, |outcome| self.share_outcome(outcome, Across::default())))
     }
 
-    /// Aborts all parts. After a change of the span, some of their keys may be foreign.
+    /// Aborts all parts. After a change of the span, some of their keys may belong to another
+    /// range.
     pub(super) fn abort_parts(&mut self) -> Result<()> {
         let parts = self.transactions.parts.clone();
         parts.iter().try_for_each(|part| self.end_part(part.attempt.id, None).map(drop))
@@ -256,31 +285,31 @@ impl Applier<'_> {
         self.work.set(Family::Meta, attempt_key(PART, attempt), None);
         self.commits.has_ended_parts = true;
         self.report(attempt, || Step::Finished(branch));
-        let ran = branch.map(|succeeded| self.run_part(&part, succeeded)).transpose()?;
+        let outcome = branch.map(|succeeded| self.run_part(&part, succeeded)).transpose()?;
         self.remove_overdue(&part)?;
-        Ok(ran)
+        Ok(outcome)
     }
 
     fn run_part(&mut self, part: &TxnPart, succeeded: bool) -> Result<TxnOutcome> {
         let now_ms = std::mem::replace(&mut self.work.clock_ms, part.clock_ms);
         let share = with_later_ttls(&part.share, now_ms.saturating_sub(part.clock_ms));
-        let ran = self.run_share(&share, succeeded, Phase::Finishing, &[]);
+        let outcome = self.run_share(&share, succeeded, Phase::Finishing, &[]);
         self.work.clock_ms = now_ms;
-        let ran = match ran {
-            Ok(ran) => ran,
+        let outcome = match outcome {
+            Ok(outcome) => outcome,
             Err(Stop::Refused(_)) => self.without_results(succeeded),
             Err(Stop::Failed(error)) => return Err(error),
         };
         // In production, a failure would stop every replica at this entry, also after a restart.
         if cfg!(debug_assertions) || audit::is_collecting() {
-            let hash = Some(hash_of(&ran.results)).filter(|_| !ran.results_lost);
+            let hash = Some(hash_of(&outcome.results)).filter(|_| !outcome.results_lost);
             let tried = part.tried.get(usize::from(succeeded)).copied();
             assert_eq!(hash, tried, "Finish gets the results that Prepare tried");
         }
-        Ok(ran)
+        Ok(outcome)
     }
 
-    /// Removes the keys that have expired while `part` preserved them.
+    /// Deletes the keys whose TTL passed while `part` kept them from expiring.
     fn remove_overdue(&mut self, part: &TxnPart) -> Result<()> {
         let overdue = part.clock_ms.saturating_add(1)..=self.work.clock_ms;
         let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms);
@@ -289,16 +318,17 @@ impl Applier<'_> {
         for claim in part.claims.intervals.iter().filter(is_due) {
             self.work.scan(&claim.start, &claim.end, self.work.revision, |entry| {
                 keys.extend(overdue.contains(&entry.expires_at_ms).then_some(entry.key));
-                Ok(Visit::On)
+                Ok(Visit::Continue)
             })?;
         }
         keys.retain(|key| self.owns(key));
-        keys.iter().try_for_each(|key| self.find(key).and_then(|found| self.bury(found.hidden)))
+        keys.iter()
+            .try_for_each(|key| self.find(key).and_then(|found| self.remove_expired(found.expired)))
     }
 
     pub(super) fn resolve(&self, resolve: &Resolve) -> OrStop<Outcome> {
         if !defect!(RESOLVED_BY_PARENT) {
-            self.own_position(resolve.home)?;
+            self.check_position_owned(resolve.home)?;
         }
         let branch = self.transactions.decisions.get(&resolve.attempt).map(|it| it.succeeded);
         self.report(resolve.attempt, || Step::Resolved(branch));
@@ -320,22 +350,23 @@ impl Applier<'_> {
     #[inline(never)]
     pub(super) fn replay(&self, replay: &Replay) -> OrStop<Outcome> {
         self.check_share(&replay.share)?;
-        let ran = self.rerun_share(&replay.share, replay.succeeded, replay.base)?;
-        let ran = ran.unwrap_or_else(|| self.without_results(replay.succeeded));
-        Ok(self.share_outcome(ran, Across::default()))
+        let outcome = self.rerun_share(&replay.share, replay.succeeded, replay.base)?;
+        let outcome = outcome.unwrap_or_else(|| self.without_results(replay.succeeded));
+        Ok(self.share_outcome(outcome, Across::default()))
     }
 
-    /// Returns the outcome of a `Decide` whose transaction has run before, as `known` and on
-    /// `bases`. The first base is the home's.
-    pub(super) fn decided_again(
+    /// Returns the outcome of a `Decide` that retries a committed transaction. `known` is the
+    /// stored result. `bases` are the states on which the shares ran, the home's first.
+    pub(super) fn replay_decision(
         &self,
         share: &Share,
         known: TxnOutcome,
         bases: Vec<SpanPoint>,
     ) -> Result<Outcome> {
-        let ran = bases.first().map(|base| self.rerun_share(share, known.succeeded, *base));
-        let ran = ran.transpose()?.flatten().unwrap_or(TxnOutcome { results_lost: true, ..known });
-        Ok(self.share_outcome(ran, Across { bases, is_duplicate: true, ..Across::default() }))
+        let outcome = bases.first().map(|base| self.rerun_share(share, known.succeeded, *base));
+        let outcome =
+            outcome.transpose()?.flatten().unwrap_or(TxnOutcome { results_lost: true, ..known });
+        Ok(self.share_outcome(outcome, Across { bases, is_duplicate: true, ..Across::default() }))
     }
 
     fn without_results(&self, succeeded: bool) -> TxnOutcome {
@@ -343,14 +374,17 @@ impl Applier<'_> {
         TxnOutcome { succeeded, revision, results_lost: true, ..TxnOutcome::default() }
     }
 
-    fn share_outcome(&self, ran: TxnOutcome, across: Across) -> Outcome {
-        let point =
-            SpanPoint { revision: ran.revision.0, changed: ran.changed, ..self.span_point() };
+    fn share_outcome(&self, outcome: TxnOutcome, across: Across) -> Outcome {
+        let point = SpanPoint {
+            revision: outcome.revision.0,
+            changed: outcome.changed,
+            ..self.span_point()
+        };
         let across = Across { points: vec![point], ..across };
-        Outcome::Txn(TxnOutcome { across: Some(Box::new(across)), ..ran })
+        Outcome::Txn(TxnOutcome { across: Some(Box::new(across)), ..outcome })
     }
 
-    /// Returns the current point.
+    /// Returns the current read point, with the range and its span.
     pub(super) fn span_point(&self) -> SpanPoint {
         SpanPoint {
             range: self.config.map_or(0, |config| config.range.0),
@@ -363,7 +397,7 @@ impl Applier<'_> {
         }
     }
 
-    fn own_position(&self, position: u64) -> OrStop<()> {
+    fn check_position_owned(&self, position: u64) -> OrStop<()> {
         let is_own = self.configured()?.span.contains(position);
         if is_own { Ok(()) } else { Err(self.wrong_span().into()) }
     }

@@ -1,12 +1,17 @@
-//! The rules for transactions that are confined to one range, before apply behaviour 4.
+//! Legacy rules for transactions, from before apply version 4 allowed them to cross ranges
+//! (shards).
 //!
-//! Until an upgrade is finalized, a replica must apply entries exactly as those of the previous
-//! release do. This module can be deleted once no supported release lacks behaviour 4.
+//! Until an upgrade is finalized, a replica must apply entries exactly as the previous release
+//! does. There, a transaction is *confined* to one range. A keyspace that may split imitates one
+//! with eight fixed ranges, each of which owns an *eighth* of the hash ring. Keys with the same
+//! `{tag}` have the same hash, so no split separates them.
+//!
+//! This module can be deleted once every supported release has apply version 4.
 
 use holdfast_model::{Span, position};
 
 use super::Applier;
-use super::reach::Survey;
+use super::reach::PositionVisitor;
 use crate::command::{Item, RangeRead, SessionTag, Txn, TxnOperation, User, tag_position};
 use crate::loose::eighth;
 use crate::sessions::Verdict;
@@ -59,9 +64,12 @@ impl Applier<'_> {
 
     /// Records that `txn` has run, if a split could separate its keys.
     pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
-        let mut survey = Survey { lacks_keys: eighths.0 == 0, ..Survey::new(Span::ALL) };
-        survey.txn(txn, eighths);
-        if let Some(position) = survey.first.filter(|_| survey.is_loose) {
+        let mut visitor =
+            PositionVisitor { lacks_keys: eighths.0 == 0, ..PositionVisitor::new(Span::ALL) };
+        visitor.txn(txn, eighths);
+        if visitor.is_loose
+            && let Some(position) = visitor.first
+        {
             self.work.loose.mark_transaction(position);
         }
     }
@@ -69,22 +77,22 @@ impl Applier<'_> {
     /// Refuses an item with a key outside the span, and changes nothing.
     ///
     /// The exception is the retry of a transaction that ran before a split divided its keys. No
-    /// range will serve it again, so a refusal would tell its client that it never ran. It gets
-    /// its answer without the results, for which no key has to be read.
+    /// range can run it again, and a refusal would make its client believe that it never ran. It
+    /// gets its stored outcome without the results of its steps, for which no key has to be read.
     pub(super) fn foreign_item(
         &mut self,
         tag: &SessionTag,
         item: &Item,
         user: Option<&User>,
     ) -> Result<Outcome> {
-        if !self.transacts_across()
+        if !self.allows_cross_range()
             && let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
             && self.reach(operation).has_own
             && self.sessions.belongs_to(client, user.map(|user| &user.name))
             && let payload = operation.payload_hash_in(&mut self.work.arena)
-            && let Ok(Verdict::Answered(kept)) = self.sessions.verdict(client, item.seq, payload)
+            && let Ok(Verdict::Duplicate(cached)) = self.sessions.verdict(client, item.seq, payload)
         {
-            return self.answered_again(&kept, operation);
+            return self.replay_result(&cached, operation);
         }
         Ok(Outcome::Refused(self.wrong_span()))
     }

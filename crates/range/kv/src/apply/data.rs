@@ -1,4 +1,11 @@
-//! Put, delete, range delete, increment.
+//! Applies the basic writes: put, delete, range delete and increment.
+//!
+//! Each write that changes something gets the next revision, and keeps two indexes up to date: the
+//! expiry index of keys with a TTL, and the attachments of keys to leases.
+//!
+//! A key whose TTL has passed by range time (the replicated clock) counts as missing, even if it is
+//! still stored. A put to such a key therefore makes two revisions. The first deletes the expired
+//! version, so that watchers see the expiry, and the second creates the key again.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -7,7 +14,7 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::{Applier, OrStop};
 use crate::command::{Condition, Delete, DeleteRange, Increment, Put};
-use crate::records::{Attachment, Due, Subject};
+use crate::records::{Attachment, ExpiryEntry, Subject};
 use crate::working::{Version, Visit};
 use crate::{Entry, EventKind, Mutation, Outcome, Previous, Refusal, Result};
 
@@ -24,16 +31,17 @@ pub(super) struct NewestVersion {
     /// A version that counts as the key's entry.
     pub visible: Option<Version>,
     /// An expired version: the key counts as missing, and is removed before it is written.
-    pub hidden: Option<Version>,
+    pub expired: Option<Version>,
 }
 
-/// Removals of at most this many keys are not remembered in `Swept`: their tombstones are quickly
-/// scanned, and they would displace a longer interval.
-pub(super) const SWEPT_KEYS_MIN: usize = 1_000;
+/// Deletions of at most this many keys are not recorded in `EmptyInterval`, the hint that lets
+/// scans skip an empty interval. Their tombstones are quickly scanned, and they would displace a
+/// longer interval.
+pub(super) const SKIPPED_KEYS_MIN: usize = 1_000;
 
 impl NewestVersion {
     fn lease(&self) -> LeaseId {
-        lease_of(self.visible.as_ref().or(self.hidden.as_ref()))
+        lease_of(self.visible.as_ref().or(self.expired.as_ref()))
     }
 }
 
@@ -44,7 +52,7 @@ pub(super) fn lease_of(version: Option<&Version>) -> LeaseId {
 
 impl Applier<'_> {
     pub(super) fn put(&mut self, put: &Put) -> OrStop<Outcome> {
-        self.own(&put.key)?;
+        self.check_owned(&put.key)?;
         let found = self.find(&put.key)?;
         let old = found.visible.as_ref();
         let holds = self.holds(put.condition.as_ref(), old)?;
@@ -52,23 +60,24 @@ impl Applier<'_> {
             return self.condition_failed(old);
         };
         self.check_attachment(&put.key, LeaseId(put.lease), found.lease())?;
-        let asked = found.visible.as_ref().filter(|_| put.return_previous);
-        let previous = self.returned(asked)?;
-        self.bury(found.hidden)?;
+        let previous = if put.return_previous { self.returned(old)? } else { None };
+        self.remove_expired(found.expired)?;
         let revision = self.next_revision();
         let stored = self.store(stored, found.visible, revision, 0)?;
         Ok(Outcome::Applied(Mutation { previous, ..stored }))
     }
 
     pub(super) fn delete(&mut self, delete: &Delete) -> OrStop<Outcome> {
-        self.own(&delete.key)?;
+        self.check_owned(&delete.key)?;
         let visible = self.find(&delete.key)?.visible;
         if !self.holds(delete.condition.as_ref(), visible.as_ref())? {
             return self.condition_failed(visible.as_ref());
         }
         let mut outcome = Mutation { revision: self.work.revision, ..Mutation::default() };
         if let Some(version) = visible {
-            outcome.previous = self.returned(Some(&version).filter(|_| delete.return_previous))?;
+            if delete.return_previous {
+                outcome.previous = self.returned(Some(&version))?;
+            }
             outcome.revision = self.next_revision();
             outcome.count = 1;
             let entry = version.entry.clone();
@@ -90,7 +99,8 @@ impl Applier<'_> {
                 current.map_or(0, |version| version.entry.revision.0) == *revision
             }
             (Some(Condition::IfValue(_)), None) => false,
-            // Values of other lengths need not be read: a short request may name many long values.
+            // A value of another length need not be read. A short request may compare many long
+            // values.
             (Some(Condition::IfValue(value)), Some(version)) => {
                 version.value_bytes == value.len() && self.work.complete(version)?.value == value
             }
@@ -100,17 +110,19 @@ impl Applier<'_> {
     /// Returns the outcome of an operation whose condition does not hold for `current`.
     pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> OrStop<Outcome> {
         let returned = self.returned(current)?;
-        self.is_current_left_out = returned.is_none() && current.is_some();
+        self.is_current_omitted = returned.is_none() && current.is_some();
         Ok(Outcome::ConditionFailed { current: returned })
     }
 
-    /// Returns the entry of a version for the command's answer; none if the answer has
-    /// no room for it.
+    /// Returns the entry of a version for the command's response; `None` if it would exceed the
+    /// size limit of the response.
     pub(super) fn returned(&mut self, version: Option<&Version>) -> Result<Option<Entry>> {
-        let Some(version) = version.filter(|_| self.answer_bytes_left > 0) else { return Ok(None) };
+        let Some(version) = version.filter(|_| self.response_bytes_left > 0) else {
+            return Ok(None);
+        };
         let entry = self.work.complete(version)?;
-        let left = self.answer_bytes_left.checked_sub(entry.weight());
-        self.answer_bytes_left = left.unwrap_or(0);
+        let left = self.response_bytes_left.checked_sub(entry.weight());
+        self.response_bytes_left = left.unwrap_or(0);
         Ok(left.map(|_| entry))
     }
 
@@ -118,27 +130,29 @@ impl Applier<'_> {
         self.configured()?;
         let revision = self.work.revision;
         let start = self.work.swept.skip(&delete.start);
-        let mut doomed = self.doomed(&start, &delete.end, revision)?;
-        let more = doomed.len() > RANGE_DELETE_KEYS_MAX;
-        doomed.truncate(RANGE_DELETE_KEYS_MAX);
+        let mut to_delete = self.entries_to_delete(&start, &delete.end, revision)?;
+        let more = to_delete.len() > RANGE_DELETE_KEYS_MAX;
+        to_delete.truncate(RANGE_DELETE_KEYS_MAX);
         let mut outcome = Mutation { revision, more, ..Mutation::default() };
-        if !doomed.is_empty() {
+        if !to_delete.is_empty() {
             outcome.revision = self.next_revision();
-            outcome.count = doomed.len() as u64;
-            self.remove_all(&doomed, outcome.revision)?;
+            outcome.count = to_delete.len() as u64;
+            self.remove_all(&to_delete, outcome.revision)?;
         }
-        if let Some(last) = doomed.last().filter(|_| doomed.len() > SWEPT_KEYS_MIN) {
+        if to_delete.len() > SKIPPED_KEYS_MIN
+            && let Some(last) = to_delete.last()
+        {
             self.work.swept.sweep(&delete.start, &last.key);
         }
         Ok(Outcome::Applied(outcome))
     }
 
     pub(super) fn increment(&mut self, increment: &Increment) -> OrStop<Outcome> {
-        self.own(&increment.key)?;
+        self.check_owned(&increment.key)?;
         let found = self.find(&increment.key)?;
         let old = found.visible.as_ref().map(|version| self.work.complete(version)).transpose()?;
         let (number, stored) = self.incremented(increment, old.as_ref())?;
-        self.bury(found.hidden)?;
+        self.remove_expired(found.expired)?;
         let revision = self.next_revision();
         let stored = self.store(stored, found.visible, revision, 0)?;
         Ok(Outcome::Applied(Mutation { number, ..stored }))
@@ -150,17 +164,19 @@ impl Applier<'_> {
         let clock_ms = self.work.clock_ms;
         Ok(match self.work.newest(key)? {
             Some(version) if version.entry.is_expired(clock_ms) => {
-                NewestVersion { visible: None, hidden: Some(version) }
+                NewestVersion { visible: None, expired: Some(version) }
             }
-            visible => NewestVersion { visible, hidden: None },
+            visible => NewestVersion { visible, expired: None },
         })
     }
 
-    /// Returns the version that a put writes over `old`; none if it lacks the expiry to keep.
+    /// Returns the version that a put writes over `old`; `None` if the put is to keep the expiry of
+    /// a key that does not exist.
     pub(super) fn stored_by<'p>(&self, put: &'p Put, old: Option<&Version>) -> Option<Stored<'p>> {
-        let (lease, expires_at_ms) = match put.keeps_expiry {
-            true => old.map(|old| (old.entry.lease, old.entry.expires_at_ms))?,
-            false => (LeaseId(put.lease), self.expiry(put.ttl_ms)),
+        let (lease, expires_at_ms) = if put.keeps_expiry {
+            old.map(|old| (old.entry.lease, old.entry.expires_at_ms))?
+        } else {
+            (LeaseId(put.lease), self.expiry(put.ttl_ms))
         };
         Some(Stored { key: &put.key, value: put.value.clone(), lease, expires_at_ms })
     }
@@ -186,15 +202,15 @@ impl Applier<'_> {
     }
 
     /// Removes an expired key, under a revision of its own.
-    pub(super) fn bury(&mut self, hidden: Option<Version>) -> Result<()> {
-        let Some(version) = hidden else { return Ok(()) };
+    pub(super) fn remove_expired(&mut self, expired: Option<Version>) -> Result<()> {
+        let Some(version) = expired else { return Ok(()) };
         let revision = self.next_revision();
         let entry = version.entry.clone();
         self.remove(&entry, revision, 0, version.into_previous())
     }
 
-    /// Writes a version that replaces `old`. The lease must have been checked, and an expired
-    /// version buried.
+    /// Writes a version that replaces `old`. The caller must have checked the lease, and removed an
+    /// expired version.
     pub(super) fn store(
         &mut self,
         stored: Stored<'_>,
@@ -239,16 +255,16 @@ impl Applier<'_> {
     }
 
     /// Removes many keys under one revision.
-    pub(super) fn remove_all(&mut self, doomed: &[Entry], revision: Revision) -> Result<()> {
-        for (ordinal, entry) in (0..).zip(doomed) {
+    pub(super) fn remove_all(&mut self, to_delete: &[Entry], revision: Revision) -> Result<()> {
+        for (ordinal, entry) in (0..).zip(to_delete) {
             self.remove(entry, revision, ordinal, Previous::OnDemand)?;
         }
         Ok(())
     }
 
-    /// Returns the visible keys of `[start, end)` at `revision`, without values: at most one more
-    /// than may be removed.
-    pub(super) fn doomed(
+    /// Returns the visible keys of `[start, end)` at `revision`, without values. Returns at most
+    /// one key more than a request may delete.
+    pub(super) fn entries_to_delete(
         &self,
         start: &Bytes,
         end: &Bytes,
@@ -256,25 +272,25 @@ impl Applier<'_> {
     ) -> OrStop<Vec<Entry>> {
         let config = self.configured()?;
         let clock_ms = self.work.clock_ms;
-        let mut doomed = Vec::new();
+        let mut to_delete = Vec::new();
         self.work.scan(start, end, revision, |mut entry| {
             if !entry.is_expired(clock_ms) && config.owns(&entry.key) {
                 entry.value = Bytes::new();
-                doomed.push(entry);
+                to_delete.push(entry);
             }
-            Ok(if doomed.len() > RANGE_DELETE_KEYS_MAX { Visit::Stop } else { Visit::On })
+            Ok(if to_delete.len() > RANGE_DELETE_KEYS_MAX { Visit::Stop } else { Visit::Continue })
         })?;
-        Ok(doomed)
+        Ok(to_delete)
     }
 
     /// Updates the expiry index after a change of a key's expiry or lease.
     pub(super) fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
         let ((old_ms, _), (new_ms, lease)) = (old, new);
         if old_ms != 0 && old_ms != new_ms && !defect!(EXPIRY_INDEX_KEPT) {
-            self.work.unindex(&Due::new(old_ms, Subject::Key(key.clone())));
+            self.work.unindex(&ExpiryEntry::new(old_ms, Subject::Key(key.clone())));
         }
         if new_ms != 0 && old != new {
-            self.work.index(&Due::new(new_ms, Subject::Key(key.clone())), lease);
+            self.work.index(&ExpiryEntry::new(new_ms, Subject::Key(key.clone())), lease);
         }
     }
 

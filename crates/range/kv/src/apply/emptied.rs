@@ -1,7 +1,9 @@
-//! The intervals that a bulk transaction has deleted, which its later steps skip.
+//! A set of the key intervals that a transaction has deleted so far, which its later steps skip.
 //!
-//! Deleted keys count against no limit, so each step could read millions of them again. The
-//! intervals depend only on the transaction, not on how entries are batched.
+//! Only *bulk* transactions use it: etcd transactions above the default limits, which can delete
+//! millions of keys. Deleted keys count against no limit, so each later step could otherwise scan
+//! all their tombstones again. The set depends only on the transaction, not on how log entries are
+//! batched, so it is the same on all replicas.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +11,12 @@ use bytes::Bytes;
 
 use crate::reader::successor;
 
-/// The ends of disjoint intervals by their starts. An empty end means no upper bound.
+/// Disjoint intervals, as a map from start to end. An empty end means no upper bound.
 #[derive(Default)]
-pub(super) struct Emptied(BTreeMap<Bytes, Bytes>);
+pub(super) struct DeletedIntervals(BTreeMap<Bytes, Bytes>);
 
-impl Emptied {
-    /// Adds `[start, end)`, and joins it with the intervals that it touches.
+impl DeletedIntervals {
+    /// Adds `[start, end)`, and merges it with the intervals that it touches.
     pub fn insert(&mut self, mut start: Bytes, mut end: Bytes) {
         if !is_before(&start, &end) {
             return;
@@ -36,7 +38,7 @@ impl Emptied {
         self.0.insert(start, end);
     }
 
-    /// Takes out a key that is stored.
+    /// Removes a key that the transaction has written again, which splits its interval.
     pub fn remove(&mut self, key: &Bytes) {
         let Some((start, end)) = self.around(key) else { return };
         self.0.remove(&start);

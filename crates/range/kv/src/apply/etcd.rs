@@ -1,13 +1,23 @@
-//! Transactions with etcd's semantics.
+//! Evaluates transactions with etcd's semantics. The reads and writes of etcd's KV API all become
+//! such transactions.
 //!
-//! The walk has four passes: choose the branches, check their steps, remove expired keys, execute
-//! the steps. The first two see the state before the transaction, so that a refusal comes before
-//! any change. The walk is the same on the live state and on a reader's.
+//! The same code runs for a log entry and for a read-only request; [`EtcdTxnState`] hides the
+//! difference. It makes four passes: choose the branches, check their steps, remove expired keys,
+//! and execute the steps. The first two see the state before the transaction, so they reject it
+//! before anything changes.
 //!
-//! Holdfast's own transactions have another walk (`transaction.rs`), whose nested compares see
-//! earlier steps. Here all compares come first, and one over an interval without keys looks at a
-//! missing key. Ranges may read history, and a put may keep the value or lease of its key: if that
-//! key is missing, nothing is changed. No session retries these transactions.
+//! As in etcd, all writes of a transaction share one revision, and each step reports the newest
+//! revision at that step. At revision 7, the steps `get a, put a, put b, get a` report 7, 8, 8 and
+//! 8, and the last one sees the new value. A transaction without changes makes no revision.
+//!
+//! Native transactions (`transaction.rs`) have different rules. Here:
+//! * All compares, including nested ones, are evaluated before the first step.
+//! * A compare over an interval without keys is evaluated as for a missing key.
+//! * A range read (etcd's `Range` request) may read an old revision.
+//! * A put may keep the value or lease of its key. If the key is missing, nothing changes.
+//! * There are no sessions, so retries are not deduplicated.
+//!
+//! A *bulk* transaction is one that may examine and delete more keys than the default limit.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -16,10 +26,10 @@ use bytes::Bytes;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{LeaseId, Revision};
 
-use super::data::SWEPT_KEYS_MIN;
-use super::emptied::Emptied;
-use super::transaction::{Live, TxnState as _};
-use super::{Applier, Doomed, OrStop, Stop};
+use super::data::SKIPPED_KEYS_MIN;
+use super::emptied::DeletedIntervals;
+use super::transaction::{LiveState, TxnState as _};
+use super::{Applier, BulkDeletion, OrStop, Stop};
 use crate::command::{
     BULK_APPLY_VERSION, Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys,
     EtcdOperation, EtcdOrder, EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
@@ -28,11 +38,11 @@ use crate::reader::successor;
 use crate::working::Visit;
 use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 
-/// Entries of a sorted range that may always be held in memory, even if the limit is lower.
-const HELD_MIN: usize = 64;
-/// Entries of a range with a limit for which memory is allocated at once.
+/// Number of entries that a sorted read may always buffer, even if its limit is lower.
+const BUFFERED_MIN: usize = 64;
+/// Maximum number of entries for which a read with a limit preallocates memory.
 const RESERVED_MAX: usize = 1_024;
-/// Keys that a step counts as examined each time it resumes behind an [`Emptied`] interval.
+/// Cost of a seek past an [`DeletedIntervals`] interval, as a number of examined keys.
 const SEEK_KEYS: usize = 64;
 /// Maximum size of the keys that a bulk transaction deletes. With their number, it bounds memory.
 const BULK_KEY_BYTES_MAX: usize = 512 << 20;
@@ -59,9 +69,9 @@ pub(crate) trait EtcdTxnState {
     fn keys_max(&self) -> usize;
     /// Whether the transaction has changed something so far.
     fn has_changed(&self) -> bool;
-    /// Whether the transaction is an entry of the log. It must then have the same result whenever
-    /// it is applied, and counts keys only by visiting them, since apply limits the number of
-    /// keys it examines.
+    /// Whether the transaction is a log entry. It must then have the same result whenever it is
+    /// applied. It also counts keys only by visiting them, because apply limits the number of keys
+    /// that it examines.
     fn is_entry(&self) -> bool;
     /// Visits keys in order: after the steps so far, or as of a revision.
     fn visit(
@@ -88,7 +98,7 @@ pub(crate) trait EtcdTxnState {
     /// Removes a visited entry; `previous` is for its event.
     fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()>;
     /// Removes the visited entries of an interval from `start`, and returns their number.
-    fn delete_all(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64>;
+    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64>;
 }
 
 impl Applier<'_> {
@@ -111,8 +121,8 @@ impl Applier<'_> {
     }
 
     fn run_etcd(&mut self, txn: &EtcdTxn) -> OrStop<Option<EtcdOutcome>> {
-        let mut live = Live::new(self);
-        let Some((succeeded, results)) = etcd_walk(&mut live, txn)? else { return Ok(None) };
+        let mut live = LiveState::new(self);
+        let Some((succeeded, results)) = evaluate_etcd(&mut live, txn)? else { return Ok(None) };
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
@@ -121,7 +131,7 @@ impl Applier<'_> {
     }
 }
 
-impl EtcdTxnState for Live<'_, '_> {
+impl EtcdTxnState for LiveState<'_, '_> {
     fn base(&self) -> Revision {
         self.applier.work.revision
     }
@@ -130,7 +140,7 @@ impl EtcdTxnState for Live<'_, '_> {
         self.applier.compacted
     }
 
-    /// All callers of the range wait for apply.
+    /// The limit is low because all clients of the range wait for apply.
     fn keys_max(&self) -> usize {
         RANGE_DELETE_KEYS_MAX
     }
@@ -153,7 +163,7 @@ impl EtcdTxnState for Live<'_, '_> {
         let found = match (keys, at) {
             (EtcdKeys::One(key), None) => self.get(key)?,
             (EtcdKeys::One(key), Some(revision)) => {
-                self.applier.own(key)?;
+                self.applier.check_owned(key)?;
                 self.applier.work.at(key, revision)?
             }
             (EtcdKeys::Interval(start, end), None) => {
@@ -162,7 +172,7 @@ impl EtcdTxnState for Live<'_, '_> {
             (EtcdKeys::Interval(start, end), Some(revision)) => {
                 let config = self.applier.configured()?;
                 self.applier.work.scan(start, end, revision, |entry| {
-                    Ok(if config.owns(&entry.key) { each(entry) } else { Visit::On })
+                    Ok(if config.owns(&entry.key) { each(entry) } else { Visit::Continue })
                 })?;
                 return Ok(());
             }
@@ -176,7 +186,7 @@ impl EtcdTxnState for Live<'_, '_> {
     }
 
     fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>> {
-        self.applier.own(key)?;
+        self.applier.check_owned(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| version.entry.lease))
     }
@@ -186,9 +196,9 @@ impl EtcdTxnState for Live<'_, '_> {
     }
 
     fn clear(&mut self, key: &Bytes) -> OrStop<()> {
-        self.applier.own(key)?;
-        let hidden = self.applier.find(key)?.hidden;
-        self.applier.bury(hidden)?;
+        self.applier.check_owned(key)?;
+        let expired = self.applier.find(key)?.expired;
+        self.applier.remove_expired(expired)?;
         Ok(())
     }
 
@@ -197,7 +207,7 @@ impl EtcdTxnState for Live<'_, '_> {
     }
 
     fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize) {
-        if keys > SWEPT_KEYS_MIN {
+        if keys > SKIPPED_KEYS_MIN {
             self.applier.work.swept.sweep(start, last);
         }
     }
@@ -210,34 +220,34 @@ impl EtcdTxnState for Live<'_, '_> {
         Ok(())
     }
 
-    fn delete_all(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64> {
-        self.delete_run(start, doomed)
+    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64> {
+        self.delete_run(start, to_delete)
     }
 }
 
 /// Runs a transaction. Returns whether its compares held, and the results of the branch that
 /// ran. Returns `None` and changes nothing if a put that keeps the old value or lease names
 /// a missing key.
-pub(crate) fn etcd_walk<G: EtcdTxnState>(
+pub(crate) fn evaluate_etcd<G: EtcdTxnState>(
     state: &mut G,
     txn: &EtcdTxn,
 ) -> OrStop<Option<(bool, Vec<EtcdResult>)>> {
     let bulk_keys_max = usize::try_from(txn.bulk_keys_max).ok().filter(|keys| *keys > 0);
     let keys_max = bulk_keys_max.unwrap_or(state.keys_max());
-    let mut walk = Walk {
+    let mut evaluator = Evaluator {
         state,
         keys_max,
         keys_left: keys_max,
         bytes_left: REQUEST_BYTES_MAX,
         bulk_key_bytes: bulk_keys_max.map(|_| 0),
-        emptied: txn.is_bulk().then(Emptied::default),
+        emptied: txn.is_bulk().then(DeletedIntervals::default),
     };
-    let path = walk.choose(txn, 1)?;
-    if !walk.check(&path)? {
+    let path = evaluator.choose(txn, 1)?;
+    if !evaluator.check(&path)? {
         return Ok(None);
     }
-    walk.clear(&path)?;
-    Ok(Some((path.succeeded, walk.execute(&path)?)))
+    evaluator.clear(&path)?;
+    Ok(Some((path.succeeded, evaluator.execute(&path)?)))
 }
 
 /// The branch that a transaction takes, with those of its nested transactions, in their order.
@@ -252,27 +262,27 @@ struct Path<'t> {
 struct Gathered {
     /// The entries that may be returned, not yet sorted.
     entries: Vec<Entry>,
-    /// Number of visited keys; 0 for a part.
+    /// Number of visited keys; 0 for a partial read (one with `part_bytes`).
     count: u64,
-    /// Whether a part ends before the interval does.
-    is_cut: bool,
-    /// The key from which on the interval is still to be counted.
+    /// Whether a partial read stopped before the end of the interval.
+    is_truncated: bool,
+    /// The first key of the rest of the interval, which has yet to be counted.
     uncounted: Option<Bytes>,
 }
 
-/// The walk over a transaction, with the remaining budgets of keys and result bytes.
-struct Walk<'g, G> {
+/// Evaluates one transaction, within its remaining budgets of keys and result bytes.
+struct Evaluator<'g, G> {
     state: &'g mut G,
     keys_max: usize,
     keys_left: usize,
     bytes_left: usize,
-    /// The size of the keys that were deleted in runs; `None` unless it is a bulk transaction.
+    /// The size of the keys deleted so far; `None` unless it is a bulk transaction.
     bulk_key_bytes: Option<usize>,
     /// `None` unless [`EtcdTxn::is_bulk`].
-    emptied: Option<Emptied>,
+    emptied: Option<DeletedIntervals>,
 }
 
-impl<G: EtcdTxnState> Walk<'_, G> {
+impl<G: EtcdTxnState> Evaluator<'_, G> {
     fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OrStop<Path<'t>> {
         if depth > ETCD_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
@@ -301,13 +311,13 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         self.visit(&compare.keys(), None, needs, |entry| {
             seen = true;
             holds = compares(target, comparison, &entry);
-            if holds { Visit::On } else { Visit::Stop }
+            if holds { Visit::Continue } else { Visit::Stop }
         })?;
-        let of_nothing = || match target {
+        let holds_for_missing_key = || match target {
             EtcdTarget::Value(_) => false,
             _ => compares(target, comparison, &Entry::default()),
         };
-        Ok(if seen { holds } else { of_nothing() })
+        Ok(if seen { holds } else { holds_for_missing_key() })
     }
 
     /// Refuses steps that the state before the transaction does not allow, in order. Returns false
@@ -315,7 +325,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     fn check(&mut self, path: &Path<'_>) -> OrStop<bool> {
         let mut nested = path.nested.iter();
         for step in path.steps {
-            let stands = match &step.operation {
+            let is_valid = match &step.operation {
                 Some(EtcdOperation::Range(range)) => {
                     self.check_revision(range.revision)?;
                     true
@@ -325,7 +335,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
                 Some(EtcdOperation::Txn(_)) => nested.next().map_or(Ok(true), |p| self.check(p))?,
                 None => return Err(Refusal::Malformed { what: "operation is missing" }.into()),
             };
-            if !stands {
+            if !is_valid {
                 return Ok(false);
             }
         }
@@ -349,7 +359,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     fn check_put(&mut self, put: &EtcdPut) -> OrStop<bool> {
         let held = self.state.lease_of(&put.key)?;
         if held.is_some() {
-            self.look_at(1)?;
+            self.charge_keys(1)?;
         }
         self.state.check_lease(LeaseId(put.lease), held.unwrap_or_default())?;
         Ok(held.is_some() || !put.ignore_value && !put.ignore_lease)
@@ -369,7 +379,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let mut results = Vec::with_capacity(path.steps.len());
         for step in path.steps {
             results.push(match &step.operation {
-                Some(EtcdOperation::Range(range)) => self.known_range(range)?,
+                Some(EtcdOperation::Range(range)) => self.range_or_current(range)?,
                 Some(EtcdOperation::Put(put)) => self.put(put)?,
                 Some(EtcdOperation::DeleteRange(delete)) => {
                     let result = self.delete_range(delete)?;
@@ -411,22 +421,22 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         if let Some(emptied) = &mut self.emptied {
             emptied.remove(&put.key);
         }
-        self.spend(previous.as_ref().map_or(0, Entry::weight))?;
+        self.charge_bytes(previous.as_ref().map_or(0, Entry::weight))?;
         Ok(EtcdResult::Put { previous, revision: self.revision() })
     }
 
     fn delete_in_bulk(&mut self, delete: &EtcdDelete, mut key_bytes: usize) -> OrStop<EtcdResult> {
-        let mut doomed = Doomed::default();
+        let mut to_delete = BulkDeletion::default();
         self.visit(&delete.keys(), None, Needs::Values, |entry| {
-            doomed.push(&entry);
+            to_delete.push(&entry);
             key_bytes += entry.key.len();
-            if key_bytes > BULK_KEY_BYTES_MAX { Visit::Stop } else { Visit::On }
+            if key_bytes > BULK_KEY_BYTES_MAX { Visit::Stop } else { Visit::Continue }
         })?;
         if key_bytes > BULK_KEY_BYTES_MAX {
             return Err(BULK_TOO_LARGE.into());
         }
         self.bulk_key_bytes = Some(key_bytes);
-        let count = self.state.delete_all(&delete.key, doomed)?;
+        let count = self.state.delete_all(&delete.key, to_delete)?;
         Ok(EtcdResult::DeleteRange { count, previous: Vec::new(), revision: self.revision() })
     }
 
@@ -437,7 +447,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         {
             return self.delete_in_bulk(delete, key_bytes);
         }
-        let mut doomed = Vec::new();
+        let mut to_delete = Vec::new();
         let mut bytes = 0;
         let bytes_left = self.bytes_left;
         self.visit(&delete.keys(), None, Needs::Values, |mut entry| {
@@ -447,36 +457,36 @@ impl<G: EtcdTxnState> Walk<'_, G> {
                 // Many values are not held in memory for watchers, which can read them again.
                 entry.value = Bytes::new();
             }
-            doomed.push(entry);
-            if bytes > bytes_left { Visit::Stop } else { Visit::On }
+            to_delete.push(entry);
+            if bytes > bytes_left { Visit::Stop } else { Visit::Continue }
         })?;
         if bytes > bytes_left {
             return Err(too_large());
         }
-        let count = doomed.len() as u64;
-        for entry in &doomed {
+        let count = to_delete.len() as u64;
+        for entry in &to_delete {
             if delete.return_previous {
-                self.spend(entry.weight())?;
+                self.charge_bytes(entry.weight())?;
                 self.state.delete(entry, Previous::Loaded(Some(entry.clone())))?;
             } else {
                 self.state.delete(entry, Previous::OnDemand)?;
             }
         }
-        if let (EtcdKeys::Interval(start, _), Some(last)) = (delete.keys(), doomed.last()) {
-            self.state.swept(&start, &last.key, doomed.len());
+        if let (EtcdKeys::Interval(start, _), Some(last)) = (delete.keys(), to_delete.last()) {
+            self.state.swept(&start, &last.key, to_delete.len());
         }
-        let previous = if delete.return_previous { doomed } else { Vec::new() };
+        let previous = if delete.return_previous { to_delete } else { Vec::new() };
         Ok(EtcdResult::DeleteRange { count, previous, revision: self.revision() })
     }
 
-    /// Runs [`Walk::range`]. If a log entry reads a revision that is missing although it was not
-    /// compacted, reads the current state instead.
+    /// Runs [`Evaluator::range`]. If a log entry reads a revision that is missing although it was
+    /// not compacted, reads the current state instead.
     ///
-    /// Earlier releases dropped history too early, so a transaction that is applied again after a
-    /// restart can meet this. Its answer reaches no client, but it must be refused again if it was
-    /// refused for the size of its results. That is no longer known, and the current state is the
-    /// best estimate. A replica that stopped here could never start again.
-    fn known_range(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
+    /// Earlier releases dropped history too early, so this can happen when a transaction is applied
+    /// again after a restart. No client gets its response. But if it was refused for the size of
+    /// its results, it must be refused again. That size is no longer known, and the current state
+    /// is the best estimate. A replica that stopped here could never start again.
+    fn range_or_current(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
         match self.range(range) {
             Err(Stop::Failed(Error::Compacted { .. })) if self.state.is_entry() => {
                 self.range(&EtcdRange { revision: 0, ..range.clone() })
@@ -490,15 +500,15 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        let Gathered { mut entries, mut count, is_cut, uncounted } =
+        let Gathered { mut entries, mut count, is_truncated, uncounted } =
             self.gather(range, limit, sort, order)?;
         arrange(&mut entries, sort, order);
-        let more = is_cut || limit.is_some_and(|limit| entries.len() > limit);
+        let more = is_truncated || limit.is_some_and(|limit| entries.len() > limit);
         entries.truncate(limit.unwrap_or(usize::MAX));
         if range.keys_only && sort == EtcdSort::Value {
             entries.iter_mut().for_each(|entry| entry.value = Bytes::new());
         }
-        self.spend(entries.iter().map(Entry::weight).sum())?;
+        self.charge_bytes(entries.iter().map(Entry::weight).sum())?;
         if let (Some(start), EtcdKeys::Interval(_, end)) = (uncounted, range.keys()) {
             count += self.state.count(&start, &end, at(range.revision))?;
         }
@@ -523,7 +533,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         }
         // For sorting, at most twice the number of returned entries is held in memory.
         let wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
-        let held_max = wanted.saturating_mul(2).max(HELD_MIN);
+        let buffered_max = wanted.saturating_mul(2).max(BUFFERED_MIN);
         // Without filter and sort, one entry beyond the limit is enough to know that
         // there are more.
         let is_plain = range.comes_sorted() && !range.is_filtered();
@@ -532,19 +542,21 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let needs = if drops_values || range.count_only { Needs::Keys } else { Needs::Values };
         let is_page = can_count && gathered_max <= RESERVED_MAX;
         let mut entries = Vec::with_capacity(if is_page { gathered_max } else { 0 });
-        let (mut count, mut is_cut, mut uncounted) = (0, false, None);
+        let (mut count, mut is_truncated, mut uncounted) = (0, false, None);
         let (mut bytes, bytes_left) = (0, self.bytes_left);
         self.visit(&keys, at(range.revision), needs, |mut entry| {
-            if part_bytes.is_some_and(|most| bytes >= most || entries.len() == gathered_max) {
-                is_cut = true;
+            if part_bytes.is_some_and(|part_bytes_max| {
+                bytes >= part_bytes_max || entries.len() == gathered_max
+            }) {
+                is_truncated = true;
                 return Visit::Stop;
             }
             count += u64::from(part_bytes.is_none());
             if range.count_only || entries.len() == gathered_max || !range.passes(&entry) {
-                return Visit::On;
+                return Visit::Continue;
             }
             if drops_values {
-                // etcd answers this from its index, which has no leases.
+                // etcd serves this from its index, which has no leases.
                 (entry.value, entry.lease) = (Bytes::new(), LeaseId(0));
             }
             if can_count && entries.len() + 1 == gathered_max {
@@ -552,17 +564,17 @@ impl<G: EtcdTxnState> Walk<'_, G> {
             }
             bytes += entry.weight();
             entries.push(entry);
-            if entries.len() >= held_max {
+            if entries.len() >= buffered_max {
                 arrange(&mut entries, sort, order);
                 entries.truncate(wanted);
                 bytes = entries.iter().map(Entry::weight).sum();
             }
-            if bytes > bytes_left || uncounted.is_some() { Visit::Stop } else { Visit::On }
+            if bytes > bytes_left || uncounted.is_some() { Visit::Stop } else { Visit::Continue }
         })?;
         if bytes > bytes_left {
             return Err(too_large());
         }
-        Ok(Gathered { entries, count, is_cut, uncounted })
+        Ok(Gathered { entries, count, is_truncated, uncounted })
     }
 
     /// Returns the newest revision, or the transaction's own if it has changed something.
@@ -574,12 +586,12 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let mut found = None;
         self.visit(&EtcdKeys::One(key.clone()), None, Needs::Values, |entry| {
             found = Some(entry);
-            Visit::On
+            Visit::Continue
         })?;
         Ok(found)
     }
 
-    /// Visits keys, apart from [`Emptied`] intervals, and counts them against the budget.
+    /// Visits keys, apart from [`DeletedIntervals`] intervals, and counts them against the budget.
     fn visit(
         &mut self,
         keys: &EtcdKeys,
@@ -602,7 +614,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
             gap =
                 self.emptied.as_ref().filter(|_| !is_done).and_then(|all| all.first_gap(&to, end));
             if gap.is_some() {
-                self.look_at(SEEK_KEYS)?;
+                self.charge_keys(SEEK_KEYS)?;
             }
         }
         Ok(())
@@ -626,14 +638,14 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     }
 
     /// Counts keys that were examined without a visit.
-    fn look_at(&mut self, keys: usize) -> OrStop<()> {
+    fn charge_keys(&mut self, keys: usize) -> OrStop<()> {
         let limit = self.keys_max as u64;
         self.keys_left = self.keys_left.checked_sub(keys).ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }
 
     /// Counts bytes of the results against the budget.
-    fn spend(&mut self, bytes: usize) -> OrStop<()> {
+    fn charge_bytes(&mut self, bytes: usize) -> OrStop<()> {
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())
     }

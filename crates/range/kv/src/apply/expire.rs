@@ -1,11 +1,16 @@
-//! Removal of everything that is due: leases, locks and sessions first, then keys; each class in
-//! order of time.
+//! Applies `Expire`, which removes everything whose TTL has passed.
 //!
-//! If many index entries are due at once, they are cleared as one interval, from the beginning of
-//! their class. That leaves a single tombstone, and the next clearing covers it with a longer one.
+//! The *expiry index* lists keys, leases, locks and sessions by the time at which they are due. It
+//! has two *classes*, which are processed one after the other, each in order of time: first leases,
+//! locks and sessions, and then keys. The *floor* of a class is the time at which scans of it
+//! start, because it has no live entry before that.
 //!
-//! Foreign entries are skipped and do not count towards the limit: some replicas have dropped them.
-//! The floor of the class moves past them, so that no later `Expire` reads them again.
+//! If many index entries are due at once, one range tombstone deletes them, from the beginning of
+//! their class. The next such tombstone covers the previous one.
+//!
+//! After a split, the index still has *foreign* entries, which belong to the other half. They are
+//! skipped, and do not count toward the limit, because some replicas have already dropped them. The
+//! floor moves past them, so that no later `Expire` reads them again.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -15,24 +20,24 @@ use holdfast_model::LeaseId;
 use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
 use crate::command::Expire;
 use crate::event::{EventKind, Previous};
-use crate::records::{Class, Due, Subject};
+use crate::records::{ExpiryClass, ExpiryEntry, Subject};
 use crate::{Entry, Outcome, Result};
 
 /// Maximum number of index entries that one `Expire` handles, whatever its own limit.
 const EXPIRE_KEYS_MAX: usize = 100_000;
 
 impl Applier<'_> {
-    /// Handles the index entries up to the entry's time: each key is removed under its own
-    /// revision, the keys of a lease under one. Ends when the number of removed keys and examined
-    /// index entries reaches the operation's limit. Does not read the keys themselves: the index
-    /// has all that is needed to remove one.
+    /// Processes the index entries that are due at the current range time. Each key is removed
+    /// under its own revision, and the keys of a lease under a common one. Stops when the number of
+    /// removed keys and examined index entries reaches the operation's limit. The keys themselves
+    /// are not read, because the index has all that is needed to remove one.
     pub(super) fn expire(&mut self, expire: &Expire) -> OrStop<Outcome> {
         self.configured()?;
         let bound = usize::try_from(expire.keys_max).unwrap_or(EXPIRE_KEYS_MAX);
         let bound = bound.clamp(1, EXPIRE_KEYS_MAX);
         let after_ms = self.work.clock_ms.saturating_add(1);
         let (mut keys, mut spent, mut more) = (0, 0, false);
-        for class in Class::ALL {
+        for class in ExpiryClass::ALL {
             let due = self.work.due(class, after_ms, bound + 1)?;
             let mut handled = 0;
             for (due, lease) in &due {
@@ -58,10 +63,10 @@ impl Applier<'_> {
     }
 
     /// Handles one index entry. Returns the number of removed keys.
-    fn handle(&mut self, due: &Due, lease: LeaseId) -> Result<u64> {
+    fn handle(&mut self, due: &ExpiryEntry, lease: LeaseId) -> Result<u64> {
         self.work.unindex(due);
         match &due.subject {
-            // The end of the part removes it.
+            // A prepared transaction has read the key, and removes it when it finishes.
             Subject::Key(key) if self.is_preserved(key, due.at_ms) => Ok(0),
             Subject::Key(key) => self.key_due(key, lease),
             Subject::Lease(lease) => self.lease_due(*lease),

@@ -1,15 +1,22 @@
-//! The import of leases, versions and users into a suspended range.
+//! Applies `Import`, with which a restore or a migration from etcd loads leases, versions of keys,
+//! and users into a range (one shard).
 //!
-//! Versions keep their revisions, so they may be older than the engine's read point. The engine
-//! requires only that the versions of each key arrive in ascending order. That is checked against
-//! the key's newest version, which may be a deletion. Replicas drop deletions below the compacted
-//! revision at different times, so a version that might be older than such a deletion is refused
-//! without looking.
+//! The range must be *suspended*, which means that it rejects clients. Each import carries the
+//! cursor of the previous one, and is ignored unless that matches the range's cursor. Retries are
+//! therefore harmless.
 //!
-//! Such a batch invalidates the engine's rows and becomes visible record by record, which no client
-//! of a suspended range sees. For a migration, an import can also raise the revision and the
-//! compacted revision, and remove a lease without keys, which makes no revision. A version's lease
-//! must exist, even if etcd has revoked it since.
+//! Versions keep their original revisions, so they may be older than the range's revision. The
+//! engine requires only that the versions of each key arrive in ascending order. That is checked
+//! against the key's newest version, which may be a deletion. Replicas drop deletions below the
+//! compacted revision at different times. A version that might be older than such a deletion is
+//! therefore rejected without reading the key.
+//!
+//! Such a batch invalidates the engine's row cache, and becomes visible record by record. No client
+//! sees that, because the range is suspended.
+//!
+//! For a migration, an import can also raise the revision and the compacted revision, and remove a
+//! lease without keys, which makes no revision. The lease of a version must exist, even if etcd has
+//! revoked it since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +26,7 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::data::lease_of;
 use super::{Applier, OrStop};
-use crate::auth::{AuthPart, AuthStore};
+use crate::auth::{AuthRecordId, AuthStore};
 use crate::command::{Import, KeyVersion};
 use crate::validate::Limits;
 use crate::{Entry, EventKind, Outcome, Refusal};
@@ -32,9 +39,10 @@ const COMPACTED: &str = "a version to import is older than the compacted revisio
 impl Applier<'_> {
     pub(super) fn import(&mut self, import: &Import) -> OrStop<Outcome> {
         self.configured()?;
-        // In this order, a caller can ask any range for its cursor without changing it.
+        // This check comes first, so that a caller can query the cursor of any range without
+        // changing it.
         if import.after != self.backup.cursor {
-            return Ok(self.filled(false));
+            return Ok(self.restore_status(false));
         }
         if !self.backup.is_suspended {
             return Err(Refusal::NotSuspended.into());
@@ -73,19 +81,20 @@ impl Applier<'_> {
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
         backup.has_imported_users |= import.has_users();
-        // No range reaches the highest revision, whereas an import may leave it at revision 1.
+        // `u64::MAX` stands for "none". Revision 1 would not do, because an import may leave the
+        // range there.
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
-        self.has_undated_past = true;
-        Ok(self.filled(false))
+        self.has_undated_history = true;
+        Ok(self.restore_status(false))
     }
 
     /// Returns the users after the import, if it changes them.
     fn imported_auth(
         &self,
         import: &Import,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Result<Option<AuthStore>, Refusal> {
         let Import { auth, auth_set, token_key, .. } = import;
         let has_served = !self.backup.has_imported_users;

@@ -1,8 +1,24 @@
-//! Leases: keys and locks that live as long as the client renews the lease.
+//! Applies the grant, renewal, revocation and expiry of leases.
 //!
-//! A renewal changes only the lease's record, not its entry in the expiry index. When that entry is
-//! due, `Expire` reads the record's expiry and indexes the lease again. So a renewal costs one
-//! record, and the index changes once per TTL.
+//! A *lease* is a renewable TTL that several keys and locks share. They are its *attachments*. When
+//! the lease ends, its keys are deleted in one revision, and its locks go to their next waiters.
+//! Times are in *range time*, the replicated clock that log entries carry.
+//!
+//! The *expiry index* lists leases by the time at which they are due. A renewal changes only the
+//! lease's record, not its index entry. It thus costs one write, and the index changes once per
+//! TTL. For example, with a TTL of 10 s:
+//!
+//! ```text
+//! time  command  record expires at  index entry at
+//!    0  grant                   10              10
+//!    7  renew                   17              10
+//!   10  Expire                  17              17   the lease is alive, and is indexed again
+//!   17  Expire                   -               -   the lease and its keys are deleted
+//! ```
+//!
+//! There are two special cases. A lease that a prepared transaction has *claimed* (locked) is
+//! removed only after that transaction has finished. And a lease from before a restore or a
+//! recovery can be *stale*, in which case it cannot be renewed; see `stale_grants.rs`.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -13,8 +29,8 @@ use holdfast_model::{LeaseId, RangeEpoch, Span};
 use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
 use crate::command::{LeaseGrant, LeaseRevoke, Renew, SPLITS_APPLY_VERSION, SavedLease};
 use crate::records::{
-    Attachment, Due, LeaseRecord, Subject, attachment_from_key, attachment_key, attachments_of,
-    lease_key, seal,
+    Attachment, ExpiryEntry, LeaseRecord, Subject, attachment_from_key, attachment_key,
+    attachments_of, encode_record, lease_key,
 };
 use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
 
@@ -26,7 +42,7 @@ const CLAIMED_DELAY_MS: u64 = 100;
 impl Applier<'_> {
     pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OrStop<Outcome> {
         let id = LeaseId(grant.id);
-        self.own_lease(id)?;
+        self.check_lease_owned(id)?;
         if id.0 == 0 || grant.ttl_ms == 0 {
             return Err(Refusal::Malformed { what: "lease has no id or no TTL" }.into());
         }
@@ -42,7 +58,7 @@ impl Applier<'_> {
             owner: grant.owner.clone(),
             generation: self.backup.stale_below,
         };
-        self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
+        self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         let revision = self.work.revision;
         let ttl_ms = grant.ttl_ms;
@@ -53,10 +69,10 @@ impl Applier<'_> {
     pub(super) fn import_lease(&mut self, saved: &SavedLease) -> OrStop<()> {
         let id = LeaseId(saved.id);
         let what = "a lease to import is outside the span of the range";
-        self.own_lease(id).map_err(|_| Refusal::Malformed { what })?;
+        self.check_lease_owned(id).map_err(|_| Refusal::Malformed { what })?;
         let old = self.lease(id)?;
         if let Some(old) = &old {
-            self.work.unindex(&Due::new(old.indexed_ms, Subject::Lease(id)));
+            self.work.unindex(&ExpiryEntry::new(old.indexed_ms, Subject::Lease(id)));
         }
         let expires_at_ms = self.work.clock_ms.saturating_add(saved.ttl_ms);
         let record = LeaseRecord {
@@ -67,7 +83,7 @@ impl Applier<'_> {
             owner: saved.owner.clone(),
             generation: 0,
         };
-        self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
+        self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         Ok(())
     }
@@ -79,7 +95,7 @@ impl Applier<'_> {
             let what = "a lease to remove still has keys or locks; import their deletions first";
             return Err(Refusal::Malformed { what }.into());
         }
-        self.work.unindex(&Due::new(record.indexed_ms, Subject::Lease(id)));
+        self.work.unindex(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)));
         self.set_lease(id, None);
         Ok(())
     }
@@ -89,7 +105,7 @@ impl Applier<'_> {
         let mut renewals = Vec::with_capacity(renew.leases.len());
         for id in renew.leases.iter().copied().map(LeaseId) {
             let mut renewal = Renewal { id, ttl_ms: 0, expires_at_ms: 0, is_foreign: false };
-            if reports_foreign && self.own_lease(id).is_err() {
+            if reports_foreign && self.check_lease_owned(id).is_err() {
                 renewal = self.foreign_renewal(renewal)?;
             } else if let Some(mut record) = self.live_lease(id)?
                 && !self.backup.is_stale(record.generation)
@@ -121,7 +137,7 @@ impl Applier<'_> {
 
     pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> OrStop<Outcome> {
         let id = LeaseId(revoke.id);
-        self.own_lease(id)?;
+        self.check_lease_owned(id)?;
         let Some(record) = self.lease(id)? else {
             return Err(Refusal::LeaseNotFound.into());
         };
@@ -130,10 +146,10 @@ impl Applier<'_> {
         Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms: 0, expires_at_ms: 0, keys_removed, revision }))
     }
 
-    /// Ends a lease: removes its keys in one revision and hands its locks on. Returns the number
-    /// of removed keys.
+    /// Ends a lease: removes its keys in one revision, and passes its locks to their next waiters.
+    /// Returns the number of removed keys.
     pub(super) fn end_lease(&mut self, id: LeaseId, record: &LeaseRecord) -> Result<u64> {
-        self.work.unindex(&Due::new(record.indexed_ms, Subject::Lease(id)));
+        self.work.unindex(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)));
         self.set_lease(id, None);
         let (first, last) = attachments_of(id);
         let (mut keys, mut locks) = (Vec::new(), Vec::new());
@@ -151,20 +167,20 @@ impl Applier<'_> {
         self.forget_attached(attached, first, last);
         keys.retain(|key| self.owns(key));
         locks.retain(|name| self.owns(name));
-        let mut doomed = Vec::with_capacity(keys.len());
+        let mut to_delete = Vec::with_capacity(keys.len());
         for chunk in keys.chunks(FETCH_KEYS) {
-            let entries = self.work.doomed(chunk)?.into_iter();
+            let entries = self.work.entries_to_delete(chunk)?.into_iter();
             // The attachments are already removed.
-            doomed.extend(entries.map(|entry| Entry { lease: LeaseId(0), ..entry }));
+            to_delete.extend(entries.map(|entry| Entry { lease: LeaseId(0), ..entry }));
         }
-        if !doomed.is_empty() {
+        if !to_delete.is_empty() {
             let revision = self.next_revision();
-            self.remove_all(&doomed, revision)?;
+            self.remove_all(&to_delete, revision)?;
         }
         for name in locks {
             self.lock_without_lease(&name, id)?;
         }
-        Ok(doomed.len() as u64)
+        Ok(to_delete.len() as u64)
     }
 
     /// Removes the records of all attachments, whose keys are between `first` and `last`.
@@ -190,7 +206,7 @@ impl Applier<'_> {
         } else {
             record.indexed_ms = record.expires_at_ms;
         }
-        self.work.index(&Due::new(record.indexed_ms, Subject::Lease(id)), LeaseId(0));
+        self.work.index(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         Ok(0)
     }
@@ -209,8 +225,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Does the same as [`Applier::check_lease`] for a write by a client, which must not create an
-    /// attachment that crosses eighths of the ring either.
+    /// Like [`Applier::check_lease`], for a client's write. It also requires the key and the lease
+    /// to be in the same eighth of the hash ring, if the range may split.
     pub(super) fn check_attachment(&self, key: &Bytes, id: LeaseId, held: LeaseId) -> OrStop<()> {
         if id != held {
             self.check_eighth(id, key)?;
@@ -234,7 +250,7 @@ impl Applier<'_> {
     }
 
     pub(super) fn set_lease(&mut self, id: LeaseId, record: Option<&LeaseRecord>) {
-        self.work.set(Family::Lease, lease_key(id), record.map(seal));
+        self.work.set(Family::Lease, lease_key(id), record.map(encode_record));
     }
 
     pub(super) fn attach(&mut self, id: LeaseId, attachment: &Attachment) -> Result<()> {
@@ -259,7 +275,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn own_lease(&self, id: LeaseId) -> std::result::Result<(), Refusal> {
+    fn check_lease_owned(&self, id: LeaseId) -> std::result::Result<(), Refusal> {
         match self.config {
             Some(config) if config.owns_position(|| id.position()) => Ok(()),
             Some(config) => Err(Refusal::WrongSpan { epoch: config.epoch }),

@@ -1,9 +1,24 @@
-//! Locks: one holder, a queue of waiters, a token that grows with every grant.
+//! Applies the operations of the lock API: acquire, keep-alive and release.
 //!
-//! Every grant has a revision of its own, which is the fencing token: it is greater than all
-//! earlier tokens of all locks of the range. The entry that frees a lock grants it to the first
-//! waiter whose TTL or lease has not expired at that moment. The holder's TTL is indexed like a
-//! lease's: a keep-alive changes only the record.
+//! A lock has one holder and a FIFO queue of waiters. Each of these *contenders* is identified by a
+//! random `owner` ID, and stays alive through its own TTL or through a lease. Every grant makes a
+//! revision, which is its *fencing token*. The token is thus greater than all earlier tokens of all
+//! locks in the range (the shard).
+//!
+//! The log entry that frees a lock also grants it to the first waiter that has not expired. For
+//! example, in a range at revision 40:
+//!
+//! 1. A acquires the lock with a TTL of 10 s, and gets token 41.
+//! 2. B and C try to acquire it, and are queued.
+//! 3. A and B crash, while C keeps sending keep-alives.
+//! 4. A's TTL passes. `Expire` removes A, skips B if it has expired too, and grants C token 42.
+//!
+//! A *guard* makes a transaction conditional on a grant, so A's delayed writes with token 41 now
+//! fail. A grant from before a restore or a recovery can be *stale*: it can then neither be
+//! extended nor satisfy a guard.
+//!
+//! A keep-alive changes only the lock's record. Its entry in the expiry index is moved when that
+//! entry comes due.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -16,29 +31,29 @@ use crate::command::{
     LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, STALE_LOCKS_APPLY_VERSION, Txn,
     lock_secret, owner_hash,
 };
-use crate::records::{Attachment, Due, LockRecord, Party, Subject, seal};
+use crate::records::{Attachment, Contender, ExpiryEntry, LockRecord, Subject, encode_record};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
 impl Applier<'_> {
     pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OrStop<Outcome> {
-        self.own(&acquire.name)?;
+        self.check_owned(&acquire.name)?;
         if (acquire.ttl_ms == 0) == (acquire.lease == 0) {
             return Err(Refusal::Malformed { what: "a lock needs either a TTL or a lease" }.into());
         }
         let old = self.lock(&acquire.name)?;
-        self.check_party_lease(&acquire.name, LeaseId(acquire.lease), &old)?;
+        self.check_contender_lease(&acquire.name, LeaseId(acquire.lease), &old)?;
         let mut lock = old.clone();
-        self.hand_on(&acquire.name, &mut lock)?;
-        self.drop_dead_waiters(&mut lock, |party| is_of(party, &acquire.owner))?;
-        // A holder that asks again gets a new grant in place of one that is of no use.
+        self.advance_queue(&acquire.name, &mut lock)?;
+        self.drop_dead_waiters(&mut lock, |contender| is_of(contender, &acquire.owner))?;
+        // A holder whose grant is stale gives it up by acquiring again, and can get a new one.
         if self.has_stale_holder(&lock)? {
             lock.holder.take_if(|holder| is_of(holder, &acquire.owner));
         }
-        let known = standing(&lock, &acquire.owner).is_some();
+        let is_known = standing(&lock, &acquire.owner).is_some();
         if lock.holder.is_none() {
-            let party = self.party(acquire);
-            self.grant(&acquire.name, &mut lock, party);
-        } else if !known && acquire.wait {
+            let contender = self.contender(acquire);
+            self.grant(&acquire.name, &mut lock, contender);
+        } else if !is_known && acquire.wait {
             if lock.waiters.len() >= LOCK_WAITERS_MAX {
                 self.drop_dead_waiters(&mut lock, |_| true)?;
             }
@@ -47,63 +62,64 @@ impl Applier<'_> {
                 let limit = LOCK_WAITERS_MAX as u64;
                 return Err(Refusal::LockQueueFull { limit }.into());
             }
-            let party = self.party(acquire);
-            lock.waiters.push(party);
+            let contender = self.contender(acquire);
+            lock.waiters.push(contender);
         }
-        let changed = !known && standing(&lock, &acquire.owner).is_some();
-        self.conclude(&acquire.name, &acquire.owner, &old, lock, changed)
+        let changed = !is_known && standing(&lock, &acquire.owner).is_some();
+        self.store_and_report(&acquire.name, &acquire.owner, &old, lock, changed)
     }
 
     pub(super) fn lock_keep_alive(&mut self, keep: &LockKeepAlive) -> OrStop<Outcome> {
-        self.own(&keep.name)?;
+        self.check_owned(&keep.name)?;
         let old = self.lock(&keep.name)?;
         let mut lock = old.clone();
-        self.hand_on(&keep.name, &mut lock)?;
+        self.advance_queue(&keep.name, &mut lock)?;
         let clock_ms = self.work.clock_ms;
-        let mine = |party: &&mut Party| {
-            is_of(party, &keep.owner) && (keep.token == 0 || party.token == keep.token)
+        let is_caller = |contender: &&mut Contender| {
+            is_of(contender, &keep.owner) && (keep.token == 0 || contender.token == keep.token)
         };
         let is_stale = self.has_stale_holder(&lock)?;
-        let mut parties = lock.holder.iter_mut().filter(|_| !is_stale).chain(&mut lock.waiters);
-        let found = match parties.find(mine) {
-            Some(party) if party.lease == 0 && party.expires_at_ms > clock_ms => {
-                party.expires_at_ms = clock_ms.saturating_add(party.ttl_ms);
+        let mut contenders = lock.holder.iter_mut().filter(|_| !is_stale).chain(&mut lock.waiters);
+        let found = match contenders.find(is_caller) {
+            Some(contender) if contender.lease == 0 && contender.expires_at_ms > clock_ms => {
+                contender.expires_at_ms = clock_ms.saturating_add(contender.ttl_ms);
                 true
             }
-            Some(party) => party.lease != 0,
+            Some(contender) => contender.lease != 0,
             None => false,
         };
         if !found {
             self.set_lock(&keep.name, &old, lock)?;
             return Err(Refusal::LockNotHeld.into());
         }
-        self.conclude(&keep.name, &keep.owner, &old, lock, true)
+        self.store_and_report(&keep.name, &keep.owner, &old, lock, true)
     }
 
     pub(super) fn lock_release(&mut self, release: &LockRelease) -> OrStop<Outcome> {
-        self.own(&release.name)?;
+        self.check_owned(&release.name)?;
         let old = self.lock(&release.name)?;
         let mut lock = old.clone();
-        self.hand_on(&release.name, &mut lock)?;
-        let mine = |party: &Party| {
-            (release.token == 0 || party.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
-                && (is_of(party, &release.owner) || release.owner.is_empty() && release.token != 0)
+        self.advance_queue(&release.name, &mut lock)?;
+        let is_caller = |contender: &Contender| {
+            (release.token == 0 || contender.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
+                && (is_of(contender, &release.owner)
+                    || release.owner.is_empty() && release.token != 0)
         };
         let waiters = lock.waiters.len();
-        lock.waiters.retain(|party| !mine(party));
+        lock.waiters.retain(|contender| !is_caller(contender));
         let mut changed = lock.waiters.len() != waiters;
-        if !release.queue_only && lock.holder.as_ref().is_some_and(mine) {
+        if !release.queue_only && lock.holder.as_ref().is_some_and(is_caller) {
             lock.holder = None;
             changed = true;
-            self.hand_on(&release.name, &mut lock)?;
+            self.advance_queue(&release.name, &mut lock)?;
         }
-        self.conclude(&release.name, &release.owner, &old, lock, changed)
+        self.store_and_report(&release.name, &release.owner, &old, lock, changed)
     }
 
     /// Refuses a transaction whose guard does not hold.
     pub(super) fn check_guard(&mut self, txn: &Txn) -> OrStop<()> {
         let Some((name, grant)) = txn.guard() else { return Ok(()) };
-        self.own(name)?;
+        self.check_owned(name)?;
         let held = if grant.is_slot {
             let slot = self.find(name)?.visible.filter(|slot| slot.entry.lease.0 != 0);
             slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0, slot.entry.lease))
@@ -121,9 +137,11 @@ impl Applier<'_> {
     }
 
     fn has_stale_holder(&self, lock: &LockRecord) -> Result<bool> {
-        match lock.holder.as_ref().filter(|_| self.has_stale_locks()) {
-            Some(holder) => self.is_stale(holder.token, LeaseId(holder.lease)),
-            None => Ok(false),
+        match &lock.holder {
+            Some(holder) if self.has_stale_locks() => {
+                self.is_stale(holder.token, LeaseId(holder.lease))
+            }
+            _ => Ok(false),
         }
     }
 
@@ -132,12 +150,12 @@ impl Applier<'_> {
         self.sessions.apply_version >= STALE_LOCKS_APPLY_VERSION
     }
 
-    /// Handles a lock that is due in the expiry index: hands it on, or indexes it at its
-    /// current expiry.
+    /// Handles a lock that is due in the expiry index. Passes it to the next waiter, or indexes it
+    /// at its current expiry.
     pub(super) fn lock_due(&mut self, name: &Bytes) -> Result<()> {
         let old = LockRecord { indexed_ms: 0, ..self.lock(name)? };
         let mut lock = old.clone();
-        self.hand_on(name, &mut lock)?;
+        self.advance_queue(name, &mut lock)?;
         self.set_lock(name, &old, lock)
     }
 
@@ -145,16 +163,16 @@ impl Applier<'_> {
     pub(super) fn lock_without_lease(&mut self, name: &Bytes, id: LeaseId) -> Result<()> {
         let old = self.lock(name)?;
         let mut lock = old.clone();
-        lock.waiters.retain(|party| party.lease != id.0);
-        if lock.holder.as_ref().is_some_and(|party| party.lease == id.0) {
+        lock.waiters.retain(|contender| contender.lease != id.0);
+        if lock.holder.as_ref().is_some_and(|contender| contender.lease == id.0) {
             lock.holder = None;
         }
-        self.hand_on(name, &mut lock)?;
+        self.advance_queue(name, &mut lock)?;
         self.set_lock(name, &old, lock)
     }
 
     /// Removes an expired holder. A lock without a holder is granted to the first live waiter.
-    fn hand_on(&mut self, name: &Bytes, lock: &mut LockRecord) -> Result<()> {
+    fn advance_queue(&mut self, name: &Bytes, lock: &mut LockRecord) -> Result<()> {
         if let Some(holder) = &lock.holder
             && self.keeps_lock(holder)?
         {
@@ -162,64 +180,65 @@ impl Applier<'_> {
         }
         lock.holder = None;
         while lock.holder.is_none() && !lock.waiters.is_empty() {
-            let party = lock.waiters.remove(0);
-            if self.is_alive(&party)? || defect!(LOCK_GRANTED_AFTER_EXPIRY) {
-                self.grant(name, lock, party);
+            let contender = lock.waiters.remove(0);
+            if self.is_alive(&contender)? || defect!(LOCK_GRANTED_AFTER_EXPIRY) {
+                self.grant(name, lock, contender);
             }
         }
         Ok(())
     }
 
-    fn grant(&mut self, name: &Bytes, lock: &mut LockRecord, mut party: Party) {
+    fn grant(&mut self, name: &Bytes, lock: &mut LockRecord, mut contender: Contender) {
         let token = self.next_revision();
-        party.token = token.0;
-        if party.lease == 0 {
-            party.expires_at_ms = self.work.clock_ms.saturating_add(party.ttl_ms);
+        contender.token = token.0;
+        if contender.lease == 0 {
+            contender.expires_at_ms = self.work.clock_ms.saturating_add(contender.ttl_ms);
         }
         self.grants.push(LockGrant {
             name: name.clone(),
-            owner: party.owner.slice_ref(lock_secret(&party.owner)),
+            owner: contender.owner.slice_ref(lock_secret(&contender.owner)),
             token,
-            expires_at_ms: party.expires_at_ms,
+            expires_at_ms: contender.expires_at_ms,
         });
-        lock.holder = Some(party);
+        lock.holder = Some(contender);
     }
 
-    /// Removes the expired waiters among those that `suspect` selects.
+    /// Removes the expired waiters among those that `is_selected` selects.
     fn drop_dead_waiters(
         &self,
         lock: &mut LockRecord,
-        suspect: impl Fn(&Party) -> bool,
+        is_selected: impl Fn(&Contender) -> bool,
     ) -> Result<()> {
         let mut kept = Vec::with_capacity(lock.waiters.len());
-        for party in std::mem::take(&mut lock.waiters) {
-            if !suspect(&party) || self.is_alive(&party)? {
-                kept.push(party);
+        for contender in std::mem::take(&mut lock.waiters) {
+            if !is_selected(&contender) || self.is_alive(&contender)? {
+                kept.push(contender);
             }
         }
         lock.waiters = kept;
         Ok(())
     }
 
-    /// An overdue lease, which a transaction may have claimed, keeps its locks as long as its keys.
-    /// Otherwise a write that requires one of those keys could follow the next holder's grant.
-    fn keeps_lock(&self, holder: &Party) -> Result<bool> {
-        if holder.lease != 0 && self.transacts_across() {
+    /// Whether the holder keeps the lock. An expired lease that is not removed yet, for example
+    /// because a transaction has claimed it, keeps its locks as long as its keys. Otherwise a write
+    /// that requires one of those keys could follow the next holder's grant.
+    fn keeps_lock(&self, holder: &Contender) -> Result<bool> {
+        if holder.lease != 0 && self.allows_cross_range() {
             return Ok(self.lease(LeaseId(holder.lease))?.is_some());
         }
         self.is_alive(holder)
     }
 
-    fn is_alive(&self, party: &Party) -> Result<bool> {
-        if party.lease == 0 {
-            return Ok(party.expires_at_ms > self.work.clock_ms);
+    fn is_alive(&self, contender: &Contender) -> Result<bool> {
+        if contender.lease == 0 {
+            return Ok(contender.expires_at_ms > self.work.clock_ms);
         }
-        Ok(self.live_lease(LeaseId(party.lease))?.is_some())
+        Ok(self.live_lease(LeaseId(contender.lease))?.is_some())
     }
 
-    fn party(&self, acquire: &LockAcquire) -> Party {
+    fn contender(&self, acquire: &LockAcquire) -> Contender {
         let by_ttl = acquire.lease == 0;
-        Party {
+        Contender {
             owner: acquire.owner.clone(),
             token: 0,
             ttl_ms: acquire.ttl_ms,
@@ -234,7 +253,7 @@ impl Applier<'_> {
     }
 
     /// Stores the lock and returns the relation of `owner` to it.
-    fn conclude(
+    fn store_and_report(
         &mut self,
         name: &Bytes,
         owner: &Bytes,
@@ -267,18 +286,20 @@ impl Applier<'_> {
     fn set_lock(&mut self, name: &Bytes, old: &LockRecord, mut lock: LockRecord) -> Result<()> {
         let by_ttl = lock.holder.as_ref().filter(|holder| holder.lease == 0);
         let due_ms = by_ttl.map_or(0, |holder| holder.expires_at_ms);
-        let in_place = due_ms != 0 && old.indexed_ms != 0 && old.indexed_ms <= due_ms;
-        lock.indexed_ms = if in_place { old.indexed_ms } else { due_ms };
+        let keeps_index_entry = due_ms != 0 && old.indexed_ms != 0 && old.indexed_ms <= due_ms;
+        lock.indexed_ms = if keeps_index_entry { old.indexed_ms } else { due_ms };
         if lock == *old {
             return Ok(());
         }
         if old.indexed_ms != lock.indexed_ms {
             if old.indexed_ms != 0 {
-                self.work.unindex(&Due::new(old.indexed_ms, Subject::Lock(name.clone())));
+                self.work.unindex(&ExpiryEntry::new(old.indexed_ms, Subject::Lock(name.clone())));
             }
             if lock.indexed_ms != 0 {
-                self.work
-                    .index(&Due::new(lock.indexed_ms, Subject::Lock(name.clone())), LeaseId(0));
+                self.work.index(
+                    &ExpiryEntry::new(lock.indexed_ms, Subject::Lock(name.clone())),
+                    LeaseId(0),
+                );
             }
         }
         let before = leases(old);
@@ -289,12 +310,12 @@ impl Applier<'_> {
         for id in before.iter().filter(|id| !after.contains(id)) {
             self.detach(*id, &Attachment::Lock(name.clone()))?;
         }
-        let value = lock.holder.is_some().then(|| seal(&lock));
+        let value = lock.holder.is_some().then(|| encode_record(&lock));
         self.work.set(Family::Lock, name.clone(), value);
         Ok(())
     }
 
-    fn check_party_lease(&self, name: &Bytes, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
+    fn check_contender_lease(&self, name: &Bytes, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
         if id.0 == 0 {
             return Ok(());
         }
@@ -314,16 +335,16 @@ impl Applier<'_> {
 /// Returns the leases of a lock's holder and waiters, each once.
 fn leases(lock: &LockRecord) -> Vec<LeaseId> {
     let mut leases: Vec<LeaseId> =
-        lock.holder.iter().chain(&lock.waiters).map(|party| LeaseId(party.lease)).collect();
+        lock.holder.iter().chain(&lock.waiters).map(|contender| LeaseId(contender.lease)).collect();
     leases.retain(|id| id.0 != 0);
     leases.sort_unstable();
     leases.dedup();
     leases
 }
 
-/// Whether a holder or waiter is `owner`, with whichever mark.
-fn is_of(party: &Party, owner: &[u8]) -> bool {
-    lock_secret(&party.owner) == lock_secret(owner)
+/// Whether a holder or waiter is `owner`. Only the secret part of the ID is compared.
+fn is_of(contender: &Contender, owner: &[u8]) -> bool {
+    lock_secret(&contender.owner) == lock_secret(owner)
 }
 
 /// Returns the relation of `owner` to a lock, and its expiry; none if it neither holds nor waits.

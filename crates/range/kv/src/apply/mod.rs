@@ -1,4 +1,13 @@
-//! Application of commands to the state of a range.
+//! Executes committed commands on the state of a range (one shard).
+//!
+//! An [`Applier`] lives for one batch of log entries. Each entry holds commands, and each command
+//! holds *items*, which are single operations. This file dispatches the items, and each submodule
+//! implements one group of operations. Their changes collect in a write buffer ([`Working`]), and
+//! [`Applier::finish`] turns them into one engine batch.
+//!
+//! The *span* is the interval of key hashes that the range owns. *Range time* is the replicated
+//! clock that entries carry. The *published* state is the small part that readers get from memory
+//! instead of the engine, such as the configuration and the users.
 //!
 //! Owns: the meaning of every operation.
 //! Must never know: how the engine stores records, where entries come from.
@@ -45,17 +54,19 @@ use crate::deletion_times::DeletionTimes;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
-use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, RUNS, seal};
+use crate::records::{
+    APPLIED, ExpiryFloors, LOOSE, MEMBERSHIP, RUNS, RevisionSample, encode_record,
+};
 use crate::runs::Runs;
 use crate::sessions::Sessions;
-use crate::swept::Swept;
+use crate::swept::EmptyInterval;
 use crate::tally::Tally;
 use crate::transactions::Transactions;
 use crate::working::Working;
-pub(crate) use bulk::Doomed;
+pub(crate) use bulk::BulkDeletion;
 use commit::CommitChanges;
 pub use confined::KeyEighths;
-pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
+pub(crate) use etcd::{EtcdTxnState, Needs, evaluate_etcd};
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
 pub(crate) use split::Half;
@@ -71,7 +82,7 @@ const CLEAR_RECORDS_MIN: usize = 64;
 
 /// The reason why an operation ends early.
 pub(crate) enum Stop {
-    /// The state of the range does not allow it: the client gets this answer.
+    /// The state of the range does not allow the operation. The client gets this error.
     Refused(Refusal),
     /// The engine failed: the replica stops.
     Failed(Error),
@@ -100,13 +111,14 @@ pub(crate) struct Applier<'a> {
     config_changed: bool,
     compacted: Revision,
     compacted_changed: bool,
-    marks: Cow<'a, [Mark]>,
+    /// Samples of the revision at past times, which drive the compaction of history.
+    marks: Cow<'a, [RevisionSample]>,
     marks_changed: bool,
     /// Owned once they have changed.
     deletions: Cow<'a, Arc<DeletionTimes>>,
-    /// Whether the current entry gives the range a past whose deletions have no times.
-    has_undated_past: bool,
-    /// By kind and member.
+    /// Whether the current entry adds history whose deletion times are unknown, as an import does.
+    has_undated_history: bool,
+    /// Sorted by kind and member.
     alarms: Vec<Alarm>,
     alarms_changed: bool,
     auth: Arc<AuthStore>,
@@ -116,32 +128,34 @@ pub(crate) struct Applier<'a> {
     /// Owned once they have changed.
     transactions: Cow<'a, Transactions>,
     commits: CommitChanges,
-    /// The claims of the current command's items that were refused as claimed, and that refusal.
+    /// The claims (transaction locks) of the current command's items that hit a conflict, and the
+    /// refusal that they got.
     deferred: Option<Box<(Claims, Refusal)>>,
-    /// The client and number of the current command's `Decide`, for the audit.
+    /// The client ID and sequence number of the current command's `Decide`, for the audit.
     deciding_request: Option<(u128, u64)>,
     lineage: Lineage,
     /// Owned once they have changed.
     runs: Cow<'a, Arc<Runs>>,
     has_split: bool,
-    /// The loose attachments and transactions before these entries.
+    /// The obstacles to a split before these entries.
     loose_before: Loose,
     /// Whether an entry has suspended or advanced the range.
     ends_watches: bool,
     has_imported: bool,
     grants: Vec<LockGrant>,
-    /// Whether callers get the outcomes. If not, no entry is read for an answer.
-    pub is_answered: bool,
+    /// Whether this replica responds to the clients. If not, it skips reads that only a response
+    /// needs.
+    pub responds: bool,
     /// Index of the entry being applied.
     index: u64,
     /// Its term.
     term: u64,
-    /// Bytes of entries that the current command's answer may still contain.
-    answer_bytes_left: usize,
-    /// Whether a condition has failed and the answer has no room for the key's current entry.
-    is_current_left_out: bool,
-    /// The revision of the last item, if the session table answered it.
-    remembered: Option<Revision>,
+    /// Bytes of key-value entries that the current command's response may still contain.
+    response_bytes_left: usize,
+    /// Whether a condition has failed, and the key's current entry does not fit into the response.
+    is_current_omitted: bool,
+    /// The original revision of the last item, if it was a retry with a stored result.
+    retried_revision: Option<Revision>,
     /// The lag of range time behind wall time at the last entry that carried it, milliseconds.
     lag_ms: Option<i64>,
     /// The size of the live data before these entries.
@@ -162,20 +176,20 @@ pub(crate) struct Changes {
     pub has_split: bool,
     pub has_imported: bool,
     pub commits: CommitChanges,
-    /// Set if something that readers see besides the engine has changed.
+    /// Set if the state that readers get from memory has changed.
     pub published: Option<Published>,
     /// The earliest entry added to the expiry index.
     pub due_ms: Option<u64>,
     /// The earliest one of a lease, lock or session.
     pub urgent_due_ms: Option<u64>,
-    pub floors: Floors,
+    pub floors: ExpiryFloors,
     pub unindexed: u64,
     pub has_unindexed_keys: bool,
-    pub swept: Swept,
+    pub swept: EmptyInterval,
 }
 
 impl<'a> Applier<'a> {
-    /// Begins with the state of `work`.
+    /// Starts from the state in `work`.
     pub fn new(
         mut work: Working<'a>,
         sessions: &'a mut Sessions,
@@ -195,7 +209,7 @@ impl<'a> Applier<'a> {
             marks: Cow::Borrowed(&published.marks),
             marks_changed: false,
             deletions: Cow::Borrowed(&published.deletions),
-            has_undated_past: false,
+            has_undated_history: false,
             alarms: published.alarms.clone(),
             alarms_changed: false,
             auth: published.auth.clone(),
@@ -213,12 +227,12 @@ impl<'a> Applier<'a> {
             ends_watches: false,
             has_imported: false,
             grants: Vec::new(),
-            is_answered: true,
+            responds: true,
             index: 0,
             term: 0,
-            answer_bytes_left: 0,
-            is_current_left_out: false,
-            remembered: None,
+            response_bytes_left: 0,
+            is_current_omitted: false,
+            retried_revision: None,
             lag_ms,
             tally,
         }
@@ -292,7 +306,7 @@ impl<'a> Applier<'a> {
         })
     }
 
-    /// Whether something that readers see besides the engine has changed.
+    /// Whether the state that readers get from memory has changed.
     fn has_changed_published(&self) -> bool {
         self.marks_changed
             || matches!(self.deletions, Cow::Owned(_))
@@ -305,17 +319,17 @@ impl<'a> Applier<'a> {
             || matches!(self.runs, Cow::Owned(_))
     }
 
-    /// Stores the loose attachments and transactions if they have changed, and returns that.
+    /// Stores the obstacles to a split if they have changed, and returns whether they have.
     fn store_loose(&mut self) -> bool {
         let has_changed = self.work.loose != self.loose_before;
         if has_changed {
             let record = self.work.loose.to_record();
-            self.work.set(Family::Meta, LOOSE, record.as_ref().map(seal));
+            self.work.set(Family::Meta, LOOSE, record.as_ref().map(encode_record));
         }
         has_changed
     }
 
-    /// Records the run of an entry before it is applied; see [`Runs::after`].
+    /// Records a change of the leader before an entry is applied; see [`Runs::after`].
     pub fn note_run(
         &mut self,
         previous: Option<LogPosition>,
@@ -330,7 +344,7 @@ impl<'a> Applier<'a> {
     }
 
     fn set_runs(&mut self, runs: Runs) {
-        self.work.set(Family::Meta, RUNS, Some(seal(&runs)));
+        self.work.set(Family::Meta, RUNS, Some(encode_record(&runs)));
         self.runs = Cow::Owned(Arc::new(runs));
     }
 
@@ -339,8 +353,8 @@ impl<'a> Applier<'a> {
         self.work.revision
     }
 
-    /// Applies one entry. Returns one outcome per command and item, and the revision
-    /// after each command; neither unless callers get them.
+    /// Applies one entry. Returns one outcome per command and item, and the revision after each
+    /// command. Both lists are empty unless this replica responds to the clients.
     pub fn envelope(
         &mut self,
         envelope: Envelope,
@@ -349,12 +363,12 @@ impl<'a> Applier<'a> {
         self.term = position.term.0;
         self.begin_entry(position.index.0, envelope.stamp_ms, envelope.lag_ms);
         let before = self.work.revision;
-        let answers = if self.is_answered { envelope.commands.len() } else { 0 };
+        let capacity = if self.responds { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
-            (PerCommand::with_capacity(answers), PerCommand::with_capacity(answers));
+            (PerCommand::with_capacity(capacity), PerCommand::with_capacity(capacity));
         for command in envelope.commands {
             let (outcome, revision) = self.command(command)?;
-            if self.is_answered {
+            if self.responds {
                 outcomes.push(outcome);
                 revisions.push(revision);
             }
@@ -363,7 +377,7 @@ impl<'a> Applier<'a> {
         Ok((outcomes, revisions))
     }
 
-    /// Moves on to the entry at `index`, and to its range time.
+    /// Advances to the entry at `index`, and to its range time.
     fn begin_entry(&mut self, index: u64, stamp_ms: u64, lag_ms: Option<i64>) {
         self.index = index;
         self.lag_ms = lag_ms;
@@ -376,8 +390,8 @@ impl<'a> Applier<'a> {
 
     fn command(&mut self, command: Command) -> Result<(Vec<Outcome>, Revision)> {
         let Command { session, items, user, epoch } = command;
-        self.answer_bytes_left = if self.is_answered { REQUEST_BYTES_MAX } else { 0 };
-        (self.remembered, self.deferred, self.deciding_request) = (None, None, None);
+        self.response_bytes_left = if self.responds { REQUEST_BYTES_MAX } else { 0 };
+        (self.retried_revision, self.deferred, self.deciding_request) = (None, None, None);
         let outcomes = match session {
             Some(tag) if self.is_recall(epoch) => self.recall(tag, items, user.as_ref())?,
             _ if epoch != 0 && self.config.is_none_or(|config| config.epoch.0 != epoch) => {
@@ -387,26 +401,27 @@ impl<'a> Applier<'a> {
             None => self.each(items, |applier, item| applier.item(item, user.as_ref()))?,
         };
         // A retry gets the revision of the first attempt.
-        let remembered = self.remembered.filter(|_| outcomes.len() == 1);
-        Ok((outcomes, remembered.unwrap_or(self.work.revision)))
+        let retried_revision = self.retried_revision.filter(|_| outcomes.len() == 1);
+        Ok((outcomes, retried_revision.unwrap_or(self.work.revision)))
     }
 
-    /// Whether the epoch of a command marks a recall for the range's current epoch.
+    /// Whether the epoch of a command marks it as a [recall](Command::recall_at) for the range's
+    /// current epoch.
     fn is_recall(&self, epoch: u64) -> bool {
         epoch >= RECALL_BIT
             && self.config.is_some_and(|config| config.epoch.0 == epoch - RECALL_BIT)
     }
 
-    /// Applies each item; returns their outcomes if callers get them.
+    /// Applies each item. Returns their outcomes if this replica responds to the clients.
     fn each(
         &mut self,
         items: Vec<Item>,
         mut apply: impl FnMut(&mut Self, Item) -> Result<Outcome>,
     ) -> Result<Vec<Outcome>> {
-        let mut outcomes = Vec::with_capacity(if self.is_answered { items.len() } else { 0 });
+        let mut outcomes = Vec::with_capacity(if self.responds { items.len() } else { 0 });
         for item in items {
             let outcome = apply(self, item)?;
-            if self.is_answered {
+            if self.responds {
                 outcomes.push(outcome);
             }
         }
@@ -417,19 +432,21 @@ impl<'a> Applier<'a> {
         let Some(operation) = item.operation else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
-        if self.has_narrowed() && self.reach(&operation).has_foreign {
+        if self.has_split_before() && self.reach(&operation).has_foreign {
             return Ok(Outcome::Refused(self.wrong_span()));
         }
-        let outcome = settle(self.outside_session(operation, user))?;
-        Ok(self.answerable(outcome))
+        let outcome = into_outcome(self.outside_session(operation, user))?;
+        Ok(self.checked_for_size(outcome))
     }
 
-    /// Returns the outcome for the caller. A failed condition whose current entry does not fit into
-    /// the answer becomes a refusal for size, since without the entry it would mean a missing key.
-    fn answerable(&mut self, outcome: Outcome) -> Outcome {
-        match std::mem::take(&mut self.is_current_left_out) {
-            true => Outcome::Refused(Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 }),
-            false => outcome,
+    /// Returns the outcome for the client. A failed condition whose current entry does not fit into
+    /// the response becomes `ResultTooLarge`, because without the entry it would mean that the key
+    /// is missing.
+    fn checked_for_size(&mut self, outcome: Outcome) -> Outcome {
+        if std::mem::take(&mut self.is_current_omitted) {
+            Outcome::Refused(Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 })
+        } else {
+            outcome
         }
     }
 
@@ -477,7 +494,7 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Applies an operation whose answer a session may remember.
+    /// Applies an operation whose result a session can store.
     fn mutation(&mut self, operation: &Operation) -> OrStop<Outcome> {
         if !self.transactions.parts.is_empty() {
             self.check_claims(operation)?;
@@ -509,7 +526,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Refuses a key outside the range's span.
-    fn own(&self, key: &[u8]) -> std::result::Result<(), Refusal> {
+    fn check_owned(&self, key: &[u8]) -> std::result::Result<(), Refusal> {
         let config = self.configured()?;
         if config.owns(key) { Ok(()) } else { Err(Refusal::WrongSpan { epoch: config.epoch }) }
     }
@@ -521,8 +538,8 @@ impl<'a> Applier<'a> {
     }
 }
 
-/// Converts an early end into the outcome or the error it stands for.
-fn settle(step: OrStop<Outcome>) -> Result<Outcome> {
+/// Converts a refusal into an outcome, and passes an engine error on.
+fn into_outcome(step: OrStop<Outcome>) -> Result<Outcome> {
     match step {
         Ok(outcome) => Ok(outcome),
         Err(Stop::Refused(refusal)) => Ok(Outcome::Refused(refusal)),

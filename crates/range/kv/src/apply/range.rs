@@ -1,5 +1,13 @@
-//! The range's own configuration, its compacted revision, and the marks that relate its revisions
-//! to times.
+//! Applies the configuration of a range (one shard), and the compaction of its history.
+//!
+//! `Configure` sets the *span*, the interval of key hashes that the range owns, and the *epoch*,
+//! which increases whenever the span changes. `Compact` makes the revisions before a given one
+//! unreadable.
+//!
+//! A range that retains its history for a duration must translate that duration into a revision. So
+//! it records *marks*: periodic samples of its revision and its range time, the replicated clock.
+//! With a retention of one hour and the marks (9:00, revision 100) and (9:02, revision 130), the
+//! leader may compact to revision 100 at 10:01.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,9 +22,10 @@ use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_AP
 use crate::deletion_times::{DeletionTimes, EntryTime};
 use crate::loose::Loose;
 use crate::records::{
-    COMPACTED, CompactedRecord, DELETIONS, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal,
+    COMPACTED, CompactedRecord, DELETIONS, MARKS, MarksRecord, RANGE_CONFIG, RevisionSample,
+    encode_record,
 };
-use crate::swept::Swept;
+use crate::swept::EmptyInterval;
 use crate::tally::Tally;
 use crate::{Outcome, RangeConfig, Refusal};
 
@@ -69,7 +78,7 @@ impl Applier<'_> {
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
-        self.has_undated_past |= !self.dates_deletions() && self.work.revision > Revision(1);
+        self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
         if current.is_some_and(|it| it.span != config.span) && !defect!(NARROWED_KEEPS_PART) {
             self.abort_parts()?;
@@ -85,7 +94,7 @@ impl Applier<'_> {
     /// Replaces the configuration.
     pub(super) fn set_config(&mut self, config: RangeConfig) {
         if self.config.is_none_or(|current| current.span != config.span) {
-            // Other keys are in it now.
+            // The range now owns other keys, so its size has to be counted again.
             self.tally = Tally::default();
         }
         self.sessions.apply_version = config.apply_version;
@@ -93,8 +102,8 @@ impl Applier<'_> {
         self.config_changed = true;
         self.work.span = config.span;
         // Keys outside the old span may be inside the new one.
-        self.work.swept = Swept::default();
-        self.work.set(Family::Meta, RANGE_CONFIG, Some(seal(&config.to_configure())));
+        self.work.swept = EmptyInterval::default();
+        self.work.set(Family::Meta, RANGE_CONFIG, Some(encode_record(&config.to_configure())));
     }
 
     pub(super) fn compact(&mut self, compact: &Compact) -> OrStop<Outcome> {
@@ -115,12 +124,12 @@ impl Applier<'_> {
         self.compacted = revision;
         self.compacted_changed = true;
         let record = CompactedRecord { revision: revision.0 };
-        self.work.set(Family::Meta, COMPACTED, Some(seal(&record)));
-        // The last mark stays, so that the next one keeps its distance from it.
-        let given_up = self.marks.iter().take_while(|mark| mark.revision < revision.0).count();
-        let given_up = given_up.min(self.marks.len().saturating_sub(1));
-        self.marks.to_mut().drain(..given_up);
-        self.marks_changed |= given_up > 0;
+        self.work.set(Family::Meta, COMPACTED, Some(encode_record(&record)));
+        // The last mark stays, so that the next one keeps the minimum spacing from it.
+        let obsolete = self.marks.iter().take_while(|mark| mark.revision < revision.0).count();
+        let obsolete = obsolete.min(self.marks.len().saturating_sub(1));
+        self.marks.to_mut().drain(..obsolete);
+        self.marks_changed |= obsolete > 0;
     }
 
     /// Records the revision that is current at this entry's time, before the entry changes it.
@@ -130,7 +139,7 @@ impl Applier<'_> {
             self.marks.to_mut().clear();
             return;
         };
-        let mark = Mark { clock_ms: self.work.clock_ms, revision: self.work.revision.0 };
+        let mark = RevisionSample { clock_ms: self.work.clock_ms, revision: self.work.revision.0 };
         if let Some(last) = self.marks.last() {
             let due_ms = last.clock_ms.saturating_add(spacing_ms(kept));
             if mark.clock_ms < due_ms || mark.revision == last.revision {
@@ -146,19 +155,20 @@ impl Applier<'_> {
 
     /// Records the time of the deletions of the current entry, which began at revision `before`.
     pub(super) fn date_deletions(&mut self, before: Revision) {
-        let has_undated_past = std::mem::take(&mut self.has_undated_past);
+        let has_undated_history = std::mem::take(&mut self.has_undated_history);
         if !self.dates_deletions() {
             return;
         }
         let clock_ms = self.work.clock_ms;
         let wall_ms = self.lag_ms.map(|lag_ms| clock_ms.saturating_add_signed(lag_ms));
         let now = EntryTime { clock_ms, wall_ms };
-        let changed = match has_undated_past {
-            true => Some(DeletionTimes::unknown_until(now)),
-            false => self.deletions.after_entry(self.work.first_deletion_after(before), now),
+        let changed = if has_undated_history {
+            Some(DeletionTimes::unknown_until(now))
+        } else {
+            self.deletions.after_entry(self.work.first_deletion_after(before), now)
         };
         if let Some(deletions) = changed {
-            self.work.set(Family::Meta, DELETIONS, Some(seal(&deletions.to_record())));
+            self.work.set(Family::Meta, DELETIONS, Some(encode_record(&deletions.to_record())));
             self.deletions = Cow::Owned(Arc::new(deletions));
         }
     }
@@ -171,7 +181,7 @@ impl Applier<'_> {
     pub(super) fn store_marks(&mut self) {
         if self.marks_changed {
             let record = MarksRecord { marks: self.marks.to_vec() };
-            self.work.set(Family::Meta, MARKS, Some(seal(&record)));
+            self.work.set(Family::Meta, MARKS, Some(encode_record(&record)));
         }
     }
 }
@@ -180,10 +190,11 @@ fn spacing_ms(kept: Duration) -> u64 {
     (millis(kept) / MARKS_PER_HISTORY).max(millis(MARK_SPACING_MIN))
 }
 
-/// Returns the revision to which history allows to compact at range time `now_ms`, if there is one.
+/// Returns the revision to which the retention setting allows compaction at range time `now_ms`;
+/// `None` if there is nothing to drop.
 pub(crate) fn compactable(
     history: History,
-    marks: &[Mark],
+    marks: &[RevisionSample],
     point: ReadPoint,
     compacted: Revision,
     now_ms: u64,
@@ -212,8 +223,8 @@ mod tests {
 
     #[test]
     fn nothing_younger_than_the_history_is_compactable() {
-        let marks: Vec<Mark> =
-            (1..=5).map(|i| Mark { clock_ms: i * 1_000, revision: i * 10 }).collect();
+        let marks: Vec<RevisionSample> =
+            (1..=5).map(|i| RevisionSample { clock_ms: i * 1_000, revision: i * 10 }).collect();
         let history = History::Duration(Duration::from_millis(2_500));
         let point = ReadPoint { revision: Revision(99), clock_ms: 70_000, ..ReadPoint::default() };
         let at = |now_ms| compactable(history, &marks, point, Revision(10), now_ms);

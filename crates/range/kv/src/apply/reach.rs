@@ -1,8 +1,12 @@
-//! The positions that an operation refers to, which are checked before it is executed.
+//! Determines, before an operation runs, whether its keys belong to this range (one shard).
 //!
-//! An operation finds a key outside the span only when it gets there. After a split that is too
-//! late: a session would answer a retry without executing it, and an interval within a foreign
-//! `{tag}` would look empty.
+//! Keys are hashed to *positions*, and a range owns one interval of positions, its *span*. Anything
+//! outside the span is *foreign*. Keys with the same `{tag}` share a position. An interval of keys
+//! without a common tag is *wide*: its keys can be in any range.
+//!
+//! Execution notices a foreign key only when it reaches that key. After a split, that is not
+//! enough. A session would return the stored result of a retry without executing it, and an
+//! interval within a foreign `{tag}` would appear empty.
 
 use holdfast_model::{LeaseId, Span, position};
 
@@ -24,7 +28,7 @@ pub(super) struct Reach {
 
 impl Applier<'_> {
     /// Whether the range has split, or was created by a split.
-    pub(super) fn has_narrowed(&self) -> bool {
+    pub(super) fn has_split_before(&self) -> bool {
         self.config.is_some_and(|config| {
             config.epoch.0 > 1 && config.apply_version >= SPLITS_APPLY_VERSION
         })
@@ -33,19 +37,21 @@ impl Applier<'_> {
     /// Returns the relation of `operation` to the range's span.
     pub(super) fn reach(&self, operation: &Operation) -> Reach {
         let span = self.config.map_or(Span::ALL, |config| config.span);
-        let mut survey = Survey::new(span);
+        let mut visitor = PositionVisitor::new(span);
         match operation {
-            Operation::Txn(txn) if !self.transacts_across() => survey.txn(txn, KeyEighths::of(txn)),
-            operation => survey.operation(operation),
+            Operation::Txn(txn) if !self.allows_cross_range() => {
+                visitor.txn(txn, KeyEighths::of(txn))
+            }
+            operation => visitor.operation(operation),
         }
-        survey.reach
+        visitor.reach
     }
 
     /// Returns the relation of `share` to the range's span.
     pub(super) fn reach_of_share(&self, share: &Share) -> Reach {
-        let mut survey = Survey::new(self.work.span);
-        survey.txn(&share.txn, KeyEighths::default());
-        survey.reach
+        let mut visitor = PositionVisitor::new(self.work.span);
+        visitor.txn(&share.txn, KeyEighths::default());
+        visitor.reach
     }
 
     /// Returns the refusal for something that the range does not own at its current epoch.
@@ -54,8 +60,8 @@ impl Applier<'_> {
     }
 }
 
-/// A walk over an operation.
-pub(super) struct Survey {
+/// Visits the positions of an operation, and classifies them.
+pub(super) struct PositionVisitor {
     pub span: Span,
     pub reach: Reach,
     /// Whether the operation has no single key. Gateways then require the starts of all its
@@ -67,13 +73,14 @@ pub(super) struct Survey {
     pub is_loose: bool,
 }
 
-impl Survey {
+impl PositionVisitor {
     pub fn new(span: Span) -> Self {
         Self { span, reach: Reach::default(), lacks_keys: false, first: None, is_loose: false }
     }
 
-    /// The lease that a key or lock is to be attached to does not count: if it is foreign, no
-    /// other range could serve the operation either. A renewal is answered lease by lease.
+    /// The lease that a key or lock is to be attached to does not count: if it is foreign, no other
+    /// range could serve the operation either. A renewal does not count, because each of its leases
+    /// gets a separate result.
     fn operation(&mut self, operation: &Operation) {
         match operation {
             Operation::Put(put) => self.key(&put.key),
@@ -92,9 +99,10 @@ impl Survey {
 
     pub fn txn(&mut self, txn: &Txn, eighths: KeyEighths) {
         for compare in &txn.compares {
-            match compare.end.is_empty() {
-                true => self.key(&compare.key),
-                false => self.interval(&compare.key, &compare.end),
+            if compare.end.is_empty() {
+                self.key(&compare.key)
+            } else {
+                self.interval(&compare.key, &compare.end)
             }
         }
         for step in txn.success.iter().chain(&txn.failure) {
@@ -113,9 +121,10 @@ impl Survey {
     }
 
     fn interval(&mut self, start: &[u8], end: &[u8]) {
-        match self.lacks_keys || tag_position(start, end).is_some() {
-            true => self.key(start),
-            false => self.reach.has_wide_interval = true,
+        if self.lacks_keys || tag_position(start, end).is_some() {
+            self.key(start)
+        } else {
+            self.reach.has_wide_interval = true
         }
     }
 

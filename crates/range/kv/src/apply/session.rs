@@ -1,11 +1,23 @@
-//! Exactly-once execution: commands in a session, and outcomes rebuilt from remembered answers.
+//! Executes each write of a client session at most once, and rebuilds its outcome for a retry.
 //!
-//! A child inherits all sessions of its parent with their answers, so a retry is recognised by the
-//! half that now has its keys. A client numbers its operations per range, though. It must not feed
-//! one session of the child from two such sequences, since the watermark of one would erase answers
-//! that the other still needs. A young child makes it draw a new client id instead, unless the
-//! first sequence has fallen quiet or the session was opened after the split. A write that is then
-//! overtaken is refused, and never runs twice.
+//! A client opens a *session* in a range (one shard), and gives each write a sequence number. The
+//! session table (`sessions.rs`) stores a compact result for each number. Every command also
+//! carries the client's *watermark*, the lowest number that it may still retry, and the results
+//! below it are discarded. For example:
+//!
+//! 1. `increment n` with number 5 runs, and its result is stored. The response is lost.
+//! 2. The client sends number 5 again. It gets the stored result, and `n` does not change.
+//! 3. The client sends number 6 with watermark 6, which discards the result of number 5.
+//!
+//! A stored result contains no values. Those are read again from the history of the keys.
+//!
+//! In a split, the new range (the *child*) inherits all sessions of the *parent*, so whichever half
+//! has the keys recognizes a retry. But older clients keep one sequence of numbers per range. Two
+//! sequences must not feed one session of the child, because the watermark of one would discard
+//! results that the other still needs. So a *young* child, in its first five minutes, makes the
+//! client choose a new client ID. It does not if the first sequence has become idle, or if the
+//! session was opened after the split. A write that the other sequence's watermark then overtakes
+//! is refused, and never runs twice.
 
 use std::time::Duration;
 
@@ -14,21 +26,21 @@ use holdfast_env::defect;
 use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 
-use super::{Applier, OrStop, Stop, settle};
+use super::{Applier, OrStop, Stop, into_outcome};
 use crate::auth::AuthRefusal;
 use crate::command::{
     Item, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen, SessionTag,
     SpanPoint, User,
 };
-use crate::records::{Answer, Remembered};
-use crate::sessions::{Kept, Verdict, idle_max_ms};
+use crate::records::{ResultRecord, StoredResult};
+use crate::sessions::{CachedResult, Verdict, idle_max_ms};
 use crate::working::Version;
 use crate::{
     Entry, Error, LeaseOutcome, LockOutcome, LockStanding, Mutation, Outcome, Refusal, Result,
     TxnOutcome,
 };
 
-/// Codes of remembered outcomes. They are part of the format: never reuse one.
+/// Codes of stored results. They are part of the storage format: never reuse one.
 mod code {
     pub const APPLIED: u32 = 1;
     pub const CONDITION_FAILED: u32 = 2;
@@ -55,9 +67,9 @@ mod code {
     pub const MALFORMED: u32 = 127;
 }
 
-/// Largest encoding of an answer: ten fields of at most eleven bytes.
-const ANSWER_BYTES_MAX: usize = 10 * 11;
-const _: () = assert!(ANSWER_BYTES_MAX <= SESSION_ANSWER_BYTES_MAX);
+/// Largest encoding of a stored result: ten fields of at most eleven bytes.
+const RESULT_BYTES_MAX: usize = 10 * 11;
+const _: () = assert!(RESULT_BYTES_MAX <= SESSION_ANSWER_BYTES_MAX);
 
 impl Applier<'_> {
     pub(super) fn in_session(
@@ -66,14 +78,16 @@ impl Applier<'_> {
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
-        if self.has_narrowed()
+        if self.has_split_before()
             && items.iter().any(|item| self.is_foreign(item))
             && !defect!(WRONG_SPAN_REMEMBERED)
         {
             return self.with_foreign_items(tag, items, user);
         }
         match self.admit(tag, user) {
-            Ok(client) => self.each(items, |applier, item| applier.tagged_item(client, item, user)),
+            Ok(client) => {
+                self.each(items, |applier, item| applier.session_item(client, item, user))
+            }
             Err(refusal) => Ok(items.iter().map(|_| Outcome::Refused(refusal)).collect()),
         }
     }
@@ -111,21 +125,22 @@ impl Applier<'_> {
                 return applier.foreign_item(tag, &item, user);
             }
             match *admitted.get_or_insert_with(|| applier.admit(tag, user)) {
-                Ok(client) => applier.tagged_item(client, item, user),
+                Ok(client) => applier.session_item(client, item, user),
                 Err(refusal) => Ok(Outcome::Refused(refusal)),
             }
         })
     }
 
-    /// Applies a [recall](crate::Command::recall_at). After a split it does not raise the
-    /// watermark, since the client may have numbered its items for the other half.
+    /// Applies a [recall](crate::Command::recall_at), which looks up stored results and executes
+    /// nothing. After a split it does not raise the watermark, since the client may have numbered
+    /// its items for the other half.
     pub(super) fn recall(
         &mut self,
         tag: SessionTag,
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
-        let watermark = if self.has_narrowed() { 0 } else { tag.watermark };
+        let watermark = if self.has_split_before() { 0 } else { tag.watermark };
         let admitted = self.admit(&SessionTag { watermark, ..tag }, user);
         self.each(items, |applier, item| match admitted {
             Ok(client) => applier.recalled_item(client, item),
@@ -138,30 +153,30 @@ impl Applier<'_> {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
         // Only a gateway that does not yet divide transactions recalls one.
-        if self.transacts_across() && matches!(operation, Operation::Txn(_)) {
+        if self.allows_cross_range() && matches!(operation, Operation::Txn(_)) {
             return Ok(Outcome::Refused(Refusal::NotReady));
         }
         let payload = operation.payload_hash_in(&mut self.work.arena);
         match self.sessions.verdict(client, seq, payload) {
             Ok(Verdict::Execute) => {
-                // An earlier attempt may still be on its way, and must not run after this refusal.
+                // An earlier attempt may still be in flight, and must not run after this refusal.
                 if !self.reach(&operation).has_foreign {
-                    let answer = Answer { code: code::MALFORMED, ..self.blank_answer() };
-                    let remembered = Remembered { seq, payload, answer, votes: None };
-                    self.sessions.remember(client, self.index, remembered);
+                    let result = StoredResult { code: code::MALFORMED, ..self.blank_result() };
+                    let record = ResultRecord { seq, payload, result, votes: None };
+                    self.sessions.store_result(client, self.index, record);
                 }
                 Ok(Outcome::Refused(self.wrong_span()))
             }
             // The record of an earlier recall.
-            Ok(Verdict::Answered(kept)) if kept.answer.code == code::MALFORMED => {
+            Ok(Verdict::Duplicate(cached)) if cached.result.code == code::MALFORMED => {
                 Ok(Outcome::Refused(self.wrong_span()))
             }
-            Ok(Verdict::Answered(kept)) => self.answered_again(&kept, &operation),
+            Ok(Verdict::Duplicate(cached)) => self.replay_result(&cached, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
 
-    fn tagged_item(
+    fn session_item(
         &mut self,
         client: ClientId,
         item: Item,
@@ -178,20 +193,20 @@ impl Applier<'_> {
                     self.deciding_request = Some((client.0, seq));
                     match self.sessions.record_of(&decide.votes) {
                         Ok(_) if defect!(DECIDE_IGNORES_SESSION) => {
-                            return settle(self.checked_mutation(&operation, user));
+                            return into_outcome(self.checked_mutation(&operation, user));
                         }
                         Ok(record) => votes = Some(Box::new(record)),
                         Err(refusal) => return Ok(Outcome::Refused(refusal)),
                     }
                 }
-                let outcome = settle(self.checked_mutation(&operation, user))?;
-                if let Some(answer) = self.answer(&outcome) {
-                    let remembered = Remembered { seq, payload, answer, votes };
-                    self.sessions.remember(client, self.index, remembered);
+                let outcome = into_outcome(self.checked_mutation(&operation, user))?;
+                if let Some(result) = self.result_to_store(&outcome) {
+                    let record = ResultRecord { seq, payload, result, votes };
+                    self.sessions.store_result(client, self.index, record);
                 }
-                Ok(self.answerable(outcome))
+                Ok(self.checked_for_size(outcome))
             }
-            Ok(Verdict::Answered(kept)) => self.answered_again(&kept, &operation),
+            Ok(Verdict::Duplicate(cached)) => self.replay_result(&cached, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
@@ -199,8 +214,8 @@ impl Applier<'_> {
     /// Returns the outcome of an item that the session table refuses.
     fn refused_by_session(&self, refusal: Refusal) -> Outcome {
         Outcome::Refused(match refusal {
-            // The watermark may come from the client's other sequence. It repeats a write that
-            // meets an expired session, but gives up on a stale one.
+            // The watermark may come from the client's other sequence. A client retries a write
+            // after `SessionExpired`, but not after `SessionStale`.
             Refusal::SessionStale { .. } if self.is_young() && !defect!(STALE_STAYS_STALE) => {
                 Refusal::SessionExpired
             }
@@ -209,11 +224,15 @@ impl Applier<'_> {
     }
 
     /// Returns the outcome for a retry of an operation that was executed.
-    pub(super) fn answered_again(&mut self, kept: &Kept, operation: &Operation) -> Result<Outcome> {
+    pub(super) fn replay_result(
+        &mut self,
+        cached: &CachedResult,
+        operation: &Operation,
+    ) -> Result<Outcome> {
         holdfast_env::sometimes!(DUPLICATE_ANSWERED);
-        self.remembered = Some(Revision(kept.answer.revision));
-        let outcome = settle(self.outcome(kept, operation))?;
-        Ok(self.answerable(outcome))
+        self.retried_revision = Some(Revision(cached.result.revision));
+        let outcome = into_outcome(self.outcome(cached, operation))?;
+        Ok(self.checked_for_size(outcome))
     }
 
     fn is_young(&self) -> bool {
@@ -238,7 +257,8 @@ impl Applier<'_> {
         if open.parent != 0 {
             // An older child may have had the session, and have forgotten that it ended.
             birth.filter(|birth| birth.parent.0 == open.parent).ok_or(Refusal::SessionExpired)?;
-            // As its own: the client may have drawn this id because the child refused the last one.
+            // Open it as this range's own session. The client may have chosen this ID because the
+            // child refused the previous one.
             self.sessions.open(range, client, name, &mut self.work)?;
         } else if birth.is_none()
             || !self.sessions.is_from_other_range(client, range)
@@ -278,26 +298,31 @@ impl Applier<'_> {
         Ok(Outcome::Session { idle_max_ms: 0 })
     }
 
-    /// Returns an answer that has only the current revision and range time.
-    fn blank_answer(&self) -> Answer {
-        Answer { revision: self.work.revision.0, clock_ms: self.work.clock_ms, ..Answer::default() }
-    }
-
-    /// Adds the range's span to the answer of a transaction, from apply behaviour 4 on. After a
-    /// split, it tells which ranges have the history for the results.
-    fn with_span(&self, answer: Answer) -> Answer {
-        let span = self.work.span;
-        match self.transacts_across() {
-            true => Answer { count: 1, create_revision: span.start, version: span.end, ..answer },
-            false => answer,
+    /// Returns a result that has only the current revision and range time.
+    fn blank_result(&self) -> StoredResult {
+        StoredResult {
+            revision: self.work.revision.0,
+            clock_ms: self.work.clock_ms,
+            ..StoredResult::default()
         }
     }
 
-    /// Returns the answer to remember for an outcome.
-    fn answer(&self, outcome: &Outcome) -> Option<Answer> {
-        let base = self.blank_answer();
+    /// Adds the range's span to the stored result of a transaction, from apply version 4 on. After
+    /// a split, the span identifies the ranges whose history has the values.
+    fn with_span(&self, result: StoredResult) -> StoredResult {
+        let span = self.work.span;
+        if self.allows_cross_range() {
+            StoredResult { count: 1, create_revision: span.start, version: span.end, ..result }
+        } else {
+            result
+        }
+    }
+
+    /// Returns the result to store for an outcome; `None` if a retry must be executed again.
+    fn result_to_store(&self, outcome: &Outcome) -> Option<StoredResult> {
+        let base = self.blank_result();
         Some(match outcome {
-            Outcome::Applied(mutation) => Answer {
+            Outcome::Applied(mutation) => StoredResult {
                 code: code::APPLIED,
                 revision: mutation.revision.0,
                 create_revision: mutation.create_revision.0,
@@ -308,15 +333,17 @@ impl Applier<'_> {
                 changed: mutation.count > 0,
                 ..base
             },
-            Outcome::ConditionFailed { .. } => Answer { code: code::CONDITION_FAILED, ..base },
-            Outcome::Txn(txn) => Answer {
+            Outcome::ConditionFailed { .. } => {
+                StoredResult { code: code::CONDITION_FAILED, ..base }
+            }
+            Outcome::Txn(txn) => StoredResult {
                 code: code::TXN,
                 revision: txn.revision.0,
                 flag: txn.succeeded,
                 changed: txn.changed,
                 ..self.with_span(base)
             },
-            Outcome::Lease(lease) => Answer {
+            Outcome::Lease(lease) => StoredResult {
                 code: code::LEASE,
                 revision: lease.revision.0,
                 version: lease.ttl_ms,
@@ -330,7 +357,7 @@ impl Applier<'_> {
                     LockStanding::Waiting { ahead } => (code::LOCK_WAITING, ahead),
                     LockStanding::Absent => (code::LOCK_ABSENT, 0),
                 };
-                Answer { code, count, detail: lock.expires_at_ms, flag: lock.changed, ..base }
+                StoredResult { code, count, detail: lock.expires_at_ms, flag: lock.changed, ..base }
             }
             Outcome::Refused(Refusal::WrongSpan { .. })
                 if self.sessions.apply_version >= SPLITS_APPLY_VERSION
@@ -343,100 +370,105 @@ impl Applier<'_> {
             }
             Outcome::Refused(refusal) => {
                 let (code, detail) = refused(refusal);
-                Answer { code, detail, ..base }
+                StoredResult { code, detail, ..base }
             }
             _ => return None,
         })
     }
 
-    /// Rebuilds the outcome of an answer. Values are read from history, as far as it reaches.
-    fn outcome(&mut self, kept: &Kept, operation: &Operation) -> OrStop<Outcome> {
-        let (answer, index) = (&kept.answer, kept.index);
-        let revision = Revision(answer.revision);
-        Ok(match answer.code {
+    /// Rebuilds the outcome from a stored result. Values are read from history, unless it is
+    /// compacted.
+    fn outcome(&mut self, cached: &CachedResult, operation: &Operation) -> OrStop<Outcome> {
+        let (result, index) = (&cached.result, cached.index);
+        let revision = Revision(result.revision);
+        Ok(match result.code {
             code::APPLIED => Outcome::Applied(Mutation {
                 revision,
-                create_revision: Revision(answer.create_revision),
-                version: answer.version,
-                previous: self.previous(answer, operation)?,
-                count: self.count_again(answer, index, operation),
-                number: answer.number,
-                more: answer.flag,
+                create_revision: Revision(result.create_revision),
+                version: result.version,
+                previous: self.previous(result, operation)?,
+                count: self.replay_count(result, index, operation),
+                number: result.number,
+                more: result.flag,
             }),
-            code::CONDITION_FAILED => self.failed_again(answer, operation)?,
-            code::TXN => self.txn_again(kept, operation)?,
+            code::CONDITION_FAILED => self.replay_failed_condition(result, operation)?,
+            code::TXN => self.replay_txn(cached, operation)?,
             code::LEASE => {
                 let id = match operation {
                     Operation::LeaseGrant(grant) => grant.id,
                     Operation::LeaseRevoke(revoke) => revoke.id,
-                    _ => return Err(unreadable()),
+                    _ => return Err(payload_mismatch()),
                 };
                 Outcome::Lease(LeaseOutcome {
                     id: LeaseId(id),
-                    ttl_ms: answer.version,
-                    expires_at_ms: answer.detail,
-                    keys_removed: answer.count,
+                    ttl_ms: result.version,
+                    expires_at_ms: result.detail,
+                    keys_removed: result.count,
                     revision,
                 })
             }
             code::LOCK_HELD | code::LOCK_WAITING | code::LOCK_ABSENT => {
-                self.lock_outcome(answer, operation)?
+                self.lock_outcome(result, operation)?
             }
-            _ => Outcome::Refused(refusal(answer.code, answer.detail)),
+            _ => Outcome::Refused(refusal(result.code, result.detail)),
         })
     }
 
     /// Rebuilds the outcome of a transaction. Either attempt may be for one range or for several.
-    fn txn_again(&self, kept: &Kept, operation: &Operation) -> OrStop<Outcome> {
-        let Answer { flag: succeeded, changed, clock_ms, .. } = kept.answer;
-        let revision = Revision(kept.answer.revision);
+    fn replay_txn(&self, cached: &CachedResult, operation: &Operation) -> OrStop<Outcome> {
+        let StoredResult { flag: succeeded, changed, clock_ms, .. } = cached.result;
+        let revision = Revision(cached.result.revision);
         let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
-        let has_span = kept.answer.count != 0;
+        let has_span = cached.result.count != 0;
         if let Operation::Decide(decide) = operation {
             let own = has_span.then(|| SpanPoint {
-                span_start: kept.answer.create_revision,
-                span_end: kept.answer.version,
+                span_start: cached.result.create_revision,
+                span_end: cached.result.version,
                 revision: revision.0.saturating_sub(u64::from(changed)),
-                index: kept.index,
+                index: cached.index,
                 clock_ms,
                 ..self.span_point()
             });
-            let votes = kept.votes.iter().flat_map(|votes| &votes.bases);
+            let votes = cached.votes.iter().flat_map(|votes| &votes.bases);
             let bases = own.iter().chain(votes).copied().collect();
-            return Ok(self.decided_again(&decide.share, known, bases)?);
+            return Ok(self.replay_decision(&decide.share, known, bases)?);
         }
-        let Operation::Txn(txn) = operation else { return Err(unreadable()) };
-        let reach = self.lineage.was_wider_at(kept.index).then(|| self.reach(operation));
+        let Operation::Txn(txn) = operation else { return Err(payload_mismatch()) };
+        let reach = self.lineage.was_wider_at(cached.index).then(|| self.reach(operation));
         let has_left = reach.is_some_and(|reach| reach.has_foreign || reach.has_wide_interval);
-        if kept.votes.is_some() || has_left && !defect!(WRONG_SPAN_REMEMBERED) {
+        if cached.votes.is_some() || has_left && !defect!(WRONG_SPAN_REMEMBERED) {
             // It may have seen keys that are in another range.
             return Ok(Outcome::Txn(TxnOutcome { results_lost: true, ..known }));
         }
         Ok(Outcome::Txn(self.rerun(txn, known, clock_ms, !has_span)?))
     }
 
-    /// Returns the number of keys to report for a retry. A deletion without a `{tag}` is repeated
-    /// at every range and the numbers are added up, so only the range that executed it reports
-    /// them. Whether keys were left is true for its descendants too.
-    fn count_again(&self, answer: &Answer, index: u64, operation: &Operation) -> u64 {
+    /// Returns the number of deleted keys to report for a retry. A deletion without a `{tag}` is
+    /// retried at every range and the numbers are added up, so only the range that executed it
+    /// reports its count. Its descendants still report whether keys were left.
+    fn replay_count(&self, result: &StoredResult, index: u64, operation: &Operation) -> u64 {
         let is_reported_elsewhere = self.lineage.is_inherited(index)
             && self.reach(operation).has_wide_interval
             && !defect!(DELETED_TWICE);
-        if is_reported_elsewhere { 0 } else { answer.count }
+        if is_reported_elsewhere { 0 } else { result.count }
     }
 
     /// Rebuilds the outcome of a failed condition. If history no longer has the entry of that time,
     /// the current one is returned, provided that the condition fails for it too: a first attempt
-    /// would get the same answer now.
-    fn failed_again(&mut self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
+    /// would get the same response now.
+    fn replay_failed_condition(
+        &mut self,
+        result: &StoredResult,
+        operation: &Operation,
+    ) -> OrStop<Outcome> {
         let (key, condition) = match operation {
             Operation::Put(put) => (&put.key, put.condition.as_ref()),
             Operation::Delete(delete) => (&delete.key, delete.condition.as_ref()),
-            _ => return Err(unreadable()),
+            _ => return Err(payload_mismatch()),
         };
-        let revision = Revision(answer.revision);
+        let revision = Revision(result.revision);
         if revision >= self.compacted {
-            let then = self.past(key, revision, answer.clock_ms)?.map(Version::whole);
+            let then = self.entry_at(key, revision, result.clock_ms)?.map(Version::whole);
             return self.condition_failed(then.as_ref());
         }
         let now = self.find(key)?.visible;
@@ -448,49 +480,49 @@ impl Applier<'_> {
     }
 
     /// Returns the entry that a mutation replaced, if it was requested and history still has it.
-    fn previous(&mut self, answer: &Answer, operation: &Operation) -> Result<Option<Entry>> {
+    fn previous(&mut self, result: &StoredResult, operation: &Operation) -> Result<Option<Entry>> {
         let key = match operation {
             Operation::Put(put) if put.return_previous => &put.key,
             Operation::Delete(delete) if delete.return_previous => &delete.key,
             _ => return Ok(None),
         };
-        let before = Revision(answer.revision.saturating_sub(u64::from(answer.changed)));
-        let previous = self.past(key, before, answer.clock_ms)?.map(Version::whole);
+        let before = Revision(result.revision.saturating_sub(u64::from(result.changed)));
+        let previous = self.entry_at(key, before, result.clock_ms)?.map(Version::whole);
         self.returned(previous.as_ref())
     }
 
     /// Returns the entry of a key at an earlier revision and time; none if history no
     /// longer has it.
-    fn past(&self, key: &Bytes, at: Revision, clock_ms: u64) -> Result<Option<Entry>> {
+    fn entry_at(&self, key: &Bytes, at: Revision, clock_ms: u64) -> Result<Option<Entry>> {
         if at < self.compacted {
             return Ok(None);
         }
         match self.work.at(key, at) {
-            // Earlier releases dropped history before the compaction was durable. Only entries that
-            // are applied again after a restart can meet that, and their answers reach no client.
+            // Earlier releases dropped history before the compaction was durable. This affects only
+            // entries that are applied again after a restart, and no client gets their responses.
             Err(Error::Compacted { .. }) => Ok(None),
             found => Ok(found?.filter(|entry| !entry.is_expired(clock_ms))),
         }
     }
 
-    /// Rebuilds a lock outcome: the caller's relation to the lock as remembered, the lock's
-    /// state as it is now.
-    fn lock_outcome(&self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
+    /// Rebuilds a lock outcome from the caller's stored relation to the lock, and the lock's
+    /// current state.
+    fn lock_outcome(&self, result: &StoredResult, operation: &Operation) -> OrStop<Outcome> {
         let name = match operation {
             Operation::LockAcquire(acquire) => &acquire.name,
             Operation::LockKeepAlive(keep) => &keep.name,
             Operation::LockRelease(release) => &release.name,
-            _ => return Err(unreadable()),
+            _ => return Err(payload_mismatch()),
         };
-        let standing = match answer.code {
-            code::LOCK_HELD => LockStanding::Held { token: Revision(answer.count) },
-            code::LOCK_WAITING => LockStanding::Waiting { ahead: answer.count },
+        let standing = match result.code {
+            code::LOCK_HELD => LockStanding::Held { token: Revision(result.count) },
+            code::LOCK_WAITING => LockStanding::Waiting { ahead: result.count },
             _ => LockStanding::Absent,
         };
         Ok(Outcome::Lock(LockOutcome {
             standing,
-            expires_at_ms: answer.detail,
-            changed: answer.flag,
+            expires_at_ms: result.detail,
+            changed: result.flag,
             state: self.lock_now(name)?,
         }))
     }
@@ -500,8 +532,8 @@ fn client(bytes: &Bytes) -> std::result::Result<ClientId, Refusal> {
     ClientId::from_bytes(bytes).ok_or(Refusal::Malformed { what: "client id must be 16 bytes" })
 }
 
-/// A remembered answer that does not fit the operation. The payload's hash rules this out.
-fn unreadable() -> Stop {
+/// The error for a stored result that does not fit the operation. The payload hash rules this out.
+fn payload_mismatch() -> Stop {
     Stop::Refused(Refusal::SessionPayload)
 }
 

@@ -1,19 +1,33 @@
-//! The split of a range, and the loose attachments that delay it.
+//! Applies the split of a range (one shard) into two.
 //!
-//! The parent and the child run the same code on the same state, each for its own half. Only
-//! records of the `meta` family change; the rest is divided by skipping foreign records.
+//! A range owns a *span* of the hash ring. In a split, the *parent* keeps the lower half of its
+//! span, and a new range, the *child*, gets the upper half. Both get the next *epoch*, by which
+//! outdated routes are recognized.
+//!
+//! Suppose that entry 500 splits range 7, at epoch 1, and creates range 12. Each replica runs this
+//! code twice on the state after entry 499. With [`Half::Child`], it computes the *seed*, the first
+//! state of range 12. With [`Half::Parent`], it applies the entry to range 7. Both are then at
+//! epoch 2, and continue from the same revision and range time.
+//!
+//! Only metadata records change, and no key is copied. Both halves still store all keys, and each
+//! skips those of the other.
+//!
+//! A split is refused while the range has a prepared transaction, or if it could separate a key or
+//! lock from its lease. Such an attachment, whose hash differs from that of its lease, is called
+//! *loose*. `loose.rs` counts them for each *eighth* of the ring.
 
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, LogIndex, RangeEpoch, RangeId, Span, position};
 
-use super::{Applier, OrStop, settle};
+use super::{Applier, OrStop, into_outcome};
 use crate::command::Split;
 use crate::decode::SplitEntry;
 use crate::loose::{Loose, crosses_eighths};
 use crate::records::{
-    Attachment, SPLIT, attachment_from_key, attachments_of, lease_from_key, lease_key, seal,
+    Attachment, SPLIT, attachment_from_key, attachments_of, encode_record, lease_from_key,
+    lease_key,
 };
 use crate::runs::Runs;
 use crate::working::Visit;
@@ -39,7 +53,7 @@ impl Applier<'_> {
         half: Half,
     ) -> Result<Outcome> {
         self.begin_entry(index.0, entry.stamp_ms, entry.lag_ms);
-        settle(self.split(&entry.split, membership, half))
+        into_outcome(self.split(&entry.split, membership, half))
     }
 
     fn split(
@@ -71,7 +85,7 @@ impl Applier<'_> {
         self.tally = tally;
         self.work.loose = self.work.loose.of_half(parent.span, span);
         self.lineage = lineage;
-        self.work.set(Family::Meta, SPLIT, Some(seal(&lineage.to_record())));
+        self.work.set(Family::Meta, SPLIT, Some(encode_record(&lineage.to_record())));
         self.has_split = true;
         Ok(Outcome::Split { epoch })
     }
@@ -120,7 +134,7 @@ impl Applier<'_> {
             if let (id, true) = lease_from_key(&key)? {
                 loose.count(id, position(attachment_from_key(&key)?.name()), 1);
             }
-            Ok(Visit::On)
+            Ok(Visit::Continue)
         })?;
         Ok(loose)
     }

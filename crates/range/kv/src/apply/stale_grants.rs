@@ -1,13 +1,20 @@
-//! Stale grants: the leases, slots and locks that a restore or a recovery may have set back.
+//! Invalidates the leases and locks that a restore or a recovery may have brought back.
 //!
-//! Such a grant may have ended in the lost history, and had a successor. One rule covers all kinds.
-//! A grant has a *generation*: that of its lease, or its fencing token if it has no lease. It is
-//! stale if that is below the floor of the last `Advance` that outdated grants. Its guard and its
-//! renewals are then refused. It is not revoked, because that would admit the next holder before
-//! this one knows, and delete restored keys early. It expires in the ordinary way.
+//! Suppose that A held a lock when a backup was taken, and that B acquired it later. After a
+//! restore, A holds the lock again, while B still believes that it does. A's grant is *stale*. The
+//! same can happen to a lease, and to a *slot*, the key that stands for a member of an election or
+//! semaphore.
 //!
-//! `Advance` thus rewrites no record. The operations here find and confirm the leases that may
-//! continue.
+//! One rule covers all of them. A grant has a *generation*: that of its lease, or its fencing token
+//! if it has no lease. The command `Advance` raises the revision to a *floor*, and can declare all
+//! lower generations stale, without rewriting any record. A stale grant cannot be renewed, and
+//! writes that it guards are refused. It is not revoked, because that would admit the next holder
+//! before the current one knows, and would delete restored keys early. It expires in the ordinary
+//! way.
+//!
+//! Leases that are known to be unchanged may continue. `DigestLeases` returns a hash of each lease,
+//! for comparison with its copy in another keyspace, and `ConfirmLeases` makes the matching ones
+//! renewable again.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
@@ -17,11 +24,11 @@ use xxhash_rust::xxh3::Xxh3;
 use super::lease::FETCH_KEYS;
 use super::{Applier, OrStop};
 use crate::command::{ConfirmLeases, DigestLeases};
-use crate::records::{Attachment, LeaseRecord, attachment_from_key, attachments_of, unseal};
+use crate::records::{Attachment, LeaseRecord, attachment_from_key, attachments_of, decode_record};
 use crate::working::Visit;
 use crate::{LeaseDigest, Outcome, Result};
 
-/// The number of leases and attachments after which a page takes no further lease.
+/// A page of digests ends once its leases and their attachments reach this number.
 const PAGE_RECORDS: u64 = 2_000;
 
 impl Applier<'_> {
@@ -43,19 +50,19 @@ impl Applier<'_> {
             // Attachments have longer keys.
             if let Ok(id) = <[u8; 8]>::try_from(&key[..]) {
                 let id = LeaseId(u64::from_be_bytes(id));
-                let record: LeaseRecord = unseal("lease", value)?;
+                let record: LeaseRecord = decode_record("lease", value)?;
                 let attached = if record.attached == 0 { 0 } else { self.hash_attached(id)? };
                 let is_stale = self.backup.is_stale(record.generation);
                 leases.push(LeaseDigest { id, attached, is_stale });
                 records += 1 + record.attached;
             }
-            Ok(if records < PAGE_RECORDS { Visit::On } else { Visit::Stop })
+            Ok(if records < PAGE_RECORDS { Visit::Continue } else { Visit::Stop })
         })?;
         Ok(Outcome::LeaseDigests(leases))
     }
 
     pub(super) fn confirm_leases(&mut self, confirm: &ConfirmLeases) -> OrStop<Outcome> {
-        if self.obeys(confirm.order) && self.backup.is_suspended {
+        if self.accept_order(confirm.order) && self.backup.is_suspended {
             let generation = self.backup.stale_below;
             for id in confirm.leases.iter().copied().map(LeaseId) {
                 if let Some(record) = self.lease(id)? {
@@ -63,10 +70,11 @@ impl Applier<'_> {
                 }
             }
         }
-        Ok(self.filled(false))
+        Ok(self.restore_status(false))
     }
 
-    /// Revisions and tokens count too: a client may have acquired the same key or lock again.
+    /// Returns a hash of a lease's keys and locks. It includes their revisions and tokens, because
+    /// a client may have acquired the same key or lock again.
     fn hash_attached(&self, id: LeaseId) -> Result<u64> {
         let mut hash = Xxh3::new();
         let mut keys: Vec<Bytes> = Vec::new();
@@ -80,7 +88,7 @@ impl Applier<'_> {
             }
         }
         for chunk in keys.chunks(FETCH_KEYS) {
-            for entry in self.work.doomed(chunk)? {
+            for entry in self.work.entries_to_delete(chunk)? {
                 hash.update(&entry.revision.0.to_le_bytes());
             }
         }

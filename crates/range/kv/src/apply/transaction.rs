@@ -1,13 +1,20 @@
-//! Transactions: compares, then the steps of one branch, under one revision.
+//! Evaluates native transactions: first the compares, then the steps of one branch.
 //!
-//! Running a transaction and rebuilding its answer for a retry are the same walk over compares and
-//! steps, on two implementations of [`TxnState`]: the live state, or the state just before the
-//! original transaction, which history still has.
+//! For example, `if a = 1 then put b 2, get b else get a` at revision 7 finds that `a` is 1, writes
+//! `b` at revision 8, and returns the new value. All writes share that revision. If a step is
+//! refused, the earlier steps are rolled back.
 //!
-//! etcd's transactions mean something else and have a walk of their own (`etcd.rs`). Here a nested
-//! transaction compares the state that the steps before it have left, each step is checked when it
-//! runs, and a compare over an interval without keys holds. Steps read only the newest state.
-//! Sessions retry these transactions, so their answers can be rebuilt.
+//! The same code also rebuilds the results for a retry. It runs on one of two implementations of
+//! [`TxnState`]: the live state, or the state just before the original transaction, as read from
+//! history. `commit.rs` also uses it for a *share*, the compares and steps that concern this range
+//! (one shard) in a transaction across ranges.
+//!
+//! A read is *wide* if its interval is not within one `{tag}`, so that its keys can be in any
+//! range.
+//!
+//! etcd's transactions (`etcd.rs`) have different rules. Here, a nested transaction compares the
+//! state after the preceding steps, each step is checked when it runs, a compare over an interval
+//! without keys holds, and steps read only the newest state.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +40,15 @@ pub(super) const TOO_MANY_KEYS: Refusal =
 pub(super) const RESULT_TOO_LARGE: Refusal =
     Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 };
 
-/// Shortens the results of the wide reads among `steps`, in their order, to the size that the other
-/// results leave. A shortened read reports that it has more.
+/// Truncates the results of the wide reads among `steps`, in their order, so that all results
+/// together fit into one response. A truncated read reports that it has more.
 pub fn fit_wide_reads(steps: &[TxnStep], results: &mut [TxnResult]) {
     let others = steps.iter().zip(&*results).filter(|(step, _)| wide_read(step).is_none());
     let mut bytes_left = REQUEST_BYTES_MAX.saturating_sub(others.map(|(_, it)| it.weight()).sum());
     for (step, result) in steps.iter().zip(results) {
         if let (Some(_), TxnResult::Range { entries, more }) = (wide_read(step), result) {
-            let fitting = entries.iter().take_while(|entry| takes(&mut bytes_left, entry)).count();
+            let fitting =
+                entries.iter().take_while(|entry| try_charge(&mut bytes_left, entry)).count();
             *more |= fitting < entries.len();
             entries.truncate(fitting);
         }
@@ -54,7 +62,7 @@ fn wide_read(step: &TxnStep) -> Option<&RangeRead> {
 }
 
 /// Subtracts the size of `entry` from `bytes_left`, if it fits.
-fn takes(bytes_left: &mut usize, entry: &Entry) -> bool {
+fn try_charge(bytes_left: &mut usize, entry: &Entry) -> bool {
     bytes_left.checked_sub(entry.weight()).inspect(|left| *bytes_left = *left).is_some()
 }
 
@@ -121,9 +129,9 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OrStop<TxnOutcome> {
-        let rules = self.rules(txn, !self.transacts_across());
-        let mut live = Live::new(self);
-        let (succeeded, results) = Walk::new(&mut live, rules).txn(txn, 1)?;
+        let rules = self.rules(txn, !self.allows_cross_range());
+        let mut live = LiveState::new(self);
+        let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
@@ -141,8 +149,8 @@ impl Applier<'_> {
         Rules { is_confined, eighths, fits_wide_reads }
     }
 
-    /// Rebuilds the answer of a transaction that ran at the revision of `known` and range
-    /// time `clock_ms`.
+    /// Rebuilds the results of a transaction that ran at the revision of `known` and at range time
+    /// `clock_ms`.
     pub(super) fn rerun(
         &self,
         txn: &Txn,
@@ -154,14 +162,19 @@ impl Applier<'_> {
         if base < self.compacted {
             return Ok(TxnOutcome { results_lost: true, ..known });
         }
-        let mut past =
-            Past { applier: self, base, made: known.revision, clock_ms, overlay: BTreeMap::new() };
-        match Walk::new(&mut past, self.rules(txn, was_confined)).txn(txn, 1) {
-            // See `past` in `session.rs`.
+        let mut past = PastState {
+            applier: self,
+            base,
+            made: known.revision,
+            clock_ms,
+            overlay: BTreeMap::new(),
+        };
+        match Evaluator::new(&mut past, self.rules(txn, was_confined)).txn(txn, 1) {
+            // Earlier releases dropped history too early; see `entry_at` in `session.rs`.
             Err(Stop::Failed(Error::Compacted { .. })) => {
                 Ok(TxnOutcome { results_lost: true, ..known })
             }
-            walked => Ok(TxnOutcome { results: walked?.1, ..known }),
+            result => Ok(TxnOutcome { results: result?.1, ..known }),
         }
     }
 
@@ -176,12 +189,13 @@ impl Applier<'_> {
         // A share that only compares, such as that of a guard, needs no history.
         let oldest = if share.txn.branch(succeeded).is_empty() { base } else { self.compacted };
         let is_kept = (oldest..=self.work.revision).contains(&base);
-        if !self.is_answered || !is_kept || !at.span().covers(self.work.span) {
+        if !self.responds || !is_kept || !at.span().covers(self.work.span) {
             return Ok(None);
         }
-        let past = Past { applier: self, base, made: base, clock_ms, overlay: BTreeMap::new() };
+        let past =
+            PastState { applier: self, base, made: base, clock_ms, overlay: BTreeMap::new() };
         match past.run_share(share, succeeded) {
-            Ok(ran) => Ok(ran),
+            Ok(outcome) => Ok(outcome),
             Err(Stop::Refused(_) | Stop::Failed(Error::Compacted { .. })) => Ok(None),
             Err(Stop::Failed(error)) => Err(error),
         }
@@ -191,25 +205,25 @@ impl Applier<'_> {
 /// The rules of a transaction that depend on its range. The default is for a share.
 #[derive(Clone, Copy, Default)]
 struct Rules {
-    /// Whether it runs before apply behaviour 4. Each range delete then has a limit of its own.
+    /// Whether it runs before apply version 4. Each range delete then has a limit of its own.
     is_confined: bool,
     eighths: KeyEighths,
-    /// Whether a wide read is shortened instead of refused, as it is with several ranges.
+    /// Whether a wide read is truncated instead of refused, as it is with several ranges.
     fits_wide_reads: bool,
 }
 
-/// The walk over a transaction, with what is left of its limits.
-pub(super) struct Walk<'g, G> {
+/// Evaluates one transaction, within its remaining budgets.
+pub(super) struct Evaluator<'g, G> {
     state: &'g mut G,
     rules: Rules,
     bytes_left: usize,
-    /// For the wide reads that are fitted in afterwards.
+    /// The budget of wide reads, which are truncated afterwards.
     wide_bytes_left: usize,
-    /// For range deletes.
+    /// The budget of range deletes.
     keys_left: usize,
 }
 
-impl<'g, G: TxnState> Walk<'g, G> {
+impl<'g, G: TxnState> Evaluator<'g, G> {
     pub fn of_share(state: &'g mut G) -> Self {
         Self::new(state, Rules::default())
     }
@@ -233,7 +247,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
     ) -> Result<(Vec<TxnResult>, Trial), Error> {
         let steps = share.txn.branch(succeeded);
         let indexes = if succeeded { &share.success_steps } else { &share.failure_steps };
-        // It refuses only a foreign key, which its step refuses as well.
+        // This can be refused only for a key of another range, which its step refuses as well.
         if let Err(Stop::Failed(error)) = self.state.clear(steps) {
             return Err(error);
         }
@@ -327,12 +341,12 @@ impl<'g, G: TxnState> Walk<'g, G> {
             if range.keys_only {
                 entry.value = Bytes::new();
             }
-            is_full = !takes(bytes_left, &entry);
+            is_full = !try_charge(bytes_left, &entry);
             if is_full {
                 return Visit::Stop;
             }
             entries.push(entry);
-            Visit::On
+            Visit::Continue
         })?;
         if is_full && !is_fitted {
             return Err(RESULT_TOO_LARGE.into());
@@ -349,25 +363,26 @@ impl<'g, G: TxnState> Walk<'g, G> {
 
     fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<TxnResult> {
         let keys_max = if self.rules.is_confined { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
-        let mut doomed = Vec::new();
+        let mut to_delete = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
-            doomed.push(entry.key);
-            if doomed.len() > keys_max { Visit::Stop } else { Visit::On }
+            to_delete.push(entry.key);
+            if to_delete.len() > keys_max { Visit::Stop } else { Visit::Continue }
         })?;
-        self.keys_left = keys_max.checked_sub(doomed.len()).ok_or(TOO_MANY_KEYS)?;
-        let count = doomed.len() as u64;
+        self.keys_left = keys_max.checked_sub(to_delete.len()).ok_or(TOO_MANY_KEYS)?;
+        let count = to_delete.len() as u64;
         let mut previous = Vec::new();
-        for key in &doomed {
+        for key in &to_delete {
             let removed = self.state.delete(key, delete.return_previous)?;
-            let removed = removed.filter(|_| delete.return_previous);
-            previous.extend(self.counted(removed)?);
+            if delete.return_previous {
+                previous.extend(self.counted(removed)?);
+            }
         }
         Ok(TxnResult::Delete { count, previous })
     }
 
     /// Counts an entry that becomes part of the results.
     fn counted(&mut self, entry: Option<Entry>) -> OrStop<Option<Entry>> {
-        let fits = entry.as_ref().is_none_or(|entry| takes(&mut self.bytes_left, entry));
+        let fits = entry.as_ref().is_none_or(|entry| try_charge(&mut self.bytes_left, entry));
         if fits { Ok(entry) } else { Err(RESULT_TOO_LARGE.into()) }
     }
 
@@ -383,7 +398,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
         self.state.visit(&compare.key, &compare.end, &mut |entry| {
             holds = compares(target, comparison, Some(&entry));
             seen += 1;
-            if holds && seen <= RANGE_DELETE_KEYS_MAX { Visit::On } else { Visit::Stop }
+            if holds && seen <= RANGE_DELETE_KEYS_MAX { Visit::Continue } else { Visit::Stop }
         })?;
         if seen > RANGE_DELETE_KEYS_MAX {
             return Err(TOO_MANY_KEYS.into());
@@ -394,12 +409,12 @@ impl<'g, G: TxnState> Walk<'g, G> {
 
 /// Whether the compared field of an entry satisfies the comparison with the target's value.
 fn compares(target: &CompareTarget, comparison: Comparison, entry: Option<&Entry>) -> bool {
-    let figure = |of: fn(&Entry) -> u64| entry.map_or(0, of);
+    let field = |of: fn(&Entry) -> u64| entry.map_or(0, of);
     let ordering = match target {
-        CompareTarget::Revision(given) => figure(|e| e.revision.0).cmp(given),
-        CompareTarget::CreateRevision(given) => figure(|e| e.create_revision.0).cmp(given),
-        CompareTarget::Version(given) => figure(|e| e.version).cmp(given),
-        CompareTarget::Lease(given) => figure(|e| e.lease.0).cmp(given),
+        CompareTarget::Revision(given) => field(|e| e.revision.0).cmp(given),
+        CompareTarget::CreateRevision(given) => field(|e| e.create_revision.0).cmp(given),
+        CompareTarget::Version(given) => field(|e| e.version).cmp(given),
+        CompareTarget::Lease(given) => field(|e| e.lease.0).cmp(given),
         CompareTarget::Exists(given) => entry.is_some().cmp(given),
         CompareTarget::Value(given) => match entry {
             Some(entry) => entry.value.cmp(given),
@@ -416,7 +431,7 @@ fn compares(target: &CompareTarget, comparison: Comparison, entry: Option<&Entry
 }
 
 /// The live state: steps change it, under the revision after the newest one.
-pub(super) struct Live<'b, 'a> {
+pub(super) struct LiveState<'b, 'a> {
     pub applier: &'b mut Applier<'a>,
     /// Number of changes that the transaction has made.
     pub ordinal: u32,
@@ -432,7 +447,7 @@ pub(super) enum Phase<'b> {
     Finishing,
 }
 
-impl<'b, 'a> Live<'b, 'a> {
+impl<'b, 'a> LiveState<'b, 'a> {
     pub fn new(applier: &'b mut Applier<'a>) -> Self {
         Self { applier, ordinal: 0, phase: Phase::Running }
     }
@@ -454,9 +469,9 @@ impl<'b, 'a> Live<'b, 'a> {
     }
 }
 
-impl TxnState for Live<'_, '_> {
+impl TxnState for LiveState<'_, '_> {
     fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
-        self.applier.own(key)?;
+        self.applier.check_owned(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| self.applier.work.complete(&version)).transpose()?)
     }
@@ -486,7 +501,7 @@ impl TxnState for Live<'_, '_> {
                     claim.preserve(&entry);
                 }
             }
-            Ok(if shown { each(entry) } else { Visit::On })
+            Ok(if shown { each(entry) } else { Visit::Continue })
         })?;
         if let Phase::Trying(claims) = &mut self.phase {
             claims.intervals.extend(preserved);
@@ -494,12 +509,12 @@ impl TxnState for Live<'_, '_> {
         Ok(())
     }
 
-    /// Claims the entries that the read may return, and the one that tells whether there are more.
+    /// Claims the entries that the read may return, and the next one, which determines `more`.
     fn defer(&mut self, read: &RangeRead) -> OrStop<()> {
         let Phase::Trying(_) = self.phase else { return Ok(()) };
         let mut wanted = 0..limit_of(read);
         self.visit(&read.start, &read.end, &mut |_| {
-            wanted.next().map_or(Visit::Stop, |_| Visit::On)
+            wanted.next().map_or(Visit::Stop, |_| Visit::Continue)
         })
     }
 
@@ -509,15 +524,15 @@ impl TxnState for Live<'_, '_> {
                 Refusal::Malformed { what: "a transaction step cannot have a condition" }.into()
             );
         }
-        self.applier.own(&put.key)?;
+        self.applier.check_owned(&put.key)?;
         self.write_once(&put.key)?;
         let old = self.applier.find(&put.key)?.visible;
         let stored = self.applier.stored_by(put, old.as_ref()).ok_or(Refusal::KeyNotFound)?;
         if !matches!(self.phase, Phase::Finishing) {
             self.applier.check_attachment(&put.key, LeaseId(put.lease), lease_of(old.as_ref()))?;
         }
-        let asked = old.as_ref().filter(|_| put.return_previous);
-        let replaced = asked.map(|old| self.applier.work.complete(old)).transpose()?;
+        let requested = old.as_ref().filter(|_| put.return_previous);
+        let replaced = requested.map(|old| self.applier.work.complete(old)).transpose()?;
         let replaced = replaced.or_else(|| metadata_for(put, &old.as_ref()?.entry));
         let revision = self.revision();
         let ordinal = self.next_ordinal();
@@ -526,13 +541,11 @@ impl TxnState for Live<'_, '_> {
     }
 
     fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OrStop<Option<Entry>> {
-        self.applier.own(key)?;
+        self.applier.check_owned(key)?;
         let Some(version) = self.applier.find(key)?.visible else { return Ok(None) };
         self.write_once(key)?;
-        let removed = match is_wanted {
-            true => self.applier.work.complete(&version)?,
-            false => version.entry.clone(),
-        };
+        let removed =
+            if is_wanted { self.applier.work.complete(&version)? } else { version.entry.clone() };
         let revision = self.revision();
         let ordinal = self.next_ordinal();
         self.applier.remove(&removed, revision, ordinal, version.into_previous())?;
@@ -540,7 +553,7 @@ impl TxnState for Live<'_, '_> {
     }
 
     fn increment(&mut self, increment: &Increment) -> OrStop<i64> {
-        self.applier.own(&increment.key)?;
+        self.applier.check_owned(&increment.key)?;
         self.write_once(&increment.key)?;
         let old = self.applier.find(&increment.key)?.visible;
         let entry = old.as_ref().map(|old| self.applier.work.complete(old)).transpose()?;
@@ -564,16 +577,16 @@ impl TxnState for Live<'_, '_> {
                 }
                 _ => continue,
             };
-            self.applier.own(key)?;
-            let hidden = self.applier.find(key)?.hidden;
-            self.applier.bury(hidden)?;
+            self.applier.check_owned(key)?;
+            let expired = self.applier.find(key)?.expired;
+            self.applier.remove_expired(expired)?;
         }
         Ok(())
     }
 }
 
 /// The state just before a transaction ran, with the changes of its steps.
-struct Past<'b, 'a> {
+struct PastState<'b, 'a> {
     applier: &'b Applier<'a>,
     /// The revision it ran on.
     base: Revision,
@@ -584,7 +597,7 @@ struct Past<'b, 'a> {
     overlay: BTreeMap<Bytes, Option<Entry>>,
 }
 
-impl Past<'_, '_> {
+impl PastState<'_, '_> {
     /// Rebuilds the outcome of a share; none if it has not run.
     fn run_share(mut self, share: &Share, succeeded: bool) -> OrStop<Option<TxnOutcome>> {
         // The key was claimed until the share ran, so its next version is the share's.
@@ -594,10 +607,10 @@ impl Past<'_, '_> {
             };
             self.made = made;
         }
-        let (results, trial) = Walk::of_share(&mut self).branch(share, succeeded)?;
+        let (results, trial) = Evaluator::of_share(&mut self).branch(share, succeeded)?;
         let (revision, changed) = (self.made, self.made > self.base);
-        let ran = TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() };
-        Ok(trial.refusal().is_none().then_some(ran))
+        let outcome = TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() };
+        Ok(trial.refusal().is_none().then_some(outcome))
     }
 
     /// Returns the first key that `steps` change.
@@ -629,7 +642,7 @@ impl Past<'_, '_> {
     }
 }
 
-impl TxnState for Past<'_, '_> {
+impl TxnState for PastState<'_, '_> {
     fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         if let Some(entry) = self.overlay.get(key) {
             return Ok(entry.clone());
@@ -659,7 +672,7 @@ impl TxnState for Past<'_, '_> {
             if !replaced && !entry.is_expired(self.clock_ms) && config.owns(&entry.key) {
                 stopped = stopped || each(entry) == Visit::Stop;
             }
-            Ok(if stopped { Visit::Stop } else { Visit::On })
+            Ok(if stopped { Visit::Stop } else { Visit::Continue })
         })?;
         for value in over.filter_map(|(_, value)| value.as_ref()) {
             stopped = stopped || each(value.clone()) == Visit::Stop;

@@ -1,4 +1,5 @@
-//! The accesses and leases of an operation, for checking permissions.
+//! Lists the keys and leases that an operation touches, so that a user's permissions for them can
+//! be checked.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
-//! Operations on users: their effects and refusals, with the same checks in the same order as etcd.
+//! Executes etcd's requests on users, roles and permissions.
+//!
+//! Each request makes the same checks in the same order as etcd, so that clients get the same
+//! errors. A change adds the records that it modified to `touched`, and the caller stores them.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +9,8 @@ use bytes::Bytes;
 
 use super::{
     AUTH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX, AuthAnswer,
-    AuthPart, AuthRefusal, AuthRole, AuthStore, AuthTokenKey, AuthUser, ROOT, permission_weight,
-    weight,
+    AuthRecordId, AuthRefusal, AuthRole, AuthStore, AuthTokenKey, AuthUser, ROOT,
+    permission_weight, weight,
 };
 use crate::command::{
     AuthPermission, AuthRoleGrant, AuthRoleRevoke, AuthUserAdd, AuthUserChangePassword,
@@ -17,8 +20,8 @@ use crate::command::{
 type Checked<T = ()> = Result<T, AuthRefusal>;
 
 impl AuthStore {
-    /// Returns the answer of a read-only operation.
-    pub(crate) fn answer(&self, change: &EtcdAuthChange) -> Checked<AuthAnswer> {
+    /// Returns the response to a read-only operation.
+    pub(crate) fn response(&self, change: &EtcdAuthChange) -> Checked<AuthAnswer> {
         Ok(match change {
             EtcdAuthChange::UserGet(get) => {
                 let user = self.user(&get.name).ok_or(AuthRefusal::UserNotFound)?;
@@ -41,13 +44,13 @@ impl AuthStore {
         })
     }
 
-    /// Applies a change and adds the parts to be stored to `touched`. A refused change changes
+    /// Applies a change, and adds the records to be stored to `touched`. A refused change changes
     /// nothing. Enabling authentication while it is enabled, disabling it while it is disabled, and
     /// granting a role twice have no effect.
     pub(crate) fn change(
         &mut self,
         change: &EtcdAuthChange,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Checked<AuthAnswer> {
         let before = self.revision;
         match change {
@@ -66,10 +69,10 @@ impl AuthStore {
             | EtcdAuthChange::UserGet(_)
             | EtcdAuthChange::UserList(())
             | EtcdAuthChange::RoleGet(_)
-            | EtcdAuthChange::RoleList(()) => return self.answer(change),
+            | EtcdAuthChange::RoleList(()) => return self.response(change),
         }
         if self.revision > before {
-            touched.insert(AuthPart::State);
+            touched.insert(AuthRecordId::State);
         }
         Ok(AuthAnswer::Done)
     }
@@ -77,7 +80,7 @@ impl AuthStore {
     pub(super) fn enable(
         &mut self,
         token_key: &Bytes,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Checked {
         if self.is_enabled() {
             return Ok(());
@@ -88,7 +91,7 @@ impl AuthStore {
         }
         let key = AuthTokenKey::try_from(token_key.as_ref());
         self.token_key = Some(key.map_err(|_| AuthRefusal::InvalidAuthManagement)?);
-        touched.insert(AuthPart::State);
+        touched.insert(AuthRecordId::State);
         Ok(())
     }
 
@@ -98,7 +101,7 @@ impl AuthStore {
         }
     }
 
-    fn user_add(&mut self, add: &AuthUserAdd, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn user_add(&mut self, add: &AuthUserAdd, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
         let AuthUserAdd { name, password_hash, no_password } = add;
         if name.is_empty() {
             return Err(AuthRefusal::UserEmpty);
@@ -107,7 +110,7 @@ impl AuthStore {
             return Err(AuthRefusal::UserAlreadyExist);
         }
         at_most("users", AUTH_USERS_MAX, self.users.len() + 1)?;
-        self.room(weight(name) + password_hash.len() as u64)?;
+        self.check_size(weight(name) + password_hash.len() as u64)?;
         let user = AuthUser {
             password_hash: if *no_password { Bytes::new() } else { owned(password_hash) },
             no_password: *no_password,
@@ -120,7 +123,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn user_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn user_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
         if self.is_enabled() && name == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
         }
@@ -135,11 +138,11 @@ impl AuthStore {
     fn user_password(
         &mut self,
         change: &AuthUserChangePassword,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Checked {
         let AuthUserChangePassword { name, password_hash } = change;
         let mut user = self.user(name).cloned().ok_or(AuthRefusal::UserNotFound)?;
-        self.room(password_hash.len() as u64)?;
+        self.check_size(password_hash.len() as u64)?;
         if !user.no_password {
             user.password_hash = owned(password_hash);
         }
@@ -149,34 +152,42 @@ impl AuthStore {
         Ok(())
     }
 
-    fn user_grant(&mut self, grant: &AuthUserRole, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn user_grant(
+        &mut self,
+        grant: &AuthUserRole,
+        touched: &mut BTreeSet<AuthRecordId>,
+    ) -> Checked {
         let AuthUserRole { user: name, role } = grant;
         let mut user = self.user(name).cloned().ok_or(AuthRefusal::UserNotFound)?;
         if role != ROOT && self.role(role).is_none() {
             return Err(AuthRefusal::RoleNotFound);
         }
-        let Err(place) = user.roles.binary_search(role) else { return Ok(()) };
-        self.room(weight(role))?;
-        user.roles.insert(place, role.clone());
+        let Err(index) = user.roles.binary_search(role) else { return Ok(()) };
+        self.check_size(weight(role))?;
+        user.roles.insert(index, role.clone());
         self.store_user(name, Some(user), touched);
         self.revision += 1;
         Ok(())
     }
 
-    fn user_revoke(&mut self, revoke: &AuthUserRole, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn user_revoke(
+        &mut self,
+        revoke: &AuthUserRole,
+        touched: &mut BTreeSet<AuthRecordId>,
+    ) -> Checked {
         let AuthUserRole { user: name, role } = revoke;
         if self.is_enabled() && name == ROOT && role == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
         }
         let mut user = self.user(name).cloned().ok_or(AuthRefusal::UserNotFound)?;
-        let place = user.roles.binary_search(role).map_err(|_| AuthRefusal::RoleNotGranted)?;
-        user.roles.remove(place);
+        let index = user.roles.binary_search(role).map_err(|_| AuthRefusal::RoleNotGranted)?;
+        user.roles.remove(index);
         self.store_user(name, Some(user), touched);
         self.revision += 1;
         Ok(())
     }
 
-    fn role_add(&mut self, name: &str, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn role_add(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
         if name.is_empty() {
             return Err(AuthRefusal::RoleEmpty);
         }
@@ -184,13 +195,13 @@ impl AuthStore {
             return Err(AuthRefusal::RoleAlreadyExist);
         }
         at_most("roles", AUTH_ROLES_MAX, self.roles.len() + 1)?;
-        self.room(weight(name))?;
+        self.check_size(weight(name))?;
         self.store_role(name, Some(AuthRole::new(Vec::new())), touched);
         self.revision += 1;
         Ok(())
     }
 
-    fn role_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn role_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
         if self.is_enabled() && name == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
         }
@@ -209,7 +220,11 @@ impl AuthStore {
         Ok(())
     }
 
-    fn role_grant(&mut self, grant: &AuthRoleGrant, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    fn role_grant(
+        &mut self,
+        grant: &AuthRoleGrant,
+        touched: &mut BTreeSet<AuthRecordId>,
+    ) -> Checked {
         let AuthRoleGrant { role: name, permission } = grant;
         let permission = permission.as_ref().ok_or(AuthRefusal::PermissionNotGiven)?;
         if !is_for_some_key(permission) {
@@ -222,13 +237,13 @@ impl AuthStore {
             key: owned(&permission.key),
             range_end: owned(&permission.range_end),
         };
-        match place_of(&permissions, &granted.key, &granted.range_end) {
-            Ok(place) => permissions[place] = granted,
-            Err(place) => {
+        match index_of(&permissions, &granted.key, &granted.range_end) {
+            Ok(index) => permissions[index] = granted,
+            Err(index) => {
                 let limit = AUTH_ROLE_PERMISSIONS_MAX;
                 at_most("number of permissions in the role", limit, permissions.len() + 1)?;
-                self.room(permission_weight(&granted))?;
-                permissions.insert(place, granted);
+                self.check_size(permission_weight(&granted))?;
+                permissions.insert(index, granted);
             }
         }
         self.store_role(name, Some(AuthRole::new(permissions)), touched);
@@ -239,21 +254,21 @@ impl AuthStore {
     fn role_revoke(
         &mut self,
         revoke: &AuthRoleRevoke,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Checked {
         let AuthRoleRevoke { role: name, key, range_end } = revoke;
         let role = self.role(name).ok_or(AuthRefusal::RoleNotFound)?;
-        let place = place_of(&role.permissions, key, range_end);
-        let place = place.map_err(|_| AuthRefusal::PermissionNotGranted)?;
+        let index = index_of(&role.permissions, key, range_end);
+        let index = index.map_err(|_| AuthRefusal::PermissionNotGranted)?;
         let mut permissions = role.permissions.clone();
-        permissions.remove(place);
+        permissions.remove(index);
         self.store_role(name, Some(AuthRole::new(permissions)), touched);
         self.revision += 1;
         Ok(())
     }
 
     /// Refuses an addition that would exceed the store's size limit.
-    fn room(&self, added: u64) -> Checked {
+    fn check_size(&self, added: u64) -> Checked {
         if self.bytes + added <= AUTH_BYTES_MAX {
             return Ok(());
         }
@@ -263,19 +278,29 @@ impl AuthStore {
         })
     }
 
-    fn store_user(&mut self, name: &str, user: Option<AuthUser>, touched: &mut BTreeSet<AuthPart>) {
+    fn store_user(
+        &mut self,
+        name: &str,
+        user: Option<AuthUser>,
+        touched: &mut BTreeSet<AuthRecordId>,
+    ) {
         self.set_user(name, user);
-        touched.insert(AuthPart::User(name.to_owned()));
+        touched.insert(AuthRecordId::User(name.to_owned()));
     }
 
-    fn store_role(&mut self, name: &str, role: Option<AuthRole>, touched: &mut BTreeSet<AuthPart>) {
+    fn store_role(
+        &mut self,
+        name: &str,
+        role: Option<AuthRole>,
+        touched: &mut BTreeSet<AuthRecordId>,
+    ) {
         self.set_role(name, role);
-        touched.insert(AuthPart::Role(name.to_owned()));
+        touched.insert(AuthRecordId::Role(name.to_owned()));
     }
 }
 
 /// Returns the index of the permission for exactly these keys, or the index at which to insert it.
-fn place_of(permissions: &[AuthPermission], key: &Bytes, end: &Bytes) -> Result<usize, usize> {
+fn index_of(permissions: &[AuthPermission], key: &Bytes, end: &Bytes) -> Result<usize, usize> {
     permissions.binary_search_by(|held| (&held.key, &held.range_end).cmp(&(key, end)))
 }
 

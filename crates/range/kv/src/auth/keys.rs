@@ -1,4 +1,7 @@
-//! Sets of keys as disjoint intervals, and whether several sets together cover an access.
+//! The keys that a role may read or write, as a set of disjoint intervals.
+//!
+//! The roles of a user count together. For example, one role with `[a, c)` and another with
+//! `[c, f)` allow a read of `[b, e)`.
 
 use std::cmp::Ordering;
 
@@ -14,13 +17,13 @@ const FIRST: &[u8] = &[0];
 pub(crate) struct KeySet(Vec<(Bytes, Bytes)>);
 
 /// The keys of an access.
-pub(crate) enum Wanted<'a> {
+pub(crate) enum RequestedKeys<'a> {
     One(&'a [u8]),
     /// From the first key to before the second; an empty second one means no upper bound.
     Interval(&'a [u8], &'a [u8]),
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RequestedKeys<'a> {
     pub fn of(keys: &'a EtcdKeys) -> Self {
         match keys {
             EtcdKeys::One(key) => Self::One(key),
@@ -69,7 +72,7 @@ impl KeySet {
     }
 
     /// Returns the end of the interval that contains `key`.
-    fn reach(&self, key: &[u8]) -> Option<&[u8]> {
+    fn end_of_interval(&self, key: &[u8]) -> Option<&[u8]> {
         let behind = self.0.partition_point(|(start, _)| start.as_ref() <= key);
         let (_, end) = self.0.get(behind.checked_sub(1)?)?;
         (end.is_empty() || key < end.as_ref()).then_some(end)
@@ -78,15 +81,17 @@ impl KeySet {
 
 /// Whether the sets together contain all wanted keys. An interval without keys is covered if
 /// its first key is.
-pub(crate) fn cover(sets: &[&KeySet], wanted: &Wanted<'_>) -> bool {
-    let (mut from, to) = match *wanted {
-        Wanted::One(key) => return sets.iter().any(|set| set.reach(key).is_some()),
-        Wanted::Interval(start, end) => (start, end),
+pub(crate) fn cover(sets: &[&KeySet], requested: &RequestedKeys<'_>) -> bool {
+    let (mut from, to) = match *requested {
+        RequestedKeys::One(key) => {
+            return sets.iter().any(|set| set.end_of_interval(key).is_some());
+        }
+        RequestedKeys::Interval(start, end) => (start, end),
     };
     // Every iteration passes at least one interval, so the loop ends.
     loop {
-        let reaches = sets.iter().filter_map(|set| set.reach(from));
-        let Some(furthest) = reaches.max_by(|a, b| compare_ends(a, b)) else { return false };
+        let ends = sets.iter().filter_map(|set| set.end_of_interval(from));
+        let Some(furthest) = ends.max_by(|a, b| compare_ends(a, b)) else { return false };
         if compare_ends(furthest, to) != Ordering::Less {
             return true;
         }
@@ -160,9 +165,9 @@ mod tests {
             range_end in end(),
             writes in any::<bool>(),
         ) {
-            let wanted = EtcdKeys::of(&key, &range_end);
-            let asked: Vec<Bytes> = keys().into_iter().filter(|key| has(&wanted, key)).collect();
-            prop_assume!(!asked.is_empty());
+            let requested = EtcdKeys::of(&key, &range_end);
+            let read: Vec<Bytes> = keys().into_iter().filter(|key| has(&requested, key)).collect();
+            prop_assume!(!read.is_empty());
             let verb = if writes { AuthVerb::Write } else { AuthVerb::Read } as i32;
             let allowed = |key: &Bytes| roles.iter().flatten().any(|permission| {
                 let allows = [verb, AuthVerb::ReadWrite as i32].contains(&permission.verb);
@@ -170,7 +175,7 @@ mod tests {
             });
             let sets: Vec<_> = roles.iter().map(|role| KeySet::of(role)).collect();
             let sets: Vec<_> = sets.iter().map(|(r, w)| if writes { w } else { r }).collect();
-            prop_assert_eq!(cover(&sets, &Wanted::of(&wanted)), asked.iter().all(allowed));
+            prop_assert_eq!(cover(&sets, &RequestedKeys::of(&requested)), read.iter().all(allowed));
         }
     }
 
@@ -190,7 +195,7 @@ mod tests {
         assert_eq!(writes, KeySet::default());
         let expected = [("a", "e"), ("f", "g")].map(|(a, b)| (Bytes::from(a), Bytes::from(b)));
         assert_eq!(reads.0, expected);
-        let covers = |start, end| cover(&[&reads], &Wanted::Interval(start, end));
+        let covers = |start, end| cover(&[&reads], &RequestedKeys::Interval(start, end));
         assert!(covers(b"a", b"e") && !covers(b"a", b"f") && !covers(b"a", b""));
         assert!(covers(b"b", b"b") && !covers(b"e", b"e"), "an interval without keys");
     }
@@ -203,8 +208,8 @@ mod tests {
             range_end: "\0".into(),
         };
         let (reads, writes) = KeySet::of(&[all]);
-        let wanted = EtcdKeys::Interval(Bytes::new(), Bytes::new());
-        assert!(cover(&[&reads], &Wanted::of(&wanted)));
-        assert!(cover(&[&writes], &Wanted::of(&wanted)));
+        let requested = EtcdKeys::Interval(Bytes::new(), Bytes::new());
+        assert!(cover(&[&reads], &RequestedKeys::of(&requested)));
+        assert!(cover(&[&writes], &RequestedKeys::of(&requested)));
     }
 }

@@ -3,11 +3,12 @@
 //! Owns: the rules of etcd's authentication, the decision about an access, the effects of changes.
 //! Must never know: how passwords are hashed and tokens made, where the state is stored.
 //! Invariants:
-//! * The revision starts at 1, grows by one with every change of users and roles, and never
-//!   otherwise: a command that was authorized at the current revision was authorized by the current
-//!   rules. Enabling does not change it, as in etcd; no command was authorized before that. For
-//!   the same reason an import, which precedes enabling, only raises it to the saved one. An
-//!   import that replaces rules under which clients were served raises it by at least one.
+//! * The auth revision starts at 1, and grows by one with every change of users and roles. A
+//!   command that was authorized at the current revision was therefore authorized by the current
+//!   rules. As in etcd, enabling authentication does not change the revision, because no command
+//!   was authorized before. For the same reason, an import before enabling only raises it to the
+//!   saved revision. An import that replaces rules under which clients were served raises it by at
+//!   least one.
 //! * A refused change changes nothing.
 //! * While authentication is enabled, `root` keeps existing and keeps its role, so that there is
 //!   always an administrator.
@@ -30,7 +31,7 @@ pub use access::{AuthAccess, etcd_accesses, leases_of};
 pub use refusal::AuthRefusal;
 
 use crate::command::{AUTH_TOKEN_KEY_BYTES, AuthPermission, EtcdAuthChange};
-use keys::{KeySet, Wanted};
+use keys::{KeySet, RequestedKeys};
 
 /// Maximum number of users of a keyspace.
 pub const AUTH_USERS_MAX: usize = 10_000;
@@ -64,7 +65,6 @@ pub struct AuthStore {
     bytes: u64,
 }
 
-/// A user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthUser {
     /// The hash to verify the password with; empty with `no_password`.
@@ -78,7 +78,6 @@ pub struct AuthUser {
     pub tokens_from: u64,
 }
 
-/// A role.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct AuthRole {
     /// By key and range end.
@@ -87,7 +86,7 @@ pub(crate) struct AuthRole {
     writes: KeySet,
 }
 
-/// The answer to an operation on users.
+/// The response to an operation on users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthAnswer {
     /// The change was made.
@@ -100,27 +99,19 @@ pub enum AuthAnswer {
         revision: u64,
     },
     /// The names of a user's roles, sorted.
-    User {
-        /// The names.
-        roles: Vec<String>,
-    },
+    User { roles: Vec<String> },
     /// The permissions of a role, by key.
-    Role {
-        /// The permissions.
-        permissions: Vec<AuthPermission>,
-    },
+    Role { permissions: Vec<AuthPermission> },
     /// The names of all users or roles, sorted.
     Names(Vec<String>),
 }
 
-/// A part of the store with a record of its own.
+/// Identifies one stored record of the auth store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum AuthPart {
+pub(crate) enum AuthRecordId {
     /// Whether authentication is enabled, the revision, the token key.
     State,
-    /// A user.
     User(String),
-    /// A role.
     Role(String),
 }
 
@@ -178,10 +169,10 @@ impl AuthStore {
             (Some(user), _) if user.has_role(ROOT) => true,
             (Some(_), AuthAccess::Admin) => false,
             (Some(user), AuthAccess::Read(keys)) => {
-                self.covers(user, |role| &role.reads, &Wanted::of(keys))
+                self.covers(user, |role| &role.reads, &RequestedKeys::of(keys))
             }
             (Some(user), AuthAccess::Write(keys)) => {
-                self.covers(user, |role| &role.writes, &Wanted::of(keys))
+                self.covers(user, |role| &role.writes, &RequestedKeys::of(keys))
             }
         };
         if is_allowed { Ok(()) } else { Err(AuthRefusal::PermissionDenied) }
@@ -204,10 +195,15 @@ impl AuthStore {
         if is_own { Ok(()) } else { self.check(user, &AuthAccess::Admin) }
     }
 
-    fn covers(&self, user: &AuthUser, verb: fn(&AuthRole) -> &KeySet, wanted: &Wanted<'_>) -> bool {
+    fn covers(
+        &self,
+        user: &AuthUser,
+        verb: fn(&AuthRole) -> &KeySet,
+        requested: &RequestedKeys<'_>,
+    ) -> bool {
         let roles = user.roles.iter().filter_map(|name| self.roles.get(name));
         let sets: Vec<&KeySet> = roles.map(|role| verb(role)).collect();
-        keys::cover(&sets, wanted)
+        keys::cover(&sets, requested)
     }
 
     /// Whether the store was never changed.

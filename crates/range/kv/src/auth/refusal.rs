@@ -1,6 +1,7 @@
-//! Refusals of operations that a user may not make, and of invalid changes of users.
+//! The errors of etcd's authentication: denied operations, and invalid changes of users and roles.
 
-/// The texts are etcd's own, without its prefix: its clients match them.
+/// An authentication error. The texts are etcd's own, without its prefix, because its clients match
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthRefusal {
     /// Authentication cannot be enabled without the user `root`.
@@ -58,7 +59,6 @@ pub enum AuthRefusal {
     Full {
         /// The limited quantity, with its unit.
         what: &'static str,
-        /// The bound.
         limit: u64,
     },
 }

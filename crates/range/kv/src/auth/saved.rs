@@ -1,4 +1,4 @@
-//! Users, roles and authentication settings as records of a backup.
+//! Converts users, roles and authentication settings to and from the records of a backup.
 //!
 //! ```text
 //! name             content
@@ -17,11 +17,11 @@ use prost::Message;
 
 use super::{
     AUTH_BYTES_MAX, AUTH_HASH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX,
-    AuthPart, AuthRefusal, AuthRole, AuthStore, AuthUser,
+    AuthRecordId, AuthRefusal, AuthRole, AuthStore, AuthUser,
 };
 use crate::Refusal;
 use crate::command::{AuthPermission, AuthVerb, REVISION_MAX, SavedAuthRecord};
-use crate::records::{AuthRoleRecord, AuthUserRecord, seal, unseal};
+use crate::records::{AuthRoleRecord, AuthUserRecord, decode_record, encode_record};
 
 const ROLE: &[u8] = b"role/";
 const USER: &[u8] = b"user/";
@@ -51,17 +51,18 @@ impl AuthStore {
             (name > after).then(|| SavedAuthRecord { name, content: content() })
         };
         let roles = self.roles().filter_map(move |(name, role)| {
-            record(ROLE, name, &|| seal(&AuthRoleRecord::of(role)))
+            record(ROLE, name, &|| encode_record(&AuthRoleRecord::of(role)))
         });
         let users = self.users().filter_map(move |(name, user)| {
-            record(USER, name, &|| seal(&AuthUserRecord::of(user)))
+            record(USER, name, &|| encode_record(&AuthUserRecord::of(user)))
         });
         let settings = SavedSettings { revision: self.revision, is_enabled: self.is_enabled() };
-        let settings = record(SETTINGS, "", &|| seal(&settings)).filter(|_| !self.is_fresh());
+        let settings =
+            record(SETTINGS, "", &|| encode_record(&settings)).filter(|_| !self.is_fresh());
         roles.chain(users).chain(settings)
     }
 
-    /// Returns the store with these records added, and adds the parts to be stored to `touched`.
+    /// Returns the store with these records added, and adds the records to be stored to `touched`.
     ///
     /// Authentication must be disabled. No command has been authorized then, so the revision only
     /// has to reach the saved one, and the one from which each user's tokens are valid.
@@ -69,7 +70,7 @@ impl AuthStore {
         &self,
         records: &[SavedAuthRecord],
         token_key: &Bytes,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Result<Self, Refusal> {
         if self.is_enabled() {
             return Err(ENABLED);
@@ -82,15 +83,16 @@ impl AuthStore {
             if let Some(name) = name.strip_prefix(ROLE) {
                 let name = name_from(name)?;
                 store.set_role(name, Some(role_from(content)?));
-                touched.insert(AuthPart::Role(name.to_owned()));
+                touched.insert(AuthRecordId::Role(name.to_owned()));
             } else if let Some(name) = name.strip_prefix(USER) {
                 let name = name_from(name)?;
                 let user = user_from(content)?;
                 store.revision = store.revision.max(user.tokens_from);
                 store.set_user(name, Some(user));
-                touched.insert(AuthPart::User(name.to_owned()));
+                touched.insert(AuthRecordId::User(name.to_owned()));
             } else if name == SETTINGS {
-                let settings: SavedSettings = unseal("meta", content).map_err(|_| INVALID)?;
+                let settings: SavedSettings =
+                    decode_record("meta", content).map_err(|_| INVALID)?;
                 store.revision = store.revision.max(settings.revision);
                 enables = settings.is_enabled;
             } else {
@@ -101,7 +103,7 @@ impl AuthStore {
         if enables {
             store.enable(token_key, touched)?;
         }
-        touched.insert(AuthPart::State);
+        touched.insert(AuthRecordId::State);
         Ok(store)
     }
 
@@ -125,7 +127,7 @@ fn name_from(bytes: &[u8]) -> Result<&str, Refusal> {
 }
 
 fn role_from(content: Bytes) -> Result<AuthRole, Refusal> {
-    let AuthRoleRecord { permissions } = unseal("meta", content).map_err(|_| INVALID)?;
+    let AuthRoleRecord { permissions } = decode_record("meta", content).map_err(|_| INVALID)?;
     // A role that came from etcd can have permissions for no key.
     let is_known = |permission: &AuthPermission| AuthVerb::try_from(permission.verb).is_ok();
     let is_valid = permissions.len() <= AUTH_ROLE_PERMISSIONS_MAX
@@ -135,7 +137,7 @@ fn role_from(content: Bytes) -> Result<AuthRole, Refusal> {
 }
 
 fn user_from(content: Bytes) -> Result<AuthUser, Refusal> {
-    let user = unseal::<AuthUserRecord>("meta", content).map_err(|_| INVALID)?.user();
+    let user = decode_record::<AuthUserRecord>("meta", content).map_err(|_| INVALID)?.user();
     let is_valid = user.password_hash.len() <= AUTH_HASH_BYTES_MAX
         && user.roles.is_sorted_by(|a, b| a < b)
         && user.roles.iter().all(|role| name_from(role.as_bytes()).is_ok());

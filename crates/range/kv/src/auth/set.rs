@@ -1,4 +1,5 @@
-//! The replacement of all users and roles by an imported set, and their export as one.
+//! Exports all users and roles as one [`AuthSet`], or replaces them with one, for a migration to or
+//! from etcd.
 //!
 //! Releases of etcd store things that its current API, and ours, would refuse: a user with a role
 //! that does not exist, a permission for no key, two permissions for the same keys. An import
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{AuthPart, AuthRefusal, AuthRole, AuthStore, AuthUser};
+use super::{AuthRecordId, AuthRefusal, AuthRole, AuthStore, AuthUser};
 use crate::Refusal;
 use crate::command::{AuthPermission, AuthSet, AuthSetRole, AuthSetUser, AuthVerb};
 
@@ -31,16 +32,16 @@ impl AuthStore {
     }
 
     /// Returns a store with only the contents of `set`, which has been validated, and adds the
-    /// parts to be stored or removed to `touched`.
+    /// records to be stored or removed to `touched`.
     ///
-    /// `has_served` tells whether clients may have used this store. Commands that it authorized may
-    /// still be in flight then, and only a higher revision makes apply refuse them.
+    /// `has_served` is whether clients may have used this store. Commands that it authorized may
+    /// then still be in flight, and only a higher revision makes apply refuse them.
     pub(crate) fn replaced_by(
         &self,
         set: &AuthSet,
         token_key: &Bytes,
         has_served: bool,
-        touched: &mut BTreeSet<AuthPart>,
+        touched: &mut BTreeSet<AuthRecordId>,
     ) -> Result<Self, Refusal> {
         let revision_min = self.revision + u64::from(has_served && self.is_enabled());
         let mut store = Self::new(set.revision.max(revision_min), None);
@@ -58,10 +59,10 @@ impl AuthStore {
             })?;
         }
         for one in [self, &store] {
-            touched.extend(one.users.keys().cloned().map(AuthPart::User));
-            touched.extend(one.roles.keys().cloned().map(AuthPart::Role));
+            touched.extend(one.users.keys().cloned().map(AuthRecordId::User));
+            touched.extend(one.roles.keys().cloned().map(AuthRecordId::Role));
         }
-        touched.insert(AuthPart::State);
+        touched.insert(AuthRecordId::State);
         Ok(store)
     }
 }

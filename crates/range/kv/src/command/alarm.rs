@@ -1,4 +1,4 @@
-//! Alarms of an etcd keyspace.
+//! The log command for etcd's alarms, which block writes or all operations until they are cleared.
 
 use prost::Message;
 
@@ -9,7 +9,6 @@ use prost::Message;
 /// all operations on keys and leases.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EtcdAlarm {
-    /// The action to take.
     #[prost(enumeration = "EtcdAlarmAction", tag = "1")]
     pub action: i32,
     /// The member that the alarm is about; ignored by a list.

@@ -1,4 +1,4 @@
-//! Users, roles and permissions of an etcd keyspace.
+//! The log commands that read and change the users, roles and permissions of an etcd keyspace.
 
 use std::fmt;
 
@@ -90,7 +90,6 @@ pub struct AuthEnable {
 /// A user or a role.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthName {
-    /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
 }
@@ -99,7 +98,6 @@ pub struct AuthName {
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct AuthUserAdd {
-    /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The hash to verify its password with; opaque to the state machine.
@@ -114,7 +112,6 @@ pub struct AuthUserAdd {
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct AuthUserChangePassword {
-    /// The user's name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The hash to verify the password with.
@@ -125,10 +122,8 @@ pub struct AuthUserChangePassword {
 /// A user and a role.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthUserRole {
-    /// The user's name.
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The role's name.
     #[prost(string, tag = "2")]
     pub role: String,
 }
@@ -136,7 +131,6 @@ pub struct AuthUserRole {
 /// Grants a permission to a role; replaces one for the same keys.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthRoleGrant {
-    /// The role's name.
     #[prost(string, tag = "1")]
     pub role: String,
     /// The permission; the operation is refused without it.
@@ -147,7 +141,6 @@ pub struct AuthRoleGrant {
 /// Revokes the permission for exactly these keys from a role.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthRoleRevoke {
-    /// The role's name.
     #[prost(string, tag = "1")]
     pub role: String,
     /// The permission's key.

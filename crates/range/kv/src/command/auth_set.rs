@@ -20,10 +20,8 @@ pub struct AuthSet {
     /// The revision of users and roles. An import never lowers that of the keyspace.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The users.
     #[prost(message, repeated, tag = "3")]
     pub users: Vec<AuthSetUser>,
-    /// The roles.
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<AuthSetRole>,
 }
@@ -32,7 +30,6 @@ pub struct AuthSet {
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct AuthSetUser {
-    /// The user's name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The hash to verify the password with; empty if there is no password.
@@ -49,7 +46,6 @@ pub struct AuthSetUser {
 /// A role of an [`AuthSet`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AuthSetRole {
-    /// The role's name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// An import merges permissions for the same keys. One for no key is kept and allows nothing.

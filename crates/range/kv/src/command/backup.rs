@@ -1,12 +1,20 @@
-//! Operations for backups and restores: marks that keep history, and the filling of a range.
+//! The log commands of backups and restores.
 //!
-//! They belong to cluster version 5, and must not be proposed before all nodes have reached it.
-//! None of them is subject to the users or alarms of an etcd keyspace, or runs in a session.
+//! A backup reads a *cut*: one revision of each range (shard), which together form a consistent
+//! state. [`Mark`] returns a range's revision for a cut. It can also store a *kept mark*, which
+//! protects the history from that revision on against compaction.
 //!
-//! [`Suspend`], [`Resume`] and [`Advance`] carry an *order*. The range stores the highest one and
-//! ignores a command with a lower one, so a late command of a deposed coordinator has no effect.
-//! A command with an equal order is applied: give a step that undoes another one a higher order.
-//! Order 0 is unconditional.
+//! A restore sends [`Suspend`] to make the range reject clients, [`Import`] to load the data,
+//! [`Advance`] to raise the revision, and [`Resume`] to admit clients again.
+//!
+//! `Suspend`, `Resume` and `Advance` carry an *order*, which is a fencing number. The range stores
+//! the highest one and ignores a command with a lower one, so a late command of a deposed
+//! coordinator has no effect. A command with an equal order is applied, so a step that undoes
+//! another one needs a higher order. Order 0 is unconditional.
+//!
+//! These commands must not be proposed before all nodes have reached cluster version 5. None of
+//! them is subject to the users or alarms of an etcd keyspace, or runs in a session. *Range time*
+//! is the replicated clock that log entries carry.
 
 use std::fmt;
 
@@ -39,7 +47,8 @@ pub struct Mark {
     /// The backup schedule that keeps the mark. If it is empty, nothing is stored or dropped.
     #[prost(bytes = "bytes", tag = "1")]
     pub holder: Bytes,
-    /// The ID of the cut. If the holder has a mark of this cut already, that keeps its revision.
+    /// The ID of the cut. If the holder already has a mark of this cut, that mark keeps its
+    /// revision.
     #[prost(uint64, tag = "2")]
     pub cut: u64,
     /// Range time for which the mark is kept, up to [`MARK_KEEP_MS_MAX`].
@@ -70,7 +79,7 @@ pub struct Suspend {
     pub order: u64,
 }
 
-/// Makes a suspended range serve clients again. Its leases begin their TTL again, and its import
+/// Makes a suspended range serve clients again. The TTLs of its leases restart, and its import
 /// cursor is cleared. Resuming a range that is not suspended changes only its order.
 #[derive(Clone, PartialEq, Message)]
 pub struct Resume {
@@ -182,7 +191,6 @@ impl Import {
 /// One version of a key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct KeyVersion {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// The value; empty for a deletion.
@@ -203,7 +211,7 @@ pub struct KeyVersion {
     /// Range time at which the key expires, milliseconds; 0 for never.
     #[prost(uint64, tag = "7")]
     pub expires_at_ms: u64,
-    /// The place of the change within its revision, which orders events. A backup has 0 here.
+    /// The index of the change within its revision, which orders events. A backup has 0 here.
     #[prost(uint32, tag = "8")]
     pub ordinal: u32,
 }
@@ -218,7 +226,6 @@ impl KeyVersion {
 /// A lease, without its keys.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SavedLease {
-    /// Its ID.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Its time to live, milliseconds.

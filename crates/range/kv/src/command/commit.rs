@@ -1,12 +1,25 @@
-//! The two-phase commit of a transaction across ranges.
+//! The log commands of two-phase commit, for transactions whose keys are in several ranges
+//! (shards).
 //!
-//! The range of a transaction's first key is its *home*. Every other range stores a *part* with
-//! [`Prepare`] and returns a [`Vote`]. The transaction happens when the home applies [`Decide`].
-//! [`Finish`] then runs the chosen branch in each part.
+//! The range of the first key is the *home*, and its leader is the coordinator. It divides the
+//! transaction into one *share* per range. Every other range stores its share as a *part*, and
+//! *claims* (locks) its keys. For a transfer from `alice` in range 1 to `bob` in range 2:
+//!
+//! ```text
+//! range 2  Prepare  claims `bob`, tries both branches, stores the part, returns a Vote
+//! range 1  Decide   writes `alice` and stores the decision: the transaction is committed
+//! range 2  Finish   writes `bob` and releases the claim
+//! range 1  Forget   deletes the decision
+//! ```
+//!
+//! If the coordinator dies, [`Resolve`] looks up the decision for a waiting part. [`Replay`]
+//! rebuilds the results of a part for a client's retry. Ranges are addressed by a *position*, a key
+//! hash that they own, so that the address survives a split.
 //!
 //! `Prepare`, `Decide` and `Replay` must be [planned](super::Command::planned_for) for the epoch
-//! for which the shares were divided. Only `Decide` runs in a session. `Finish`, `Resolve` and
-//! `Forget` work at every apply behaviour, and in a suspended range.
+//! (the version of the range's boundaries) at which the shares were divided. Only `Decide` runs in
+//! a session. `Finish`, `Resolve` and `Forget` work at every apply version, and in a suspended
+//! range.
 
 use holdfast_model::{LogIndex, Revision, Span};
 use prost::Message;
@@ -36,7 +49,7 @@ pub struct Attempt {
 /// The compares and steps of a transaction that belong to one range.
 #[derive(Clone, PartialEq, Message)]
 pub struct Share {
-    /// It has no nested transactions, and compares only single keys.
+    /// The compares and steps. It has no nested transactions, and compares only single keys.
     #[prost(message, required, tag = "1")]
     pub txn: Txn,
     /// For each step of `txn.success`, its index in the whole transaction.
@@ -45,7 +58,8 @@ pub struct Share {
     /// The same for `txn.failure`.
     #[prost(uint32, repeated, tag = "3")]
     pub failure_steps: Vec<u32>,
-    /// Whether reads of intervals without a `{tag}` are claimed, but return no entries.
+    /// Whether reads of intervals without a `{tag}` are only claimed, and return no entries. The
+    /// coordinator reads them later.
     #[prost(bool, tag = "4")]
     pub defers_wide_reads: bool,
 }
@@ -54,7 +68,6 @@ pub struct Share {
 /// [`Outcome::Voted`](crate::Outcome::Voted). It must be repeated only after a refusal.
 #[derive(Clone, PartialEq, Message)]
 pub struct Prepare {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub attempt: Attempt,
     /// The position of the transaction's first key.
@@ -69,7 +82,6 @@ pub struct Prepare {
 /// [`Outcome::Txn`](crate::Outcome::Txn). A refusal or a duplicate aborts the attempt.
 #[derive(Clone, PartialEq, Message)]
 pub struct Decide {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub attempt: Attempt,
     /// The [hash](super::Operation::payload_hash) of the whole transaction.
@@ -119,7 +131,7 @@ pub struct Forget {
 }
 
 /// Rebuilds the results of a finished share from history, and changes nothing. Its outcome is
-/// [`Outcome::Txn`](crate::Outcome::Txn). It cannot tell a commit from an abort.
+/// [`Outcome::Txn`](crate::Outcome::Txn). It cannot distinguish a commit from an abort.
 #[derive(Clone, PartialEq, Message)]
 pub struct Replay {
     /// The range's share.
@@ -157,7 +169,8 @@ impl Vote {
     }
 }
 
-/// The effects of a branch of one share on the limits of the whole transaction.
+/// The result of a dry run of one branch of a share: its use of the transaction's limits, and its
+/// error.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Trial {
     /// The steps that count toward a limit, and the step that was refused.
@@ -197,10 +210,8 @@ pub struct SpanPoint {
     /// First position after the span; 0 means the top of the ring.
     #[prost(fixed64, tag = "3")]
     pub span_end: u64,
-    /// The revision.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
-    /// The log index.
     #[prost(uint64, tag = "5")]
     pub index: u64,
     /// Range time, milliseconds.

@@ -1,4 +1,6 @@
-//! Operations on single keys and intervals of keys.
+//! The log commands for basic writes: put, delete, range delete and increment.
+//!
+//! TTLs count in *range time*, the replicated clock that log entries carry.
 
 use bytes::Bytes;
 use prost::Message;
@@ -20,10 +22,8 @@ pub enum Condition {
 /// Stores a value under a key.
 #[derive(Clone, PartialEq, Message)]
 pub struct Put {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// Time to live in milliseconds of range time; 0 means forever.
@@ -50,7 +50,6 @@ pub struct Put {
 /// Removes a key; removing a missing key succeeds and changes nothing.
 #[derive(Clone, PartialEq, Message)]
 pub struct Delete {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// Whether the outcome carries the entry that was removed.
@@ -84,7 +83,6 @@ pub struct DeleteRange {
 /// The key keeps its lease, and its expiry unless `ttl_ms` gives another.
 #[derive(Clone, PartialEq, Message)]
 pub struct Increment {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// The number to add.

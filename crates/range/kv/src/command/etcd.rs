@@ -1,8 +1,8 @@
-//! Transactions with the semantics of etcd's protocol.
+//! The log command for a transaction with the semantics of etcd's protocol.
 //!
-//! They differ from [`Txn`](super::Txn) in when compares are evaluated: every compare, including
-//! those of nested transactions, sees the state before the first step. Keys are given as in etcd,
-//! see [`EtcdKeys`]; numbers are signed, since its clients send negative ones.
+//! It differs from [`Txn`](super::Txn) in when compares are evaluated: every compare, including
+//! those of nested transactions, sees the state before the first step. Keys are given as in etcd;
+//! see [`EtcdKeys`]. Numbers are signed, since etcd's clients send negative ones.
 
 use bytes::Bytes;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -148,8 +148,8 @@ pub struct EtcdRange {
     /// Leaves out entries that were created later; 0 leaves out none.
     #[prost(int64, tag = "12")]
     pub max_create_revision: i64,
-    /// If not 0, only part of the range is returned: keys are not counted, and the answer ends once
-    /// it has this many bytes; `more` then says whether keys follow. Never empty while they do.
+    /// If not 0, only one page is returned. Keys are not counted, and the response ends once it has
+    /// this many bytes. `more` then reports whether keys follow; if they do, the page is not empty.
     #[prost(uint64, tag = "13")]
     pub part_bytes: u64,
 }
@@ -161,9 +161,7 @@ pub enum EtcdOrder {
     /// Key order. With a sort field other than the key, the first `limit` keys and the one after
     /// them are sorted in ascending order.
     None = 0,
-    /// Ascending.
     Ascend = 1,
-    /// Descending.
     Descend = 2,
 }
 
@@ -171,7 +169,6 @@ pub enum EtcdOrder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum EtcdSort {
-    /// The key.
     Key = 0,
     /// The number of versions.
     Version = 1,
@@ -179,14 +176,12 @@ pub enum EtcdSort {
     Create = 2,
     /// The revision of the newest version.
     Mod = 3,
-    /// The value.
     Value = 4,
 }
 
 /// Stores a value, or moves a key to another lease.
 #[derive(Clone, PartialEq, Message)]
 pub struct EtcdPut {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// The value; must be empty with `ignore_value`.
@@ -245,7 +240,8 @@ impl EtcdKeys {
 }
 
 impl EtcdTxn {
-    /// Returns the lowest limit of operations that allows it.
+    /// Returns its number of operations, as counted against the limit: the length of its longest
+    /// list, plus the most operations of a nested transaction.
     pub fn operations(&self) -> usize {
         let nested = self.success.iter().chain(&self.failure).map(|step| match &step.operation {
             Some(EtcdOperation::Txn(nested)) => nested.operations(),

@@ -1,4 +1,6 @@
-//! Operations on leases.
+//! The log commands for leases. A *lease* is a renewable TTL that several keys and locks share.
+//!
+//! TTLs count in *range time*, the replicated clock that log entries carry.
 
 use bytes::Bytes;
 use prost::Message;
@@ -28,15 +30,14 @@ impl LeaseGrant {
 /// Restarts the time to live of leases; an expired lease stays expired.
 #[derive(Clone, PartialEq, Message)]
 pub struct Renew {
-    /// Their ids.
     #[prost(fixed64, repeated, tag = "1")]
     pub leases: Vec<u64>,
 }
 
-/// Ends a lease: all its keys are removed in one revision, and its locks are handed on.
+/// Revokes a lease: all its keys are removed in one revision, and its locks go to their next
+/// waiters.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseRevoke {
-    /// Its id.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
 }

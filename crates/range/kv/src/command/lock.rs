@@ -1,15 +1,17 @@
-//! Operations on locks.
+//! The log commands of the lock API.
 //!
-//! A lock has at most one holder and a first-come-first-served queue of waiters. They are
-//! identified by `owner`, which the client chooses at random; so every operation can be repeated. A
-//! holder or waiter has a TTL of its own or depends on a lease, never both.
+//! A lock has at most one holder and a FIFO queue of waiters. They are identified by `owner`, an ID
+//! that the client chooses at random, so every operation can be retried. A holder or waiter has a
+//! TTL of its own or depends on a lease, never both. TTLs count in *range time*, the replicated
+//! clock that log entries carry. Each grant has a fencing *token*, which is greater than all
+//! earlier ones.
 
 use bytes::Bytes;
 use prost::Message;
 
 /// Longest id of a lock's holder or waiter, bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 64;
-/// Size of each half of an owner that consists of a secret and a mark; see [`lock_secret`].
+/// Size of each half of an owner that consists of a secret and a suffix; see [`lock_secret`].
 pub const LOCK_SECRET_BYTES: usize = 16;
 /// Longest value of a lock, bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 1_024;
@@ -52,7 +54,7 @@ pub struct LockKeepAlive {
     /// The id of the holder or waiter.
     #[prost(bytes = "bytes", tag = "2")]
     pub owner: Bytes,
-    /// The token of the grant to extend; 0 means any grant or place of `owner`.
+    /// The token of the grant to extend; 0 means any grant or queue entry of `owner`.
     #[prost(uint64, tag = "3")]
     pub token: u64,
 }
@@ -66,17 +68,18 @@ pub struct LockRelease {
     /// The id of the holder or waiter; may be empty if the token is given.
     #[prost(bytes = "bytes", tag = "2")]
     pub owner: Bytes,
-    /// The token of the grant; 0 means any grant or place of `owner`.
+    /// The token of the grant; 0 means any grant or queue entry of `owner`.
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// Whether to give up only a place in the queue, never a held lock. A cancelled waiter sets
+    /// Whether only to leave the queue, and never release a held lock. A cancelled waiter sets
     /// this, so that it cannot release a lock that its own retry was granted in the meantime.
     #[prost(bool, tag = "4")]
     pub queue_only: bool,
 }
 
 /// Returns the part of `owner` that identifies it. An owner of twice [`LOCK_SECRET_BYTES`] ends in
-/// a mark, which is stored but never compared. No API stores one before cluster version 5.
+/// a suffix (its *mark*), which is stored but never compared. No API stores one before cluster
+/// version 5.
 pub fn lock_secret(owner: &[u8]) -> &[u8] {
     match owner.split_at_checked(LOCK_SECRET_BYTES) {
         Some((secret, mark)) if mark.len() == LOCK_SECRET_BYTES => secret,

@@ -1,4 +1,12 @@
-//! The commands of a range, and their encoding.
+//! The commands in the Raft log of a range (one shard), and their encoding.
+//!
+//! The payload of a log entry is an [`Envelope`]. It holds one [`Command`] per request, and a
+//! command holds one [`Item`] per [`Operation`]. The envelope also carries *range time*, the
+//! replicated clock by which TTLs expire.
+//!
+//! A command can belong to a client *session*, which deduplicates retries by the sequence numbers
+//! of their items. It can also be restricted to one *epoch*, a number that increases when the range
+//! splits.
 //!
 //! Owns: the payload of a Raft entry ([`Envelope`]), its commands, items and operations.
 //! Must never know: how an operation is applied, which client request caused it.
@@ -64,49 +72,50 @@ pub use transaction::{
     tag_position,
 };
 
-/// The newest apply behaviour this build knows. Replicas of other builds apply the same entries, so
-/// a range behaves as its last [`Configure`] says, which follows the version of the cluster.
+/// The newest apply version that this build knows. The apply version selects the semantics of
+/// commands. Replicas of other builds apply the same entries, so a range uses the version of its
+/// last [`Configure`], which follows the cluster version.
 ///
-/// | behaviour | difference from the previous one |
+/// | version | difference from the previous one |
 /// |---|---|
 /// | 1 | |
-/// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
-/// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
+/// | 2 | the end of a session also discards a result with the sequence number 2^64 - 1 |
+/// | 3 | a range may split; a session records its range and does not store `WrongSpan` |
 /// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
-/// | 5 | locks become stale like leases; the latest runs of the log are recorded |
+/// | 5 | locks become stale like leases; the latest changes of the leader are recorded |
 pub const APPLY_VERSION: u32 = 5;
 
-/// The first apply behaviour in which a range may split.
+/// The first apply version in which a range may split.
 pub const SPLITS_APPLY_VERSION: u32 = 3;
 
-/// The first apply behaviour in which the limits of sessions and quotas allow for splits.
+/// The first apply version in which the limits of sessions and quotas allow for splits.
 pub const SPLIT_LIMITS_APPLY_VERSION: u32 = 4;
 
-/// The first apply behaviour with transactions across ranges.
+/// The first apply version with transactions across ranges.
 pub const TRANSACTIONS_APPLY_VERSION: u32 = 4;
 
-/// The first apply behaviour with [bulk transactions](EtcdTxn::bulk_keys_max).
+/// The first apply version with [bulk transactions](EtcdTxn::bulk_keys_max).
 pub const BULK_APPLY_VERSION: u32 = 4;
 
-/// The first apply behaviour in which a range records the times of its deletions.
+/// The first apply version in which a range records the times of its deletions.
 pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
 
-/// The first apply behaviour in which locks become stale.
+/// The first apply version in which locks become stale.
 pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
 
-/// The first apply behaviour that records the runs of the log.
+/// The first apply version that records the latest changes of the leader; see `runs.rs`.
 pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
 /// an epoch, so code that does not look for the bit refuses the command instead of executing it.
 pub(crate) const RECALL_BIT: u64 = 1 << 63;
 
-/// The oldest behaviour that knows every field of an envelope: replicas with an older
-/// one would stop.
+/// The oldest apply version that knows every field of an envelope. Replicas with an older one would
+/// stop.
 const ENVELOPE_VERSION: u32 = 1;
 
-/// Bytes per item that admission adds to a command's encoded length: the memory that apply needs
-/// besides the payload (outcome, event, session answer).
+/// Bytes per item that admission control adds to a command's encoded length: the memory that apply
+/// needs besides the payload (outcome, event, stored result).
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
 /// Field 3 of [`Envelope`], length-delimited: the tag byte [`Envelope::pack`] writes.
@@ -115,7 +124,7 @@ const COMMANDS_TAG: u8 = (3 << 3) | 2;
 /// The payload of one Raft entry: all commands that waited at the leader when it was proposed.
 #[derive(Clone, PartialEq, Message)]
 pub struct Envelope {
-    /// The apply behaviour that a replica must know to apply it; see [`APPLY_VERSION`].
+    /// The apply version that a replica must know to apply it; see [`APPLY_VERSION`].
     #[prost(uint32, tag = "1")]
     pub apply_version: u32,
     /// Range time at the leader when it proposed the entry, milliseconds.
@@ -238,7 +247,7 @@ pub struct SessionTag {
     /// The client's id, exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub client: Bytes,
-    /// The lowest seq among the client's unanswered operations in this range.
+    /// The lowest sequence number that the client may still retry in this range.
     #[prost(uint64, tag = "2")]
     pub watermark: u64,
 }
@@ -312,7 +321,7 @@ pub enum Operation {
     /// Takes a lock or queues for it.
     #[prost(message, tag = "10")]
     LockAcquire(LockAcquire),
-    /// Extends a held lock or a place in its queue.
+    /// Extends the TTL of a lock's holder or waiter.
     #[prost(message, tag = "11")]
     LockKeepAlive(LockKeepAlive),
     /// Releases a lock, or leaves its queue.
@@ -427,7 +436,7 @@ impl Operation {
                 Self::from(LeaseGrant::new(grant.id, grant.ttl_ms)).payload_hash_in(arena)
             }
             Self::Decide(decide) => decide.payload,
-            _ => arena.lend(self.encoded_len(), |buffer| {
+            _ => arena.with_scratch(self.encoded_len(), |buffer| {
                 self.encode(buffer);
                 xxh3_64(buffer)
             }),

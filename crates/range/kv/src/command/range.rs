@@ -1,13 +1,18 @@
-//! Operations on the range itself; only its leader and the cluster's placement propose them.
+//! The log commands that maintain a range (one shard): expiry, compaction of history, and
+//! configuration.
+//!
+//! Only the range's leader and the cluster's placement propose them. A range owns a *span*, an arc
+//! of the ring of key hashes (*positions*). *Range time* is the replicated clock that log entries
+//! carry.
 
 use std::time::Duration;
 
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span, millis};
 use prost::Message;
 
-/// Removes everything that is due: keys, leases, locks, idle sessions, in order of time.
+/// Removes the keys, leases, locks and idle sessions that have expired, in order of time.
 ///
-/// It names none of them: apply reads the expiry index up to the entry's range time.
+/// The command does not list them. Apply reads the expiry index up to the entry's range time.
 #[derive(Clone, PartialEq, Message)]
 pub struct Expire {
     /// Maximum number of removed keys and examined index entries together; at least one entry is
@@ -44,10 +49,10 @@ pub struct Configure {
     /// Number of span changes, counted from 1.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
-    /// The apply behaviour of the range from here on; 0 keeps the current one. Never lowered.
+    /// The apply version of the range from here on; 0 keeps the current one. Never lowered.
     #[prost(uint32, tag = "6")]
     pub apply_version: u32,
-    /// Whether the range accepts a [`Split`](super::Split); ignored before apply behaviour 3.
+    /// Whether the range accepts a [`Split`](super::Split); ignored before apply version 3.
     #[prost(bool, tag = "7")]
     pub may_split: bool,
     /// Retention of old versions; none means the default.
@@ -56,7 +61,7 @@ pub struct Configure {
 }
 
 impl Configure {
-    /// Returns the configuration of a range, with the oldest apply behaviour.
+    /// Returns the configuration of a range, with the oldest apply version.
     pub fn new(
         range: RangeId,
         keyspace: KeyspaceId,
@@ -76,7 +81,7 @@ impl Configure {
         }
     }
 
-    /// Returns the same with another apply behaviour, which every node of the cluster must know.
+    /// Returns the same with another apply version, which every node of the cluster must know.
     #[must_use]
     pub fn with_apply_version(self, apply_version: u32) -> Self {
         Self { apply_version, ..self }

@@ -1,4 +1,11 @@
-//! Operations on sessions. They carry the client's id themselves and are not part of a session.
+//! The log commands that open, keep alive and close a client *session*, the state with which a
+//! range (one shard) recognizes retried writes.
+//!
+//! These commands carry the client's ID themselves, and do not run in a session.
+//!
+//! When a range splits, the new range (the *child*) inherits the sessions of its *parent*. For its
+//! first five minutes the child is *young*, and has special rules for opening a session, because
+//! clients may still use the old cluster map.
 
 use std::time::Duration;
 
@@ -39,7 +46,7 @@ pub struct SessionKeepAlive {
     /// The client's id, exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub client: Bytes,
-    /// The lowest seq among the client's unanswered operations in this range; 0 if unknown.
+    /// The lowest sequence number that the client may still retry in this range; 0 if unknown.
     #[prost(uint64, tag = "2")]
     pub watermark: u64,
 }

@@ -1,8 +1,12 @@
-//! The operation that splits a range, and the entry that carries it.
+//! The log command that splits a range (one shard), and the entry that carries it.
 //!
-//! A replica must seed the child before it applies the entry, so it has to recognise the entry
-//! without decoding every other one. Apply accepts a [`Split`] only from a payload for which
-//! [`Envelope::is_split`] is true; the two can therefore never disagree.
+//! The *parent* keeps the lower half of its *span* of key hashes, and a new range, the *child*,
+//! gets the upper half.
+//!
+//! A replica must *seed* the child, that is, give it its first state, before it applies the entry.
+//! So it has to recognize this entry cheaply, without decoding all others. Apply accepts a
+//! [`Split`] only from a payload for which [`Envelope::is_split`] is true, so the two can never
+//! disagree.
 
 use bytes::Bytes;
 use prost::Message;
@@ -18,7 +22,8 @@ const SPLIT_FIELD: u32 = 29;
 /// It must be proposed with [`Envelope::pack_split`]. It does not raise the revision.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Split {
-    /// The epoch for which it was planned; both halves get the next one.
+    /// The parent's epoch (the version of its span) for which the split was planned. Both halves
+    /// get the next one.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// Log index of the membership entry for which it was planned.
@@ -33,7 +38,7 @@ pub struct Split {
     /// The membership of the child, in an encoding that only the caller understands.
     #[prost(bytes = "bytes", tag = "5")]
     pub membership: Bytes,
-    /// Whether no operator has asked for it. It must then not separate the keys of a transaction.
+    /// Whether no operator has requested it. It must then not separate the keys of a transaction.
     #[prost(bool, tag = "6")]
     pub is_automatic: bool,
 }
@@ -41,10 +46,8 @@ pub struct Split {
 /// A replica of the child of a [`Split`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SplitReplica {
-    /// Its id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its node.
     #[prost(uint64, tag = "2")]
     pub node: u64,
 }
@@ -70,8 +73,8 @@ impl Envelope {
     }
 }
 
-/// Returns the field of the first operation, if the envelope requires the behaviour of splits and
-/// its first command has no session.
+/// Returns the protobuf field of the first operation, if the envelope requires the apply version of
+/// splits and its first command has no session.
 fn first_operation(mut rest: &[u8]) -> Option<u32> {
     let mut next = || {
         let key = decode_key(&mut rest).ok()?;

@@ -1,4 +1,7 @@
-//! Transactions: compares, then one of two lists of steps.
+//! The log command for a native transaction: a list of compares, and two branches of steps.
+//!
+//! For example, `if version(a) = 0 then put a 1 else get a` creates `a` or returns its value. The
+//! first compare can be a *guard*, which requires the client to still hold a lock.
 
 use bytes::Bytes;
 use holdfast_model::{hashed_part, position};
@@ -110,9 +113,9 @@ pub enum CompareTarget {
     /// Whether the key exists (only `Equal` and `NotEqual`).
     #[prost(bool, tag = "15")]
     Exists(bool),
-    /// Not a field, but a grant that must still hold, or else the transaction is refused. Only the
-    /// first compare can be one, so it is checked at the home, in the entry that decides. Requires
-    /// cluster version 6.
+    /// Not a field, but a grant of a lock that must still hold, or else the transaction is refused.
+    /// Only the first compare can be a guard. In a transaction across ranges, it is thus checked by
+    /// the log entry that commits. Requires cluster version 6.
     #[prost(message, tag = "16")]
     Guard(Grant),
 }
@@ -195,7 +198,6 @@ impl From<TxnOperation> for TxnStep {
 /// Reads one key inside a transaction.
 #[derive(Clone, PartialEq, Message)]
 pub struct Get {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
 }

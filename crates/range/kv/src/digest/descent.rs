@@ -1,10 +1,12 @@
-//! The search for the records in which the Merkle trees of some replicas differ.
+//! Searches the Merkle trees of several replicas for the records in which they differ.
 //!
-//! Each round divides the subtrees that differ, until none has more than one record on any replica.
-//! Only the last round requests keys, and so only those of records that differ.
+//! The search starts at the *parts*, the top-level subtrees. In each round, all replicas compute
+//! the hashes of one [`Level`], and the search follows the subtrees that differ. That continues
+//! until none of them has more than one record on any replica. Only the last round requests keys,
+//! and so only those of records that differ.
 //!
 //! At most [`DIFFERENCES_MAX`] subtrees are followed. So a round descends by at least 9 of the 56
-//! bits below a part, and there are at most eight rounds with the last one.
+//! bits below a part, and there are at most eight rounds, including the last one.
 
 use std::collections::BTreeSet;
 
@@ -65,13 +67,14 @@ impl Descent {
         let all = results.iter().flat_map(Subtrees::keys).copied();
         let differing: BTreeSet<u64> = all.filter(|prefix| !are_equal(at(*prefix))).collect();
         let depth_bits = self.level.depth_bits + self.level.step_bits;
-        // Records with the same path cannot be told apart.
+        // Records with the same path cannot be distinguished.
         let separable = differing.iter().filter(|prefix| depth_bits < u64::BITS || is_leaf(prefix));
         let prefixes: BTreeSet<u64> = separable.copied().take(DIFFERENCES_MAX).collect();
         self.is_complete &= prefixes.len() == differing.len();
-        self.level = match prefixes.iter().all(is_leaf) {
-            true => Level { prefixes, depth_bits, step_bits: 0 },
-            false => children(prefixes, depth_bits),
+        self.level = if prefixes.iter().all(is_leaf) {
+            Level { prefixes, depth_bits, step_bits: 0 }
+        } else {
+            children(prefixes, depth_bits)
         };
     }
 

@@ -1,9 +1,13 @@
-//! Digests of a range's state after one entry of its log, by which replicas are compared while the
-//! range goes on being written.
+//! Computes digests of a replica's state at one log index, so that the replicas of a range (one
+//! shard) can be compared while writes continue.
 //!
-//! They cover what `hash.rs` covers, divided into parts with the same borders on all replicas. So
-//! they are equal wherever the logical state is, whatever flushes and compactions have made of it.
-//! The parts are the top level of a Merkle tree, in which the records that differ can be found.
+//! The digests cover the logical state, as listed in `hash.rs`. Equal states therefore have equal
+//! digests, however differently they were flushed and compacted.
+//!
+//! The state is divided into *parts* with one digest each: 64 equal arcs of the range's *span* (its
+//! interval of key hashes), and five parts for leases, locks and other internal records. The parts
+//! are the top level of a Merkle tree. If a digest differs, [`Descent`] searches that tree for the
+//! records that differ.
 
 mod descent;
 mod names;
@@ -41,13 +45,13 @@ const PARTS: usize = SETTINGS + 1;
 pub enum StatePart {
     /// The keys with positions in this arc of the ring, their values, versions and expiry times.
     Keys(Span),
-    /// The index of what expires.
+    /// The expiry index.
     Expiry,
     /// Leases and the keys attached to them.
     Leases,
     /// Locks and their queues.
     Locks,
-    /// Sessions and their remembered answers.
+    /// Sessions and their stored results.
     Sessions,
     /// Revision, clock, configuration, alarms and users.
     Settings,
@@ -111,8 +115,8 @@ fn arc(span: Span, number: usize) -> Span {
     Span { start: border(number), end: border(number + 1) }
 }
 
-/// The state of a range after one entry, and what has been read of it. Until it is dropped, the
-/// engine keeps that state in memory and on the disk.
+/// Computes the digests of the state after one entry, in steps. Until it is dropped, the engine
+/// retains that state in memory and on disk.
 pub struct Digester {
     tree: MerkleTree,
     walk: Walk,
@@ -121,7 +125,7 @@ pub struct Digester {
 }
 
 impl Digester {
-    /// Takes the state over, as it is between two calls of `apply`.
+    /// Takes ownership of a state that was captured between two calls of `apply`.
     pub(crate) fn new(held: HeldState, shared: Arc<SharedState>) -> Self {
         let published = shared.published.load_full();
         let tree = MerkleTree { held, published, shared };
@@ -138,8 +142,8 @@ impl Digester {
         self.tree.held.point().index
     }
 
-    /// Lets go of the memory that the state takes, if all of it is in tables by now; returns
-    /// whether it is. A caller that waits for this before it reads leaves the memory to new writes.
+    /// Releases the memtables of the state if all of it has been flushed, and returns whether it
+    /// has. A caller that waits for this before it reads frees that memory for new writes.
     pub fn leave_memory(&mut self) -> bool {
         self.tree.held.leave_memory()
     }
@@ -151,7 +155,7 @@ impl Digester {
     /// As [`Reader::lease`](crate::Reader::lease).
     pub fn read_on(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {
         let read = self.read_records(bytes_max);
-        self.tree.shared.noted(read)
+        self.tree.shared.report_damage(read)
     }
 
     fn read_records(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {

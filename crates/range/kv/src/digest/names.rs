@@ -1,17 +1,18 @@
-//! The names of stored records, in the terms that users know.
+//! Translates the stored key of a record into terms that users know, such as a key, lease or lock.
+//!
+//! A comparison of replicas uses these names to report the records that differ.
 
 use bytes::Bytes;
 use holdfast_model::{ClientId, LeaseId};
 
 use super::{EXPIRY, KEY_PARTS, LEASES, LOCKS, SESSIONS, SETTINGS};
 use crate::records::{
-    Attachment, Due, Subject, attachment_from_key, lease_from_key, session_from_key,
+    Attachment, ExpiryEntry, Subject, attachment_from_key, lease_from_key, session_from_key,
 };
 
 /// The name of a record of a range's state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordName {
-    /// The thing that the record is about.
     pub subject: RecordSubject,
     /// `None` for the record of the subject itself.
     pub index: Option<IndexEntry>,
@@ -20,13 +21,11 @@ pub struct RecordName {
 /// The thing that a record is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordSubject {
-    /// A key.
     Key(Bytes),
     /// A lock with its queue.
     Lock(Bytes),
-    /// A lease.
     Lease(LeaseId),
-    /// A session with its remembered responses.
+    /// A session with its stored results.
     Session(ClientId),
     /// All of [`StatePart::Settings`](super::StatePart::Settings).
     Settings,
@@ -56,7 +55,7 @@ fn decode(part: usize, key: &Bytes) -> Option<(RecordSubject, Option<IndexEntry>
     Some(match part {
         0..KEY_PARTS => (RecordSubject::Key(key.clone()), None),
         EXPIRY => {
-            let Due { at_ms, subject } = Due::from_key(key).ok()?;
+            let ExpiryEntry { at_ms, subject } = ExpiryEntry::from_key(key).ok()?;
             let subject = match subject {
                 Subject::Key(key) => RecordSubject::Key(key),
                 Subject::Lock(name) => RecordSubject::Lock(name),

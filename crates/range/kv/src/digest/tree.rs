@@ -1,12 +1,15 @@
-//! A range's state after one entry, as a Merkle tree whose levels are computed on request.
+//! A replica's state at one log index, as a Merkle tree whose levels are computed on request.
 //!
-//! Each record is a leaf with a path of 64 bits:
+//! Replicas compare these trees to find the records in which they differ. The top-level subtrees
+//! are called *parts*: 64 for the keys, and one each for expiry, leases, locks, sessions and
+//! settings. Each record is a leaf with a path of 64 bits:
 //! ```text
 //! number of its part 8 ‖ hash of its whole key 56
 //! ```
-//! The position on the ring would not do, because all keys with one `{tag}` share it. The hash of a
-//! subtree is the sum of the hashes of its leaves, so they can be added in any order. Tables are
-//! ordered by key and not by path, so each level costs one scan of the families that it covers.
+//! The hash by which keys are routed would not do, because all keys with one `{tag}` share it. The
+//! hash of a subtree is the sum of the hashes of its leaves, so they can be added in any order. The
+//! engine orders records by key and not by path, so each level costs one scan of the column
+//! families that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,8 +41,8 @@ pub struct MerkleTree {
 }
 
 impl MerkleTree {
-    /// Returns the number of a record's part; `None` outside the span, where a replica may or may
-    /// not have dropped it.
+    /// Returns the number of a record's part; `None` if the record belongs to another range since a
+    /// split, because a replica may or may not have dropped it.
     fn part(&self, family: Family, key: &[u8]) -> Option<usize> {
         let part = match family {
             Family::Data => {
@@ -175,7 +178,6 @@ impl Level {
 pub struct Subtree {
     /// The hash of all of them.
     pub hash: u64,
-    /// Their number.
     pub records: u64,
     /// The stored key of one of them if [`Level::step_bits`] is 0, otherwise empty.
     pub key: Bytes,
@@ -207,7 +209,7 @@ impl LevelReader {
     /// As [`Reader::lease`](crate::Reader::lease).
     pub fn read_on(&mut self, bytes_max: usize) -> Result<Option<Subtrees>> {
         let read = self.read_records(bytes_max);
-        self.tree.shared.noted(read)
+        self.tree.shared.report_damage(read)
     }
 
     fn read_records(&mut self, bytes_max: usize) -> Result<Option<Subtrees>> {

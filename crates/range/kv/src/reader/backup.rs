@@ -1,6 +1,11 @@
-//! Pages of versions, leases and users for backups, and the range's marks and suspension.
+//! Reads a range (one shard) for a backup, in pages of key versions, leases or users.
 //!
-//! A cursor names a logical position, so it is valid at every replica:
+//! A full backup reads the newest version of each key at one revision. An incremental backup reads
+//! all versions between two revisions. A *kept mark* is a revision whose history the range retains
+//! for backups, even below the compacted revision. A *suspended* range is being restored or was
+//! replaced, and rejects clients. The *span* is the interval of key hashes that a range owns.
+//!
+//! A page's cursor is a logical position, so it is valid at every replica:
 //! ```text
 //! versions  1 ‖ revision 8 ‖ key    the versions of this key after the revision are next
 //! leases    2 ‖ lease 8             the lease that was examined last
@@ -31,7 +36,8 @@ const RECORD_BYTES: usize = 64;
 const VERSIONS_EXAMINED_MAX: usize = 200_000;
 /// Maximum number of leases that one page examines.
 const LEASES_EXAMINED_MAX: usize = 10_000;
-/// Most that slewing can have changed the lag of range time, by a thousandth of the elapsed time.
+/// Maximum change of the lag of range time (the replicated clock) by slewing, which corrects up to
+/// a thousandth of the elapsed time.
 const SLEW_MS_MAX: u64 = 3_000;
 
 const BAD_CURSOR: Error =
@@ -71,7 +77,7 @@ pub struct BackupRequest {
     /// The size at which the page ends; capped at [`BACKUP_PAGE_BYTES_MAX`], which is also the
     /// meaning of 0. A page can exceed it by one record.
     pub bytes_max: usize,
-    /// Whether `since` may be below the compacted revision, as far as a kept mark reaches.
+    /// Whether `since` may be below the compacted revision, back to the oldest kept mark.
     pub uses_kept_marks: bool,
 }
 
@@ -156,7 +162,7 @@ impl Reader {
             let age_ms = now_ms.saturating_sub(clock_ms);
             let slew_ms = (age_ms / 1_000).min(SLEW_MS_MAX);
             let lagging_ms = wall_ms.saturating_sub(age_ms);
-            // An imported deletion is older than the entry that brought it.
+            // An imported deletion is older than the entry that imported it.
             let may_precede_import = clock_ms <= published.backup.resumed_at_ms;
             let after_ms = if may_precede_import { 0 } else { clock_ms.min(lagging_ms) };
             TimeMark {
@@ -200,8 +206,8 @@ impl Reader {
         Ok(Some(revision.max(oldest).min(point.revision)))
     }
 
-    /// Returns one page of a backup, also of a suspended range. Waits for the disk. Versions are
-    /// read past the caches. The work per page is bounded, so a page can be empty.
+    /// Returns one page of a backup, also of a suspended range. Blocks on disk reads. Versions
+    /// bypass the caches. The work per page is bounded, so a page can be empty.
     ///
     /// # Errors
     /// [`Error::Compacted`] unless history or a kept mark reaches back to `since`;
@@ -215,7 +221,7 @@ impl Reader {
                 Err(Error::Compacted { .. }) if is_current && restarts < super::RESTARTS_MAX => {
                     restarts += 1;
                 }
-                page => return self.shared.noted(page),
+                page => return self.shared.report_damage(page),
             }
         }
     }
@@ -342,16 +348,17 @@ fn empty_page(
     Ok(BackupPage { versions, leases, auth, auth_set, next, since, upto, span, point, bytes: 0 })
 }
 
-/// Refuses a read from `since` on unless the replicated state says that its history is kept.
+/// Rejects a read from `since` on unless the replicated state retains that history.
 fn check_history(request: &BackupRequest, published: &Published, since: Revision) -> Result<()> {
     let oldest = oldest_since(published, request.uses_kept_marks);
     if since < oldest { Err(Error::Compacted { oldest }) } else { Ok(()) }
 }
 
 fn oldest_since(published: &Published, uses_kept_marks: bool) -> Revision {
-    match uses_kept_marks {
-        true => published.backup.watermark(published.compacted),
-        false => published.compacted,
+    if uses_kept_marks {
+        published.backup.watermark(published.compacted)
+    } else {
+        published.compacted
     }
 }
 

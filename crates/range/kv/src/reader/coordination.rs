@@ -1,6 +1,8 @@
-//! Reads of leases and locks.
+//! Reads the leases and locks of a range (one shard).
 //!
-//! Their families keep no versions, so a query that reads several records holds one [`StateView`].
+//! The engine keeps no old versions of these records, so a query that reads several of them uses
+//! one snapshot, a [`StateView`]. The *span* is the interval of key hashes that the range owns, and
+//! *range time* is its replicated clock.
 
 use std::ops::Bound;
 
@@ -14,14 +16,13 @@ use crate::apply::state_of;
 use crate::command::TRANSACTIONS_APPLY_VERSION;
 use crate::records::{
     Attachment, LeaseRecord, LockRecord, attachment_from_key, attachment_key, attachments_of,
-    lease_key, unseal,
+    decode_record, lease_key,
 };
 use crate::{Error, LockState, RangeConfig, Result};
 
 /// The public state of a lease. It may have expired and not be removed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// The lease.
     pub id: LeaseId,
     /// Its time to live, milliseconds.
     pub ttl_ms: u64,
@@ -29,7 +30,8 @@ pub struct LeaseInfo {
     pub expires_at_ms: u64,
     /// Number of attached keys and locks.
     pub attached: u64,
-    /// Whether it can no longer be renewed, because its keys may have been set back.
+    /// Whether it can no longer be renewed, because a restore or a recovery may have rolled back
+    /// its keys.
     pub is_stale: bool,
 }
 
@@ -62,18 +64,25 @@ impl Reader {
 
     /// Runs a read about a lease, if it is in the range's span.
     fn of_own_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.in_span(|config| match config.span.contains(id.position()) {
-            true => read(),
-            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        self.in_span(|config| {
+            if config.span.contains(id.position()) {
+                read()
+            } else {
+                Err(Error::WrongSpan { epoch: config.epoch })
+            }
         })
     }
 
-    /// Does the same for the keys or the owner of a lease. A range that has never split finds none
-    /// for a foreign lease: they are read to authorize a write that apply will refuse.
+    /// Runs a read of the keys or the owner of a lease. A range that has never split returns none
+    /// for a lease of another range, instead of an error: they are read to authorize a write that
+    /// apply will refuse.
     fn detail_of_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.in_span(|config| match config.epoch.0 <= 1 || config.span.contains(id.position()) {
-            true => read(),
-            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        self.in_span(|config| {
+            if config.epoch.0 <= 1 || config.span.contains(id.position()) {
+                read()
+            } else {
+                Err(Error::WrongSpan { epoch: config.epoch })
+            }
         })
     }
 
@@ -94,7 +103,7 @@ impl Reader {
         let Some(record) = self.engine.get(Family::Lease, &lease_key(id), newest())? else {
             return Ok(Bytes::new());
         };
-        let record: LeaseRecord = unseal("lease", record.value)?;
+        let record: LeaseRecord = decode_record("lease", record.value)?;
         Ok(record.owner)
     }
 
@@ -156,7 +165,7 @@ impl Reader {
             }
             // An attachment of an ending lease has no lease record before it.
             if key.len() == 8 {
-                return Ok(Some((id, unseal("lease", record.value)?)));
+                return Ok(Some((id, decode_record("lease", record.value)?)));
             }
             next = id.0.checked_add(1);
         }
@@ -164,7 +173,7 @@ impl Reader {
     }
 
     fn decode_lease(&self, id: LeaseId, value: Bytes) -> Result<LeaseInfo> {
-        Ok(self.lease_info(id, &unseal("lease", value)?))
+        Ok(self.lease_info(id, &decode_record("lease", value)?))
     }
 
     fn lease_info(&self, id: LeaseId, record: &LeaseRecord) -> LeaseInfo {
@@ -190,8 +199,9 @@ impl Reader {
         })
     }
 
-    /// Returns a lock as of the newest read point. An expired holder is not shown, unless its lease
-    /// is claimed. A holder that depends on a lease is shown with the expiry of the lease.
+    /// Returns a lock as of the newest state. An expired holder is not shown, unless a transaction
+    /// delays the removal of its lease. A holder that depends on a lease is shown with the expiry
+    /// of the lease.
     ///
     /// # Errors
     /// [`Error::WrongSpan`]; otherwise as [`Reader::lease`].
@@ -220,9 +230,10 @@ impl Reader {
         after: &Bytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, LockState)>> {
-        let first = match after >= prefix {
-            true => Bound::Excluded(after.clone()),
-            false => Bound::Included(prefix.clone()),
+        let first = if after >= prefix {
+            Bound::Excluded(after.clone())
+        } else {
+            Bound::Included(prefix.clone())
         };
         let view = self.engine.view();
         let scan = view.scan(Family::Lock, (first, Bound::Unbounded))?;
@@ -251,7 +262,7 @@ impl Reader {
         let Some(record) = view.get(Family::Lock, name)? else {
             return Ok(LockState::default());
         };
-        let mut lock: LockRecord = unseal("lock", record.value)?;
+        let mut lock: LockRecord = decode_record("lock", record.value)?;
         if let Some(holder) = &mut lock.holder {
             let mut is_kept = false;
             if holder.lease != 0 {

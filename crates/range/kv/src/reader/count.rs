@@ -1,8 +1,8 @@
-//! Counts of the visible keys of an interval.
+//! Counts the visible keys of an interval.
 //!
-//! The engine adds up creations and deletions without reading the keys. Its sums include expired
-//! keys that are not yet removed, so the keys are visited if one of those may exist, and whenever
-//! the engine has no sums.
+//! The fast path uses the engine's precomputed sums of created and deleted keys, and reads no key.
+//! But those sums include keys that have expired and are not removed yet, which reads hide. So the
+//! keys are scanned if such a key may exist, and whenever the engine has no sums.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use holdfast_model::Span;
 
 use super::pages::successor;
 use super::{At, Reader, View, newest};
-use crate::records::Class;
+use crate::records::ExpiryClass;
 use crate::working::interval;
 use crate::{Result, record_expires_at_ms};
 
 /// Maximum number of keys that one `count` examines.
 const COUNT_EXAMINED_MAX: usize = 100_000;
 
-/// Part of a count.
+/// One page of a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CountPage<K> {
     /// Number of keys found.
@@ -40,7 +40,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::scan`].
     pub fn count(&self, start: &Bytes, end: &Bytes, at: At) -> Result<CountPage<Bytes>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             let (count, resume) = self.count_keys(view, start, end, COUNT_EXAMINED_MAX)?;
             Ok(CountPage { count, resume, point: view.point })
         })
@@ -70,16 +70,16 @@ impl Reader {
     /// Whether the view may hide a stored key because it has expired.
     fn may_hide_keys(&self, view: &View) -> Result<bool> {
         let Some(clock_ms) = view.hide_ms else { return Ok(false) };
-        let floor_ms = self.shared.floors.load().of(Class::Keys);
+        let floor_ms = self.shared.floors.load().of(ExpiryClass::Keys);
         if floor_ms <= clock_ms {
-            let (first, end) = Class::Keys.interval(floor_ms, clock_ms.saturating_add(1));
+            let (first, end) = ExpiryClass::Keys.interval(floor_ms, clock_ms.saturating_add(1));
             let bounds = (Bound::Included(first), Bound::Excluded(end));
             let due = self.engine.scan(Family::Expiry, bounds, newest(), false)?;
             if due.while_wanted(self.is_wanted.clone()).next().transpose()?.is_some() {
                 return Ok(true);
             }
         }
-        // An overdue key that a part preserves may have left the index.
+        // An expired key that a prepared transaction has locked may no longer be in the index.
         if self.has_parts() && self.parts().has_overdue(clock_ms) {
             return Ok(true);
         }
@@ -87,8 +87,9 @@ impl Reader {
         Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
     }
 
-    /// Returns the engine's count, unless the state may have been replaced meanwhile: the engine
-    /// then lacks its span for a moment, and its sums include foreign keys.
+    /// Returns the engine's count, unless a snapshot may have replaced the state meanwhile. The
+    /// engine then briefly does not know which keys the range owns, and its sums include those of
+    /// other ranges.
     fn count_by_sums(&self, view: &View, start: &Bytes, end: &Bytes) -> Result<Option<u64>> {
         let before = self.shared.published.load_full();
         let count = self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?;

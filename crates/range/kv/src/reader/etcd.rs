@@ -1,11 +1,14 @@
-//! Read-only etcd transactions; a plain range read of etcd is one with a single step.
+//! Runs read-only etcd transactions, without a log entry. etcd's plain `Range` request is such a
+//! transaction with one step.
+//!
+//! They use the evaluator of `apply/etcd.rs`, on a state that rejects all writes.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{At, Reader, ScanRequest, View, shown};
-use crate::apply::{Doomed, EtcdTxnState, Needs, OrStop, Stop, etcd_walk};
+use super::{At, Reader, ScanRequest, View, visible_entry};
+use crate::apply::{BulkDeletion, EtcdTxnState, Needs, OrStop, Stop, evaluate_etcd};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
 use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
@@ -14,24 +17,24 @@ const READ_ONLY: Refusal =
     Refusal::Malformed { what: "a read-only transaction must not contain writes" };
 
 /// A reader's state, which does not change.
-struct Sight<'r> {
+struct ReadOnlyState<'r> {
     reader: &'r Reader,
     view: &'r View,
     compacted: Revision,
 }
 
 impl Reader {
-    /// Runs a read-only transaction. The answer, or the refusal, is the one that apply would give
-    /// at that state. Waits for the disk if something is not in memory.
+    /// Runs a read-only transaction. The outcome, or the refusal, is the one that apply would
+    /// return at that state. Blocks on the disk if something is not in memory.
     ///
     /// # Errors
     /// As [`Reader::get`].
     pub fn etcd(&self, txn: &EtcdTxn, at: At) -> Result<std::result::Result<EtcdOutcome, Refusal>> {
-        self.look(at, |view| {
-            let mut sight = Sight { reader: self, view, compacted: self.compacted() };
-            let answer = etcd_walk(&mut sight, txn);
+        self.read_at(at, |view| {
+            let mut state = ReadOnlyState { reader: self, view, compacted: self.compacted() };
+            let result = evaluate_etcd(&mut state, txn);
             let revision = view.point.revision;
-            match answer {
+            match result {
                 Ok(Some((succeeded, results))) => {
                     Ok(Ok(EtcdOutcome { succeeded, revision, changed: false, results }))
                 }
@@ -43,8 +46,9 @@ impl Reader {
     }
 }
 
-impl Sight<'_> {
-    /// Returns the state of the transaction, or an older one, in which nothing is hidden.
+impl ReadOnlyState<'_> {
+    /// Returns the state of the transaction, or that of an older revision, in which expired keys
+    /// are not hidden.
     fn view_at(&self, revision: Option<Revision>) -> View {
         let View { point, hide_ms, config } = *self.view;
         match revision {
@@ -64,7 +68,7 @@ impl Sight<'_> {
             EtcdKeys::One(key) => {
                 self.reader.check_span(view, key)?;
                 let record = self.reader.engine.get(Family::Data, key, view.point)?;
-                shown(view, key, record)?.map(each);
+                visible_entry(view, key, record)?.map(each);
             }
             EtcdKeys::Interval(start, end) => {
                 let all = ScanRequest::new(start.clone(), end.clone());
@@ -76,7 +80,7 @@ impl Sight<'_> {
     }
 }
 
-impl EtcdTxnState for Sight<'_> {
+impl EtcdTxnState for ReadOnlyState<'_> {
     fn base(&self) -> Revision {
         self.view.point.revision
     }
@@ -85,7 +89,8 @@ impl EtcdTxnState for Sight<'_> {
         self.compacted
     }
 
-    /// Only the caller waits for a read, and the bytes it gathers are limited.
+    /// There is no limit, because only the caller waits for a read, and its result is limited in
+    /// bytes.
     fn keys_max(&self) -> usize {
         usize::MAX
     }
@@ -130,7 +135,7 @@ impl EtcdTxnState for Sight<'_> {
 
     fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
 
-    fn delete_all(&mut self, _start: &Bytes, _doomed: Doomed) -> OrStop<u64> {
+    fn delete_all(&mut self, _start: &Bytes, _doomed: BulkDeletion) -> OrStop<u64> {
         Err(READ_ONLY.into())
     }
 

@@ -1,4 +1,5 @@
-//! Past changes, read from history.
+//! Reads *history*, the old versions of keys back to the compacted revision: the versions of one
+//! key, or all changes between two revisions for a watch that catches up.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -24,16 +25,17 @@ pub struct ChangesPage {
 /// The versions of a key that history has kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
-    /// The changes of the key, the newest first. None has its previous version: that is the next.
+    /// The changes of the key, the newest first. `previous` is not loaded, since it is the next
+    /// element.
     pub events: Vec<Event>,
-    /// Whether the last one created the key. It may have existed before, and history have
-    /// forgotten it.
+    /// Whether the last one created the key. The key may also have existed earlier, in history that
+    /// is compacted.
     pub is_complete: bool,
 }
 
 impl Reader {
-    /// Returns the newest versions of a key, removals included, as far as history reaches: at most
-    /// `limit`, and no more once they hold `bytes_max` bytes.
+    /// Returns the newest versions of a key that are not compacted, including deletions. Stops
+    /// after `limit` versions, or once they have `bytes_max` bytes.
     ///
     /// # Errors
     /// As [`Reader::get`].
@@ -44,7 +46,7 @@ impl Reader {
         bytes_max: usize,
         at: At,
     ) -> Result<Versions> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             self.check_span(view, key)?;
             let compacted = self.compacted();
             // One more than wanted shows whether there are more.
@@ -53,7 +55,7 @@ impl Reader {
             let bytes = |change: &Change| key.len() + change.value.as_ref().map_or(0, Bytes::len);
             let is_full = found.iter().map(bytes).sum::<usize>() >= bytes_max;
             let last = found.last().map(|last| last.revision);
-            let mut is_cut = match last.filter(|last| is_full && *last > compacted) {
+            let mut is_truncated = match last.filter(|last| is_full && *last > compacted) {
                 Some(last) => self.has_version_before(last, view, key, compacted)?,
                 None => false,
             };
@@ -65,7 +67,7 @@ impl Reader {
                     break;
                 }
                 if events.len() == limit {
-                    is_cut = true;
+                    is_truncated = true;
                     break;
                 }
                 events.push(event(change)?);
@@ -74,12 +76,12 @@ impl Reader {
                 }
             }
             let created = |last: &Event| last.kind == EventKind::Put && last.entry.version == 1;
-            let is_complete = !is_cut && events.last().is_none_or(created);
+            let is_complete = !is_truncated && events.last().is_none_or(created);
             Ok(Versions { events, is_complete })
         })
     }
 
-    /// Whether history reaches a version of `key` before the one of revision `newer`.
+    /// Whether history has a version of `key` before the one of revision `newer`.
     fn has_version_before(
         &self,
         newer: Revision,
@@ -171,9 +173,12 @@ impl Reader {
         if let Previous::Loaded(previous) = &event.previous {
             return Ok(previous.clone());
         }
-        self.in_span(|config| match config.owns(&event.entry.key) {
-            true => self.read_previous(event),
-            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        self.in_span(|config| {
+            if config.owns(&event.entry.key) {
+                self.read_previous(event)
+            } else {
+                Err(Error::WrongSpan { epoch: config.epoch })
+            }
         })
     }
 

@@ -15,11 +15,9 @@ use crate::{Entry, Error, Result};
 /// The hash of a range at a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryHash {
-    /// The hash.
     pub hash: u32,
     /// The oldest readable revision; 0 if nothing was compacted.
     pub compacted: Revision,
-    /// The revision.
     pub revision: Revision,
 }
 
@@ -50,11 +48,11 @@ impl Reader {
     }
 
     fn hash_at(&self, revision: Revision) -> Result<u32> {
-        let hash = self.look(At::Revision(revision), |view| {
+        let hash = self.read_at(At::Revision(revision), |view| {
             let mut hash = Xxh3::new();
             self.walk(view, &ScanRequest::new("", ""), usize::MAX, |entry| {
                 add(&mut hash, &entry);
-                Visit::On
+                Visit::Continue
             })?;
             Ok(hash)
         })?;

@@ -1,14 +1,19 @@
-//! Reads of a range's state, concurrent with the state machine that changes it.
+//! Reads the state of a range (one shard), concurrently with the state machine that changes it.
+//!
+//! Every read runs at a *read point*: a revision, a log index, and a *range time*, the replicated
+//! clock by which keys expire. Keys come from the engine. The configuration, users and similar
+//! state come from [`Published`], an immutable copy in memory. The *span* is the interval of key
+//! hashes that the range owns. Its *epoch* increases when a split changes the span.
 //!
 //! Owns: the choice of a read point, the entries hidden from a read, pages and their limits.
-//! Must never know: whether the read point is fresh enough for the caller; `replica` does.
+//! Must never know: whether the read point is fresh enough for the caller; `replica` decides that.
 //! Invariants:
 //! * A read of the current state hides entries that have expired by the clock of its read point. A
 //!   read at an explicit revision hides nothing.
-//! * Nothing outside the span is shown. A read that a split overtakes fails with `WrongSpan`: the
-//!   engine may have dropped records of the span that it began with.
+//! * Nothing outside the span is returned. A read during which the range splits fails with
+//!   `WrongSpan`, because the engine may have dropped records of the previous span.
 //! * The replicated compacted revision decides what can be read, never what the engine still holds.
-//!   Only backups read below it, as far as the replicated kept marks reach.
+//!   Only backups read below it, back to the revisions that the range retains for them.
 
 mod backup;
 mod coordination;
@@ -49,27 +54,30 @@ use crate::deletion_times::DeletionTimes;
 use crate::foreign::is_owned;
 use crate::loose::Loose;
 use crate::progress::at_least_one;
-use crate::records::{APPLIED, AppliedRecord, Class, Due, Floors, Mark, unseal};
+use crate::records::{
+    APPLIED, AppliedRecord, ExpiryClass, ExpiryEntry, ExpiryFloors, RevisionSample, decode_record,
+};
 use crate::runs::{Run, Runs};
 use crate::tally::{Counted, Precision};
 use crate::transactions::Transactions;
 use crate::working::decode;
 use crate::{Alarm as EtcdAlarm, Entry, Error, Lineage, LiveData, RangeConfig, Result};
 
-/// Maximum number of restarts of a current read that compaction has overtaken.
+/// Maximum number of restarts of a read of the current state whose revision was compacted
+/// meanwhile.
 const RESTARTS_MAX: usize = 64;
-/// Maximum number of foreign entries that one search of the expiry index reads through.
+/// Maximum number of entries outside the span that one search of the expiry index reads through.
 const FOREIGN_ENTRIES_MAX: usize = 512;
 
-/// The state that readers see besides the engine; replaced as a whole.
+/// The state that readers get from memory instead of the engine. It is replaced as a whole.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Published {
-    /// Log index of the first state it belongs to; it is published before that state. [`NEVER`]
-    /// while it belongs to no state.
+    /// Log index of the first state that it belongs to; it is published before that state. It is
+    /// [`NEVER`] while a snapshot is being installed.
     pub since: LogIndex,
     pub config: Option<RangeConfig>,
     pub compacted: Revision,
-    pub marks: Vec<Mark>,
+    pub marks: Vec<RevisionSample>,
     pub deletions: Arc<DeletionTimes>,
     /// By kind and member.
     pub alarms: Vec<EtcdAlarm>,
@@ -90,7 +98,7 @@ impl Published {
         Self { since: NEVER, ..Self::default() }
     }
 
-    /// The span outside which records are foreign.
+    /// Returns the span; the whole ring before the first configuration.
     pub fn span(&self) -> Span {
         self.config.map_or(Span::ALL, |config| config.span)
     }
@@ -100,32 +108,33 @@ impl Published {
 #[derive(Default)]
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
-    pub parts: parts::ShownParts,
-    pub floors: ArcSwap<Floors>,
-    /// The revision from which on no key has left the expiry index. The index has no history, so it
-    /// says nothing about the keys of older revisions.
+    pub parts: parts::PublishedParts,
+    pub floors: ArcSwap<ExpiryFloors>,
+    /// The revision since which no key has been removed from the expiry index. The index has no
+    /// history, so it is not valid for older revisions.
     pub indexed_since: AtomicU64,
     /// Set before the state that suspends the range is visible, and cleared after the one that
     /// resumes it.
     pub is_suspended: AtomicBool,
     pub sessions: AtomicU64,
-    pub session_answers: AtomicU64,
+    pub session_results: AtomicU64,
     pub session_bytes: AtomicU64,
     /// Locked for one copy, so that a size is never seen with the span of another moment.
     pub counted: Mutex<Option<Counted>>,
-    /// Called with every error that is caused by damage to this replica.
-    alarm: OnceLock<Alarm>,
+    /// Called with every error that is caused by corruption of this replica.
+    callback: OnceLock<DamageCallback>,
 }
 
-type Alarm = Box<dyn Fn(&Error) + Send + Sync>;
+type DamageCallback = Box<dyn Fn(&Error) + Send + Sync>;
 
 impl SharedState {
-    /// Calls the alarm if `result` is an error that means that this replica or its disk is damaged.
-    pub(crate) fn noted<T>(&self, result: Result<T>) -> Result<T> {
-        if let (Err(error), Some(alarm)) = (&result, self.alarm.get())
+    /// Passes `result` through, and calls the damage callback if it means that this replica or its
+    /// disk is damaged.
+    pub(crate) fn report_damage<T>(&self, result: Result<T>) -> Result<T> {
+        if let (Err(error), Some(callback)) = (&result, self.callback.get())
             && (error.is_corruption() || error.is_fatal())
         {
-            alarm(error);
+            callback(error);
         }
         result
     }
@@ -149,27 +158,28 @@ pub enum At {
 pub struct SessionStats {
     /// Sessions, including ended ones whose id is still refused.
     pub sessions: u64,
-    /// Remembered answers.
-    pub answers: u64,
+    /// Number of stored results.
+    pub results: u64,
     /// Size of the table, bytes.
     pub bytes: u64,
 }
 
-/// Keys that a read examines between two checks whether its caller still waits.
-const KEYS_UNASKED_MAX: usize = 256;
+/// Number of keys that a read examines between two checks for cancellation.
+const CANCEL_CHECK_KEYS: usize = 256;
 
 /// A view of one range's state. Cheap to clone; never blocks `apply`.
 #[derive(Clone)]
 pub struct Reader {
     engine: Arc<Engine>,
     shared: Arc<SharedState>,
-    /// `None`: the read always runs to its end.
+    /// Returns false once the caller has cancelled the read. With `None`, the read always
+    /// completes.
     is_wanted: Option<IsWanted>,
     /// `None`: it reads at any epoch.
     planned_epoch: Option<RangeEpoch>,
 }
 
-/// The state that a read sees, with what it hides.
+/// The resolved state of one read.
 struct View {
     point: ReadPoint,
     /// Range time by which expired entries are hidden; none hides nothing.
@@ -211,19 +221,19 @@ impl Reader {
     /// Ends a read that has examined `keys` keys so far, if its caller no longer waits.
     fn check_wanted(&self, keys: usize) -> Result<()> {
         match &self.is_wanted {
-            Some(is_wanted) if keys.is_multiple_of(KEYS_UNASKED_MAX) && !is_wanted() => {
+            Some(is_wanted) if keys.is_multiple_of(CANCEL_CHECK_KEYS) && !is_wanted() => {
                 Err(Error::GivenUp)
             }
             _ => Ok(()),
         }
     }
 
-    /// Registers `alarm`, which is called with every error that means that the replica or its
-    /// disk is damaged, from any view of the state. It must return at once; only the first
-    /// registered one is used.
-    pub fn on_damage(&self, alarm: impl Fn(&Error) + Send + Sync + 'static) {
-        // A second alarm is ignored, as documented.
-        let _ = self.shared.alarm.set(Box::new(alarm));
+    /// Registers `callback`, which is called with every error that means that the replica or its
+    /// disk is damaged, from any reader of the state. It must return at once. Only the first
+    /// registered callback is used.
+    pub fn on_damage(&self, callback: impl Fn(&Error) + Send + Sync + 'static) {
+        // A second callback is ignored, as documented.
+        let _ = self.shared.callback.set(Box::new(callback));
     }
 
     /// Returns the newest read point.
@@ -241,7 +251,8 @@ impl Reader {
         self.range_config().map_or(1, |config| config.limit_factor())
     }
 
-    /// Returns the range's birth and its latest split. They change together with its configuration.
+    /// Returns the split that created the range, and its own latest split. They change together
+    /// with its configuration.
     pub fn lineage(&self) -> Lineage {
         self.shared.published.load().lineage
     }
@@ -251,9 +262,9 @@ impl Reader {
         self.shared.published.load().runs.runs.clone()
     }
 
-    /// Returns the number of keys and locks that the next split could part from their lease; the
-    /// split is refused unless it is 0. They are counted only while the range
-    /// [may split](RangeConfig::may_split). Cost: memory only.
+    /// Returns the number of keys and locks that the next split could separate from their lease;
+    /// the split is refused unless it is 0. They are counted only while the range [may
+    /// split](RangeConfig::may_split). Cost: memory only.
     pub fn loose_attachments(&self) -> u64 {
         let published = self.shared.published.load();
         published.loose.at_risk(published.span())
@@ -328,18 +339,18 @@ impl Reader {
     /// # Errors
     /// Those of the engine.
     pub fn lag_ms(&self) -> Result<Option<i64>> {
-        self.shared.noted(self.read_lag_ms())
+        self.shared.report_damage(self.read_lag_ms())
     }
 
     fn read_lag_ms(&self) -> Result<Option<i64>> {
         let record = self.engine.get(Family::Meta, &APPLIED, self.point())?;
-        let record = record.map(|record| unseal::<AppliedRecord>("meta", record.value));
+        let record = record.map(|record| decode_record::<AppliedRecord>("meta", record.value));
         Ok(record.transpose()?.and_then(|record| record.current_lag_ms()))
     }
 
-    /// Returns the revision to which the range's history allows to compact at range time `now_ms`,
-    /// for the leader to propose as `Compact`. None if there is nothing to drop, or the range
-    /// is suspended. It spares the states on which recent transactions across ranges ran.
+    /// Returns the revision to which the retention setting allows compaction at range time
+    /// `now_ms`, for the leader to propose as `Compact`. `None` if there is nothing to drop, or the
+    /// range is suspended. The states on which recent transactions across ranges ran are retained.
     pub fn compactable(&self, now_ms: u64) -> Option<Revision> {
         let point = self.point();
         let published = self.shared.published.load();
@@ -355,10 +366,10 @@ impl Reader {
     /// [`Error::Compacted`], [`Error::Future`], [`Error::WrongSpan`]: report it to the client.
     /// Others: the replica stops.
     pub fn get(&self, key: &Bytes, at: At) -> Result<Option<Entry>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             self.check_span(view, key)?;
             let record = self.engine.get(Family::Data, key, view.point)?;
-            shown(view, key, record)
+            visible_entry(view, key, record)
         })
     }
 
@@ -367,16 +378,16 @@ impl Reader {
     /// # Errors
     /// As [`Reader::get`].
     pub fn get_cached(&self, key: &Bytes, at: At) -> Result<Cached<Option<Entry>>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             self.check_span(view, key)?;
             Ok(match self.engine.get_resident(Family::Data, key, view.point, |value| value)? {
-                Cached::Answer(record) => Cached::Answer(shown(view, key, record)?),
+                Cached::Answer(record) => Cached::Answer(visible_entry(view, key, record)?),
                 Cached::NeedsIo => Cached::NeedsIo,
             })
         })
     }
 
-    /// Like [`Reader::multi_get`], for an answer of limited size: `fits` is called with the length
+    /// Like [`Reader::multi_get`], for a response of limited size: `fits` is called with the length
     /// of each entry, in no particular order, and `None` is returned once it has returned false.
     ///
     /// # Errors
@@ -387,14 +398,15 @@ impl Reader {
         at: At,
         fits: &dyn Fn(usize) -> bool,
     ) -> Result<Option<Vec<Option<Entry>>>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             for key in keys {
                 self.check_span(view, key)?;
             }
             let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
             let records = self.engine.multi_get_within(Family::Data, &slices, view.point, fits)?;
             let Some(records) = records else { return Ok(None) };
-            let found = keys.iter().zip(records).map(|(key, record)| shown(view, key, record));
+            let found =
+                keys.iter().zip(records).map(|(key, record)| visible_entry(view, key, record));
             found.collect::<Result<_>>().map(Some)
         })
     }
@@ -410,7 +422,7 @@ impl Reader {
         at: At,
         fits: &dyn Fn(usize) -> bool,
     ) -> Result<Option<Vec<Cached<Option<Entry>>>>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             let mut found = Vec::with_capacity(keys.len());
             for key in keys {
                 self.check_span(view, key)?;
@@ -418,7 +430,7 @@ impl Reader {
                     Cached::Answer(Some(record)) if !fits(key.len() + record.value.len()) => {
                         return Ok(None);
                     }
-                    Cached::Answer(record) => Cached::Answer(shown(view, key, record)?),
+                    Cached::Answer(record) => Cached::Answer(visible_entry(view, key, record)?),
                     Cached::NeedsIo => Cached::NeedsIo,
                 });
             }
@@ -431,21 +443,21 @@ impl Reader {
     /// # Errors
     /// As [`Reader::get`]; a single key outside the span fails the whole call.
     pub fn multi_get(&self, keys: &[Bytes], at: At) -> Result<Vec<Option<Entry>>> {
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             for key in keys {
                 self.check_span(view, key)?;
             }
             let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
             let records = self.engine.multi_get(Family::Data, &slices, view.point)?;
-            keys.iter().zip(records).map(|(key, record)| shown(view, key, record)).collect()
+            keys.iter().zip(records).map(|(key, record)| visible_entry(view, key, record)).collect()
         })
     }
 
-    /// Returns the size of the session table. Only tests ask for it.
+    /// Returns the size of the session table. Only tests use it.
     pub fn session_stats(&self) -> SessionStats {
         SessionStats {
             sessions: self.shared.sessions.load(Ordering::Relaxed),
-            answers: self.shared.session_answers.load(Ordering::Relaxed),
+            results: self.shared.session_results.load(Ordering::Relaxed),
             bytes: self.shared.session_bytes.load(Ordering::Relaxed),
         }
     }
@@ -464,7 +476,7 @@ impl Reader {
         if self.is_suspended() {
             return Ok(first);
         }
-        for class in Class::ALL {
+        for class in ExpiryClass::ALL {
             let due = self.first_due_ms(class, floors)?;
             first = first.into_iter().chain(due).min();
         }
@@ -479,12 +491,12 @@ impl Reader {
         if self.is_suspended() {
             return Ok(None);
         }
-        self.first_due_ms(Class::Urgent, **self.shared.floors.load())
+        self.first_due_ms(ExpiryClass::Urgent, **self.shared.floors.load())
     }
 
-    fn first_due_ms(&self, class: Class, floors: Floors) -> Result<Option<u64>> {
+    fn first_due_ms(&self, class: ExpiryClass, floors: ExpiryFloors) -> Result<Option<u64>> {
         let span = self.shared.published.load().span();
-        self.shared.noted(first_due_ms(&self.engine, span, class, floors.of(class)))
+        self.shared.report_damage(first_due_ms(&self.engine, span, class, floors.of(class)))
     }
 
     /// Returns a hash of the whole logical state; see `hash.rs` for what it covers.
@@ -498,9 +510,9 @@ impl Reader {
     pub fn state_hash(&self) -> Result<u64> {
         let point = self.point();
         let published = self.shared.published.load_full();
-        let goes_on = |keys| self.check_wanted(keys);
-        let hash = crate::hash::state_hash(&self.engine, point, &published, &goes_on);
-        let hash = self.shared.noted(hash)?;
+        let check_cancelled = |keys| self.check_wanted(keys);
+        let hash = crate::hash::state_hash(&self.engine, point, &published, &check_cancelled);
+        let hash = self.shared.report_damage(hash)?;
         self.check_settled(point, &published).map(|()| hash)
     }
 
@@ -513,16 +525,17 @@ impl Reader {
         Ok(())
     }
 
-    /// Runs a read at a state. A current read that compaction has overtaken starts again.
-    fn look<T>(&self, at: At, read: impl Fn(&View) -> Result<T>) -> Result<T> {
+    /// Runs a read at a state. A read of the current state restarts if its revision is compacted
+    /// meanwhile.
+    fn read_at<T>(&self, at: At, read: impl Fn(&View) -> Result<T>) -> Result<T> {
         let mut restarts = 0;
         loop {
-            let answer = self.view(at).and_then(|view| self.confirmed(view.config, read(&view)));
-            match answer {
+            let result = self.view(at).and_then(|view| self.confirmed(view.config, read(&view)));
+            match result {
                 Err(Error::Compacted { .. }) if at == At::Current && restarts < RESTARTS_MAX => {
                     restarts += 1;
                 }
-                answer => return self.shared.noted(answer),
+                result => return self.shared.report_damage(result),
             }
         }
     }
@@ -559,7 +572,7 @@ impl Reader {
     /// Runs a read of the newest state, within the span that the range has throughout.
     fn in_span<T>(&self, read: impl FnOnce(RangeConfig) -> Result<T>) -> Result<T> {
         let config = self.planned(self.range_config())?;
-        self.shared.noted(self.confirmed(config, read(config)))
+        self.shared.report_damage(self.confirmed(config, read(config)))
     }
 
     /// Returns the configuration, if there is one and this view may read at its epoch.
@@ -581,7 +594,7 @@ impl Reader {
     }
 }
 
-fn shown(view: &View, key: &Bytes, record: Option<Record>) -> Result<Option<Entry>> {
+fn visible_entry(view: &View, key: &Bytes, record: Option<Record>) -> Result<Option<Entry>> {
     let Some(record) = record else { return Ok(None) };
     let entry = decode(key.clone(), record)?;
     Ok(Some(entry).filter(|entry| view.shows(entry)))
@@ -597,7 +610,7 @@ fn newest() -> ReadPoint {
 pub(crate) fn first_due_ms(
     engine: &Engine,
     span: Span,
-    class: Class,
+    class: ExpiryClass,
     from_ms: u64,
 ) -> Result<Option<u64>> {
     let (first, last) = class.interval(from_ms, u64::MAX);
@@ -605,7 +618,7 @@ pub(crate) fn first_due_ms(
     for (skipped, found) in engine.scan(Family::Expiry, bounds, newest(), false)?.enumerate() {
         let (key, _) = found?;
         if is_owned(span, Family::Expiry, &key) || skipped >= FOREIGN_ENTRIES_MAX {
-            return Ok(Some(Due::from_key(&key)?.at_ms));
+            return Ok(Some(ExpiryEntry::from_key(&key)?.at_ms));
         }
     }
     Ok(None)

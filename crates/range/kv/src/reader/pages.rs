@@ -1,4 +1,8 @@
-//! Pages of keys in order.
+//! Scans an interval of keys in pages.
+//!
+//! A scan skips expired keys, and after a split also the keys of the other half, which are outside
+//! the range's *span* of key hashes. All pages can be read at the same *read point* (a revision and
+//! a time), so that together they show one state.
 
 use std::ops::ControlFlow;
 
@@ -81,7 +85,7 @@ impl Reader {
             0 => SCAN_PAGE_BYTES_MAX,
             bytes => bytes.min(SCAN_PAGE_BYTES_MAX),
         };
-        self.look(request.at, |view| {
+        self.read_at(request.at, |view| {
             let entries = Vec::new();
             let point = view.point;
             let mut page = Page { entries, resume: None, next_is_long: false, point };
@@ -97,7 +101,7 @@ impl Reader {
                 }
                 bytes += weight;
                 page.entries.push(entry);
-                Visit::On
+                Visit::Continue
             })?;
             Ok(Page { resume: page.resume.or(resume), ..page })
         })
@@ -116,9 +120,10 @@ impl Reader {
             return Ok(None);
         }
         let bounds = interval(&request.start, &request.end);
-        let scan = match request.reverse {
-            true => self.engine.scan(Family::Data, bounds, view.point, true)?,
-            false => self.engine.list(bounds, view.point)?,
+        let scan = if request.reverse {
+            self.engine.scan(Family::Data, bounds, view.point, true)?
+        } else {
+            self.engine.list(bounds, view.point)?
         };
         let scan = scan.while_wanted(self.is_wanted.clone());
         let mut examined = 0;
@@ -151,9 +156,10 @@ impl Reader {
         }
         for found in scan {
             let (key, record) = found?;
-            let entry = match request.keys_only {
-                true => Entry::decode_head(key, Revision(record.seq), &record.value)?,
-                false => decode(key, record)?,
+            let entry = if request.keys_only {
+                Entry::decode_head(key, Revision(record.seq), &record.value)?
+            } else {
+                decode(key, record)?
             };
             if let ControlFlow::Break(resume) = examine(entry)? {
                 return Ok(resume);

@@ -1,8 +1,13 @@
-//! The parts and decisions of transactions, as readers see them.
+//! Gives readers the prepared transactions of a range (one shard), so that reads can wait for their
+//! locks.
 //!
-//! Apply shows a part before the batch that stores it, and hides it after the batch that deletes
-//! it. A set that is shown both before and after a read point is loaded therefore contains every
-//! part of that point.
+//! In two-phase commit, a *part* is the prepared work of one range, and its locks are called
+//! *claims*. A *decision* is the commit record in the coordinator's range.
+//!
+//! The parts are kept in memory, outside the engine. Apply publishes a part before the batch that
+//! stores it, and withdraws it after the batch that deletes it. A reader loads the parts, then the
+//! engine's read point, and retries if the parts have changed meanwhile, as with a seqlock. The
+//! result contains every part of that read point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +22,14 @@ use crate::{Decision, Error, Parts, ReadPoint, Result};
 
 /// The parts whose claims readers must respect.
 #[derive(Default)]
-pub(crate) struct ShownParts {
+pub(crate) struct PublishedParts {
     /// `None` while a snapshot replaces the state.
     parts: ArcSwapOption<Parts>,
     /// Grows with every change. It is even if the range is known to have no parts.
     version: AtomicU64,
 }
 
-impl ShownParts {
+impl PublishedParts {
     /// Replaces the parts. Only the state machine calls it.
     pub fn show(&self, parts: Option<Arc<Parts>>) {
         let may_have_parts = parts.as_ref().is_none_or(|parts| !parts.is_empty());
@@ -76,7 +81,7 @@ impl Reader {
         self.shared.published.load().transactions.decisions.clone()
     }
 
-    /// Whether the parts and decisions in memory equal the stored ones. Only tests ask for it.
+    /// Whether the parts and decisions in memory equal the stored ones. Only tests use it.
     ///
     /// # Errors
     /// As [`Reader::state_hash`].

@@ -1,4 +1,6 @@
-//! The size of a range's live data, read in parts so that no read holds the engine's state long.
+//! Measures the *live data* of a range (one shard), which is the newest version of each key.
+//!
+//! It is read in pages, so that no read pins the engine's state for long.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
@@ -9,33 +11,35 @@ use crate::live::read_bytes;
 use crate::working::interval;
 use crate::{Counted, LiveData, Result};
 
-/// Bytes that one part reads before it ends.
-const PART_BYTES_MAX: usize = 4 << 20;
+/// Number of bytes read for one page.
+const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// The size of a part of the live data.
+/// The size of one page of the live data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SizePage {
-    /// The keys of this part, expired or not, as a quota counts them.
+    /// The keys of this page, expired or not, as a quota counts them.
     pub live: LiveData,
     /// Bytes that the whole replica holds in memory and on disk.
     pub stored_bytes: u64,
-    /// The `start` of the next part; none after the last one.
+    /// The `start` of the next page; none after the last one.
     pub resume: Option<Bytes>,
 }
 
 impl Reader {
-    /// Measures the live data from the key `start` on, which is empty for the first part.
+    /// Measures the live data from the key `start` on, which is empty for the first page.
     ///
     /// Cost: reads about 4 MiB, and no long value. A range that is counted for a quota is not read:
-    /// its first part is its whole current count.
+    /// its first page is its whole current count.
     ///
     /// # Errors
     /// As [`Reader::scan`].
     pub fn size(&self, start: &Bytes, at: At) -> Result<SizePage> {
         let stored_bytes = self.engine.stats().held_bytes();
-        self.look(at, |view| {
+        self.read_at(at, |view| {
             let counted = self.exact_count().filter(|counted| counted.span == view.config.span);
-            if let Some(Counted { live, .. }) = counted.filter(|_| start.is_empty()) {
+            if start.is_empty()
+                && let Some(Counted { live, .. }) = counted
+            {
                 return Ok(SizePage { live, stored_bytes, resume: None });
             }
             let mut page = SizePage { live: LiveData::default(), stored_bytes, resume: None };
@@ -47,7 +51,7 @@ impl Reader {
                     page.live.add(key, record_bytes);
                 }
                 read += read_bytes(key, record_bytes);
-                if read >= PART_BYTES_MAX {
+                if read >= PAGE_BYTES_MAX {
                     page.resume = Some(successor(key));
                 }
                 page.resume.is_none()

@@ -1,4 +1,10 @@
-//! The second round of a snapshot: whether keys are still as they were at a read point.
+//! Validates an optimistic read across ranges (shards): checks that some keys have not changed
+//! since they were read.
+//!
+//! Such a read takes two rounds. The first reads the keys in each range, and notes its *read
+//! point*: its revision, and the time of its replicated clock. The second calls
+//! [`Reader::is_unchanged`] in each range. If nothing has changed, all values were current at one
+//! moment between the rounds.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
@@ -9,7 +15,7 @@ use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::Revision;
 
 use super::{At, Reader, View, newest};
-use crate::records::{Class, Due, Subject};
+use crate::records::{ExpiryClass, ExpiryEntry, Subject};
 use crate::{Error, Result};
 
 /// Maximum number of bytes of changes that are examined, and likewise of the expiry index.
@@ -18,7 +24,6 @@ const EXAMINED_BYTES_MAX: usize = 4 << 20;
 /// Single keys and intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySet {
-    /// The single keys.
     pub keys: Vec<Bytes>,
     /// The intervals `[start, end)`; an empty end means no upper bound.
     pub intervals: Vec<(Bytes, Bytes)>,
@@ -48,14 +53,15 @@ impl Reader {
         clock_ms: u64,
         at: At,
     ) -> Result<bool> {
-        let confirmed = self.look(at, |view| {
+        let confirmed = self.read_at(at, |view| {
             let since = self.view(At::Point(ReadPoint { revision, clock_ms, ..view.point }))?.point;
             let mut upto = view.point.revision;
             if clock_ms < view.point.clock_ms {
                 if self.may_have_expired(keys, since, view)? {
                     return Ok(false);
                 }
-                // The index has no history. A key that has just left it is among later changes.
+                // The expiry index has no history. A key that was just removed from it is among the
+                // later changes.
                 upto = upto.max(Revision(self.shared.indexed_since.load(Ordering::SeqCst)));
             }
             Ok(!self.may_have_versions(keys, since, upto)?)
@@ -69,14 +75,14 @@ impl Reader {
     /// Whether `view` may hide one of `keys` that was visible at `since`, and is not removed yet.
     fn may_have_expired(&self, keys: &KeySet, since: ReadPoint, view: &View) -> Result<bool> {
         let after = |point: ReadPoint| point.clock_ms.saturating_add(1);
-        let (first, end) = Class::Keys.interval(after(since), after(view.point));
+        let (first, end) = ExpiryClass::Keys.interval(after(since), after(view.point));
         let bounds = (Bound::Included(first), Bound::Excluded(end));
         let index = self.engine.scan(Family::Expiry, bounds, newest(), false)?;
         let mut bytes = 0;
         for found in index.while_wanted(self.is_wanted.clone()) {
             let (due, _) = found?;
             bytes += due.len();
-            let Subject::Key(key) = Due::from_key(&due)?.subject else { continue };
+            let Subject::Key(key) = ExpiryEntry::from_key(&due)?.subject else { continue };
             if bytes > EXAMINED_BYTES_MAX || (keys.contains(&key) && view.config.owns(&key)) {
                 return Ok(true);
             }

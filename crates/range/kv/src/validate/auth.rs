@@ -1,5 +1,6 @@
-//! Checks of operations on users before they are proposed. Apply checks everything for which etcd
-//! has an error of its own.
+//! Validates the sizes in operations on users and roles, before they are proposed to Raft.
+//!
+//! Everything for which etcd has an error of its own is checked later, by apply.
 
 use std::collections::BTreeSet;
 
@@ -97,9 +98,12 @@ fn stored_name(stored: &str) -> Checked {
 /// Checks the names of all users, or of all roles.
 fn distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> Checked {
     let mut seen = BTreeSet::new();
-    names.try_for_each(|name| match seen.insert(name) {
-        true => stored_name(name),
-        false => rule("two users or two roles to import have the same name"),
+    names.try_for_each(|name| {
+        if seen.insert(name) {
+            stored_name(name)
+        } else {
+            rule("two users or two roles to import have the same name")
+        }
     })
 }
 

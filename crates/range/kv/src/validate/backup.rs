@@ -1,4 +1,7 @@
-//! Checks of marks, imports and advances before they are proposed.
+//! Validates the commands of backups and restores before they are proposed to Raft.
+//!
+//! `Mark` retains a revision for a backup, `Import` loads saved data, and `Advance` raises the
+//! revision to a minimum, its *floor*.
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::millis;

@@ -1,4 +1,5 @@
-//! Checks of etcd transactions before they are proposed.
+//! Validates etcd transactions before they are proposed to Raft: their sizes, their nesting, and
+//! that no branch writes a key twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 

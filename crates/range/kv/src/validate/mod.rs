@@ -1,4 +1,10 @@
-//! Checks of commands before they are proposed: sizes, counts and contradictions.
+//! Validates commands before they are proposed to Raft: sizes, counts, and fields that contradict
+//! each other.
+//!
+//! These checks do not depend on the stored state. A command is one request, and holds one *item*
+//! per operation. In a client *session*, each item has a sequence number, and the *watermark* is
+//! the lowest number that the client may still retry. A *share* is the portion of a transaction
+//! that concerns one range (shard).
 
 mod auth;
 mod backup;
@@ -71,9 +77,7 @@ pub enum Invalid {
     TooLarge {
         /// The quantity that is too large, with its unit.
         what: &'static str,
-        /// The limit.
         limit: u64,
-        /// The given value.
         given: u64,
     },
     /// A size, count or time below its limit.
@@ -81,9 +85,7 @@ pub enum Invalid {
     TooSmall {
         /// The quantity that is too small, with its unit.
         what: &'static str,
-        /// The limit.
         limit: u64,
-        /// The given value.
         given: u64,
     },
     /// A transaction writes a key more than once.
@@ -137,7 +139,7 @@ fn session_tag(command: &Command, tag: &SessionTag) -> Checked {
         if item.seq < tag.watermark {
             return too_small("sequence number", tag.watermark, item.seq);
         }
-        // No watermark could pass a larger one, so its answer would be remembered forever.
+        // No watermark could pass a larger one, so its result would be stored forever.
         if item.seq > SESSION_SEQ_MAX {
             return too_large("sequence number", SESSION_SEQ_MAX, item.seq);
         }

@@ -1,4 +1,5 @@
-//! Checks of a split.
+//! Validates the command that splits a range (one shard). The *child* is the new range that it
+//! creates.
 
 use super::{Checked, rule};
 use crate::command::Split;

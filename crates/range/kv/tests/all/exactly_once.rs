@@ -138,13 +138,13 @@ fn an_ended_session_remembers_no_answer_after_a_restart_either() {
         numbered(&mut world, seq);
         let client = bytes::Bytes::copy_from_slice(&ClientId(1).to_bytes());
         world.one(SessionClose { client });
-        assert_eq!(world.reader().session_stats().answers, 0, "number {seq}");
+        assert_eq!(world.reader().session_stats().results, 0, "number {seq}");
         world.clock_ms += 300_000;
         world.one(Expire { keys_max: 10 });
         open(&mut world, 1);
         world.flush();
         let mut world = world.after_power_cut(1);
-        assert_eq!(world.reader().session_stats().answers, 0, "number {seq}, restarted");
+        assert_eq!(world.reader().session_stats().results, 0, "number {seq}, restarted");
         let again = numbered(&mut world, seq);
         assert!(matches!(again, Outcome::Applied(m) if m.number == 2), "number {seq}");
     }
@@ -161,7 +161,7 @@ fn a_range_ends_sessions_as_releases_before_do_until_all_of_its_replicas_know_be
         world.command(Command::single(increment()).in_session(ClientId(id), 1, u64::MAX));
         let client = bytes::Bytes::copy_from_slice(&ClientId(id).to_bytes());
         world.one(SessionClose { client });
-        assert_eq!(world.reader().session_stats().answers, left, "behaviour {apply_version}");
+        assert_eq!(world.reader().session_stats().results, left, "behaviour {apply_version}");
     }
 }
 

@@ -32,7 +32,7 @@
 //! etcd STEP…
 //!     STEP     get:K[:END]  put:K=V[:lease=N][:prev]  del:K[:END][:prev]
 //! expire N    compact N    noop    configure [span=A..B] [epoch=N] [history=…] [range=N]
-//!     `behaviour=N` sets the apply behaviour, and `splits` allows splits
+//!     `behaviour=N` sets the apply version, and `splits` allows splits
 //! prepare ID TXN    decide ID TERM VOTE TXN    replay REVISION MS then|else TXN
 //! finish ID then|else|abort    resolve ID    forget ID
 //!     ID       also the age          VOTE     yes  no          TXN      as after `txn`

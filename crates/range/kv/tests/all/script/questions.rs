@@ -71,7 +71,7 @@ fn answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
         }],
         "sessions" => {
             let stats = reader.session_stats();
-            vec![format!("{} sessions, {} answers", stats.sessions, stats.answers)]
+            vec![format!("{} sessions, {} answers", stats.sessions, stats.results)]
         }
         "point" => {
             let point = reader.point();

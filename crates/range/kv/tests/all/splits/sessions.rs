@@ -72,7 +72,7 @@ fn foreign_command_leaves_the_session_alone() {
     split(&mut parent, 2);
     assert_eq!(tagged(&mut parent, 9, 9, add(HIGH)), wrong_span(2));
     assert_eq!(tagged(&mut parent, 1, 1, add(LOW)), first, "the watermark has not risen");
-    assert_eq!(parent.reader().session_stats().answers, 1);
+    assert_eq!(parent.reader().session_stats().results, 1);
     let unknown = Command::batch([add(LOW).into(), add(HIGH).into()]).in_session(ClientId(6), 1, 1);
     assert_eq!(parent.command(unknown), [EXPIRED, wrong_span(2)]);
 }
@@ -84,7 +84,7 @@ fn wrong_span_is_remembered_only_by_older_behaviours() {
         world.one(splittable(Span::ALL.halves().unwrap().0).with_apply_version(apply_version));
         open(&mut world, CLIENT);
         assert_eq!(tagged(&mut world, 1, 1, add(HIGH)), wrong_span(1));
-        assert_eq!(world.reader().session_stats().answers, answers);
+        assert_eq!(world.reader().session_stats().results, answers);
     }
 }
 

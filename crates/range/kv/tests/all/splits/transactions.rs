@@ -1,4 +1,4 @@
-//! Before apply behaviour 4, a range remembers transactions whose keys a split could separate.
+//! Before apply version 4, a range remembers transactions whose keys a split could separate.
 
 use holdfast_kv::command::{RangeRead, Txn, TxnOperation};
 
