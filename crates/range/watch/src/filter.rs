@@ -1,4 +1,7 @@
-//! The filter of a watch.
+//! The filter of a watch: which keys, revisions and kinds of events it delivers.
+//!
+//! An event usually has one key. That of a bulk deletion has a *run*, a sorted list of keys, of
+//! which the filter selects a slice.
 
 use std::ops::{Bound, Range};
 
@@ -41,7 +44,7 @@ impl WatchFilter {
         }
     }
 
-    pub(crate) fn wants(&self, event: &Event) -> bool {
+    pub(crate) fn matches(&self, event: &Event) -> bool {
         let key = &event.entry.key;
         let kind = match event.kind {
             EventKind::Put => !self.no_puts,
@@ -49,14 +52,14 @@ impl WatchFilter {
         };
         match &event.run {
             Some(run) => kind && !self.positions_in(run).is_empty(),
-            None => kind && !self.is_before(key) && !self.is_behind(key),
+            None => kind && !self.is_before(key) && !self.is_after(key),
         }
     }
 
     /// Returns the positions of the watched keys in a run.
     fn positions_in(&self, run: &KeyRun) -> Range<usize> {
         let first = run.partition_point(|key| self.is_before(key));
-        first..run.partition_point(|key| !self.is_behind(key))
+        first..run.partition_point(|key| !self.is_after(key))
     }
 
     /// Whether `key` sorts before the first watched key.
@@ -69,7 +72,7 @@ impl WatchFilter {
     }
 
     /// Whether `key` sorts after the last watched key.
-    pub(crate) fn is_behind(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match &self.end {
             Bound::Included(end) => *key > **end,
             Bound::Excluded(end) => *key >= **end,
@@ -77,12 +80,12 @@ impl WatchFilter {
         }
     }
 
-    /// Returns the part of a revision that this watch wants; `None` if it wants nothing.
-    pub(crate) fn cut(&self, revision: &RevisionEvents) -> Option<RevisionEvents> {
-        let wanted = revision.events.iter().filter(|event| self.wants(event));
+    /// Returns the events of a revision that match; `None` if there are none.
+    pub(crate) fn select(&self, revision: &RevisionEvents) -> Option<RevisionEvents> {
+        let matching = revision.events.iter().filter(|event| self.matches(event));
         // Most revisions have one event, for which a growing list would allocate four.
-        let mut events = Vec::with_capacity(wanted.clone().count());
-        events.extend(wanted.filter_map(|event| match &event.run {
+        let mut events = Vec::with_capacity(matching.clone().count());
+        events.extend(matching.filter_map(|event| match &event.run {
             Some(run) => event.slice(self.positions_in(run)),
             None => Some(Event {
                 kind: event.kind,

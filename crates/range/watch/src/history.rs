@@ -1,16 +1,20 @@
-//! History for watches that are behind, read in large parts that many of them share.
+//! A cache of past changes for watches that are behind.
 //!
-//! Tables are sorted by key, so the changes of a few revisions are scattered over all of them:
-//! reading a few costs about as much as reading many. So history is read in parts of many pages,
-//! and every watch of the replica takes its pages out of them.
+//! The engine's tables are sorted by key, so the changes of a few revisions are scattered over all
+//! of them. Reading a few revisions therefore costs about as much as reading many. So history is
+//! read in large *segments* of consecutive revisions, which all watches of a replica share. Each
+//! watch copies small *pages* of matching events out of a segment.
 //!
-//! Owns: the parts of history in memory, for all replicas of a node.
+//! For example, a thousand watches resume at revision 500. One of them reads the revisions 500 to
+//! 9,000 as a segment, while the others wait. Then all take their pages from it.
+//!
+//! Owns: the cached segments, for all replicas of a node.
 //! Must never know: how a watch delivers its events.
 //! Invariants:
-//! * A part holds every change of its revisions.
-//! * All parts of a node together hold a bounded number of bytes; the least recently used one makes
-//!   room. Pages taken out of a part do not keep it in memory.
-//! * No part or page holds the long values of a large revision.
+//! * A segment holds every change of its revisions.
+//! * All segments of a node together hold a bounded number of bytes; the least recently used one is
+//!   evicted. A page does not keep its segment in memory.
+//! * No segment or page holds the long values of a large revision. Those are read on delivery.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,26 +33,27 @@ use crate::filter::WatchFilter;
 use crate::memory_slots::MemorySlots;
 use crate::outline::Outline;
 
-/// Number of full-sized parts for which there is room.
-const PARTS_MIN: usize = 4;
-/// Maximum number of parts, however small they are.
-const PARTS_MAX: usize = 256;
+/// Number of full-sized segments that fit into the cache.
+const SEGMENTS_MIN: usize = 4;
+/// Maximum number of segments, however small they are.
+const SEGMENTS_MAX: usize = 256;
 /// Bookkeeping per event, besides its weight, bytes.
 const EVENT_BYTES: usize = size_of::<Event>() + size_of::<Outline>();
-/// A filter that accepts at most one in this many events finds them by key.
+/// A filter that accepts at most one in this many events finds them through the index by key.
 const SPARSE_SHARE: usize = 16;
 
-/// The parts of history in memory, shared by the watches of all replicas of a node.
+/// The cache of history, shared by the watches of all replicas of a node.
 pub struct WatchHistory {
     bytes_max: usize,
-    /// The most recently used one is at the back. A lock, held for lookups only.
-    parts: Mutex<VecDeque<Arc<HistoryPart>>>,
-    owners: AtomicU64,
-    /// Shared by all watches of the node, like the rest.
+    /// The most recently used one is at the back. The lock is held only for lookups.
+    segments: Mutex<VecDeque<Arc<Segment>>>,
+    /// The next ID for a replica that uses the cache.
+    next_owner: AtomicU64,
+    /// Limits the watches of the node that load large revisions at the same time.
     memory_slots: MemorySlots,
-    /// Room for large revisions that wait for live watches, a permit for each byte.
-    live: Arc<Semaphore>,
-    /// One permit, for reading a bulk deletion that is larger than a part.
+    /// The memory budget of large revisions in the buffers of live watches, one permit per byte.
+    live_budget: Arc<Semaphore>,
+    /// One permit, for reading a bulk deletion that is larger than a segment.
     bulk: Arc<Semaphore>,
 }
 
@@ -59,66 +64,67 @@ impl std::fmt::Debug for WatchHistory {
 }
 
 impl WatchHistory {
-    /// Creates room for `bytes_max` bytes of history. Reading a part takes about a quarter of that
-    /// in addition, and large revisions that wait for live watches up to half of it.
+    /// Creates a cache for `bytes_max` bytes of history. Reading a segment takes about a quarter of
+    /// that in addition, and large revisions that are buffered for live watches up to half of it.
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
-            parts: Mutex::default(),
-            owners: AtomicU64::new(0),
+            segments: Mutex::default(),
+            next_owner: AtomicU64::new(0),
             memory_slots: MemorySlots::default(),
-            live: Arc::new(Semaphore::new(bytes_max / 2)),
+            live_budget: Arc::new(Semaphore::new(bytes_max / 2)),
             bulk: Arc::new(Semaphore::new(1)),
         })
     }
 
-    /// Bytes of the parts that are held.
+    /// Returns the size of the cached segments, bytes.
     pub fn bytes(&self) -> usize {
-        self.parts.lock().iter().map(|part| part.bytes).sum()
+        self.segments.lock().iter().map(|segment| segment.bytes).sum()
     }
 
-    fn part_bytes_max(&self) -> usize {
-        self.bytes_max / PARTS_MIN
+    fn segment_bytes_max(&self) -> usize {
+        self.bytes_max / SEGMENTS_MIN
     }
 
-    /// Returns the part of `owner` that covers most of the history after `since`.
-    fn find(&self, owner: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<HistoryPart>> {
-        let mut parts = self.parts.lock();
-        let covers = |part: &HistoryPart| {
-            (part.owner, part.epoch) == (owner, epoch)
-                && (part.since <= since && since < part.complete_to)
+    /// Returns the segment of the replica `owner` that covers most of the history after `since`.
+    fn find(&self, owner: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<Segment>> {
+        let mut segments = self.segments.lock();
+        let covers = |segment: &Segment| {
+            (segment.owner, segment.epoch) == (owner, epoch)
+                && (segment.since <= since && since < segment.complete_to)
         };
-        let candidates = parts.iter().enumerate().filter(|(_, part)| covers(part));
-        let (at, _) = candidates.max_by_key(|(_, part)| part.complete_to)?;
-        let part = parts.remove(at)?;
-        parts.push_back(part.clone());
-        Some(part)
+        let candidates = segments.iter().enumerate().filter(|(_, segment)| covers(segment));
+        let (at, _) = candidates.max_by_key(|(_, segment)| segment.complete_to)?;
+        let segment = segments.remove(at)?;
+        segments.push_back(segment.clone());
+        Some(segment)
     }
 
-    fn insert(&self, part: Arc<HistoryPart>) {
-        let mut parts = self.parts.lock();
-        let is_within = |old: &HistoryPart| {
-            old.owner == part.owner
-                && part.since <= old.since
-                && old.complete_to <= part.complete_to
+    fn insert(&self, segment: Arc<Segment>) {
+        let mut segments = self.segments.lock();
+        let is_within = |old: &Segment| {
+            old.owner == segment.owner
+                && segment.since <= old.since
+                && old.complete_to <= segment.complete_to
         };
-        parts.retain(|old| !is_within(old));
-        parts.push_back(part);
-        let mut bytes: usize = parts.iter().map(|part| part.bytes).sum();
-        while (bytes > self.bytes_max || parts.len() > PARTS_MAX) && parts.len() > 1 {
-            bytes -= parts.pop_front().map_or(0, |part| part.bytes);
+        segments.retain(|old| !is_within(old));
+        segments.push_back(segment);
+        let mut bytes: usize = segments.iter().map(|segment| segment.bytes).sum();
+        while (bytes > self.bytes_max || segments.len() > SEGMENTS_MAX) && segments.len() > 1 {
+            bytes -= segments.pop_front().map_or(0, |segment| segment.bytes);
         }
     }
 
-    fn forget(&self, owner: u64) {
-        self.parts.lock().retain(|part| part.owner != owner);
+    fn evict(&self, owner: u64) {
+        self.segments.lock().retain(|segment| segment.owner != owner);
     }
 }
 
 /// The changes of the revisions after `since`, up to `complete_to`.
-struct HistoryPart {
+struct Segment {
     owner: u64,
-    /// Epoch of the range's configuration with which it was read.
+    /// The epoch of the range when it was read. A split increases the epoch, and changes which keys
+    /// the range has.
     epoch: RangeEpoch,
     since: Revision,
     complete_to: Revision,
@@ -126,24 +132,24 @@ struct HistoryPart {
     /// Every event, sorted by key, as its indexes in `revisions` and in the events of
     /// that revision.
     by_key: Vec<(u32, u32)>,
-    /// Whether `by_key` lacks keys, because it has only the first one of a run.
+    /// Whether `by_key` lacks keys, because it has only the first key of a bulk deletion.
     has_runs: bool,
     bytes: usize,
 }
 
-/// Changes that a watch wants, in order.
+/// Changes that match the filter of a watch, in order.
 pub(crate) struct Page {
     pub(crate) revisions: Vec<Outline>,
     /// All of them up to this revision are included.
     pub(crate) complete_to: Revision,
 }
 
-impl HistoryPart {
+impl Segment {
     fn new(owner: u64, epoch: RangeEpoch, since: Revision, page: ChangesPage) -> Self {
         let ChangesPage { revisions, complete_to } = page;
-        let is_whole = revisions.is_sorted_by(|a, b| a.revision < b.revision);
-        assert!(is_whole, "each revision is in one piece, in order");
-        let revisions: Vec<_> = revisions.into_iter().map(Outline::bare).collect();
+        let is_ordered = revisions.is_sorted_by(|a, b| a.revision < b.revision);
+        assert!(is_ordered, "each revision is in one piece, in order");
+        let revisions: Vec<_> = revisions.into_iter().map(Outline::without_long_values).collect();
         let events = (0..).zip(&revisions).map(|(at, outline)| (at, &outline.revision.events));
         let events = events.flat_map(|(at, list)| (0..).zip(list).map(move |(e, _)| (at, e)));
         let mut by_key: Vec<(u32, u32)> = events.collect();
@@ -158,17 +164,17 @@ impl HistoryPart {
     /// bytes, but at least one revision if there is one.
     fn page(&self, filter: &WatchFilter, since: Revision, bytes_max: usize) -> Page {
         let first = self.revisions.partition_point(|outline| outline.revision.revision <= since);
-        let left = self.revisions.get(first..).unwrap_or_default();
-        let wanted = self.wanted(filter);
-        if self.has_runs || wanted.len() > self.by_key.len() / SPARSE_SHARE {
-            return self.fill(left.iter(), filter, bytes_max);
+        let remaining = self.revisions.get(first..).unwrap_or_default();
+        let matching = self.matching(filter);
+        if self.has_runs || matching.len() > self.by_key.len() / SPARSE_SHARE {
+            return self.fill(remaining.iter(), filter, bytes_max);
         }
-        let mut places: Vec<usize> =
-            wanted.iter().map(|(revision, _)| *revision as usize).collect();
-        places.retain(|place| *place >= first);
-        places.sort_unstable();
-        places.dedup();
-        let sparse = places.iter().filter_map(|place| self.revisions.get(*place));
+        let mut indexes: Vec<usize> =
+            matching.iter().map(|(revision, _)| *revision as usize).collect();
+        indexes.retain(|index| *index >= first);
+        indexes.sort_unstable();
+        indexes.dedup();
+        let sparse = indexes.iter().filter_map(|index| self.revisions.get(*index));
         self.fill(sparse, filter, bytes_max)
     }
 
@@ -180,10 +186,10 @@ impl HistoryPart {
     ) -> Page {
         let (mut revisions, mut bytes) = (Vec::new(), 0);
         for outline in candidates {
-            let Some(cut) = outline.cut(filter) else { continue };
-            bytes += cut.revision.weight();
-            let complete_to = cut.revision.revision;
-            revisions.push(cut.detached());
+            let Some(selected) = outline.select(filter) else { continue };
+            bytes += selected.revision.weight();
+            let complete_to = selected.revision.revision;
+            revisions.push(selected.detached());
             if bytes >= bytes_max {
                 return Page { revisions, complete_to };
             }
@@ -192,10 +198,10 @@ impl HistoryPart {
     }
 
     /// Returns the events whose keys are in the filter's interval.
-    fn wanted(&self, filter: &WatchFilter) -> &[(u32, u32)] {
-        let key = |place: &(u32, u32)| key_at(&self.revisions, *place);
-        let from = self.by_key.partition_point(|place| filter.is_before(key(place)));
-        let upto = self.by_key.partition_point(|place| !filter.is_behind(key(place)));
+    fn matching(&self, filter: &WatchFilter) -> &[(u32, u32)] {
+        let key = |index: &(u32, u32)| key_at(&self.revisions, *index);
+        let from = self.by_key.partition_point(|index| filter.is_before(key(index)));
+        let upto = self.by_key.partition_point(|index| !filter.is_after(key(index)));
         self.by_key.get(from..upto).unwrap_or_default()
     }
 }
@@ -206,25 +212,25 @@ fn key_at(revisions: &[Outline], (revision, event): (u32, u32)) -> &[u8] {
     found.map_or(&[], |event: &Event| event.entry.key.as_ref())
 }
 
-/// The history of one replica.
+/// The access of one replica to the cache.
 pub struct ReplicaHistory {
     shared: Arc<WatchHistory>,
     owner: u64,
-    /// Held while a part is read: the other watches usually find what they need in that part.
+    /// Held while a segment is read, because the other watches usually find what they need in it.
     reading: tokio::sync::Mutex<()>,
     waiters: Mutex<Waiters>,
 }
 
-/// The watches that wait for a part.
+/// The watches that wait for a segment.
 #[derive(Default)]
 struct Waiters {
     /// The revisions after which watches want to continue, with the number of those watches.
     since: BTreeMap<Revision, usize>,
-    /// Number of revisions in the last part.
-    span: u64,
+    /// Number of revisions in the last segment.
+    last_segment_revisions: u64,
 }
 
-/// One watch that waits, until this is dropped: the caller may give up at any time.
+/// Registers a waiting watch until it is dropped, since the caller may cancel at any time.
 struct Waiter<'a>(&'a Mutex<Waiters>, Revision);
 
 impl<'a> Waiter<'a> {
@@ -233,11 +239,11 @@ impl<'a> Waiter<'a> {
         Self(waiters, since)
     }
 
-    /// Returns the start of the next part: a little earlier than needed, if other
-    /// watches wait there.
+    /// Returns the start of the next segment: a little earlier than needed, if other watches wait
+    /// there.
     fn start(&self) -> Revision {
         let waiters = self.0.lock();
-        let earliest = Revision(self.1.0.saturating_sub(waiters.span / 2));
+        let earliest = Revision(self.1.0.saturating_sub(waiters.last_segment_revisions / 2));
         waiters.since.range(earliest..).next().map_or(self.1, |(since, _)| *since)
     }
 }
@@ -255,32 +261,32 @@ impl Drop for Waiter<'_> {
 }
 
 impl ReplicaHistory {
-    /// Has no parts yet. They will be among those of `shared`.
+    /// Registers a replica with the cache `shared`.
     pub fn new(shared: Arc<WatchHistory>) -> Self {
-        let owner = shared.owners.fetch_add(1, Ordering::Relaxed);
+        let owner = shared.next_owner.fetch_add(1, Ordering::Relaxed);
         Self { shared, owner, reading: tokio::sync::Mutex::new(()), waiters: Mutex::default() }
     }
 
-    /// Drops the parts of this replica, because no watch is behind any more.
-    pub(crate) fn forget(&self) {
-        self.shared.forget(self.owner);
+    /// Evicts the segments of this replica, because no watch is behind any more.
+    pub(crate) fn evict(&self) {
+        self.shared.evict(self.owner);
     }
 
-    /// Returns the slots for which the watch of a large revision waits.
+    /// Returns the slots that limit how many watches load a large revision at the same time.
     pub(crate) fn memory_slots(&self) -> &MemorySlots {
         &self.shared.memory_slots
     }
 
-    /// Returns the room for large revisions that wait for live watches of the node.
-    pub(crate) fn live_room(&self) -> &Arc<Semaphore> {
-        &self.shared.live
+    /// Returns the node's budget for large revisions in the buffers of live watches.
+    pub(crate) fn live_budget(&self) -> &Arc<Semaphore> {
+        &self.shared.live_budget
     }
 
     /// Returns the changes that `filter` accepts of the revisions after `since`, about
     /// `bytes_max` bytes. Cancel safe.
     ///
-    /// A task reads what is missing: a watch is polled only while its client reads, and others wait
-    /// for the same part.
+    /// A separate task reads what is missing. A watch is polled only while its client reads, and
+    /// would otherwise block the others that wait for the same segment.
     pub(crate) async fn page(
         self: &Arc<Self>,
         (reader, pool): (&Reader, &Pool),
@@ -288,61 +294,57 @@ impl ReplicaHistory {
         since: Revision,
         bytes_max: usize,
     ) -> Result<Page, WatchError> {
-        if let Some(part) = self.find(reader, since)? {
-            return Ok(part.page(filter, since, bytes_max));
+        if let Some(segment) = self.find(reader, since)? {
+            return Ok(segment.page(filter, since, bytes_max));
         }
-        let (mut answer, page) = oneshot::channel();
+        let (mut sender, page) = oneshot::channel();
         let history = self.clone();
         let filter = filter.clone();
         let reader = reader.clone();
         let pool = pool.clone();
         spawn(contain(Box::pin(async move {
-            // Not the part itself: a watch that is not polled would keep it in memory.
+            // Send only the page. A watch that is not polled would keep a whole segment in memory.
             let read = async {
-                let part = history.part(&reader, &pool, since).await?;
-                Ok::<_, WatchError>(part.page(&filter, since, bytes_max))
+                let segment = history.segment(&reader, &pool, since).await?;
+                Ok::<_, WatchError>(segment.page(&filter, since, bytes_max))
             };
             tokio::select! {
-                page = read => drop(answer.send(page)),
-                () = answer.closed() => {}
+                page = read => drop(sender.send(page)),
+                () = sender.closed() => {}
             }
         })));
-        // Only a panic leaves the watch without an answer.
+        // Only a panic of the task closes the channel.
         page.await.unwrap_or(Err(WatchError::Failed { resume: Revision(since.0 + 1) }))
     }
 
-    /// Returns a part with the history after `since`. Reads it if no other watch has done so.
-    async fn part(
+    /// Returns a segment with the history after `since`. Reads it if no other watch has done so.
+    async fn segment(
         &self,
         reader: &Reader,
         pool: &Pool,
         since: Revision,
-    ) -> Result<Arc<HistoryPart>, WatchError> {
+    ) -> Result<Arc<Segment>, WatchError> {
         let waiter = Waiter::new(&self.waiters, since);
         let _reading = self.reading.lock().await;
-        if let Some(part) = self.find(reader, since)? {
-            return Ok(part);
+        if let Some(segment) = self.find(reader, since)? {
+            return Ok(segment);
         }
         let oldest = Revision(reader.compacted().0.saturating_sub(1));
         let start = waiter.start().max(oldest).min(since);
-        let together = match start < since {
-            true => self.read(reader, pool, start).await.ok(),
-            false => None,
-        };
-        // A part that begins earlier may be full too soon, or its history may be compacted by now.
-        let part = match together.filter(|part| part.complete_to > since) {
-            Some(part) => part,
+        let shared_segment =
+            if start < since { self.read(reader, pool, start).await.ok() } else { None };
+        // A segment that begins earlier may be full too soon, or its history may be compacted by
+        // now.
+        let segment = match shared_segment.filter(|segment| segment.complete_to > since) {
+            Some(segment) => segment,
             None => self.read(reader, pool, since).await?,
         };
-        self.waiters.lock().span = part.complete_to.0.saturating_sub(part.since.0);
-        Ok(part)
+        self.waiters.lock().last_segment_revisions =
+            segment.complete_to.0.saturating_sub(segment.since.0);
+        Ok(segment)
     }
 
-    fn find(
-        &self,
-        reader: &Reader,
-        since: Revision,
-    ) -> Result<Option<Arc<HistoryPart>>, WatchError> {
+    fn find(&self, reader: &Reader, since: Revision) -> Result<Option<Arc<Segment>>, WatchError> {
         let oldest = reader.compacted();
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });
@@ -350,31 +352,31 @@ impl ReplicaHistory {
         Ok(self.shared.find(self.owner, epoch_of(reader), since))
     }
 
-    /// Reads a part of the history after `since`.
+    /// Reads a segment of the history after `since`.
     async fn read(
         &self,
         reader: &Reader,
         pool: &Pool,
         since: Revision,
-    ) -> Result<Arc<HistoryPart>, WatchError> {
+    ) -> Result<Arc<Segment>, WatchError> {
         let mut bulk = None;
         loop {
-            if let Some(part) = self.read_once(reader, pool, since, bulk).await? {
-                return Ok(part);
+            if let Some(segment) = self.read_once(reader, pool, since, bulk).await? {
+                return Ok(segment);
             }
             // The semaphore is never closed.
             bulk = self.shared.bulk.clone().acquire_owned().await.ok();
         }
     }
 
-    /// Returns `None` if the part begins with a bulk deletion, and `bulk` has no permit for it.
+    /// Returns `None` if the segment begins with a bulk deletion, and `bulk` has no permit for it.
     async fn read_once(
         &self,
         reader: &Reader,
         pool: &Pool,
         since: Revision,
         bulk: Option<OwnedSemaphorePermit>,
-    ) -> Result<Option<Arc<HistoryPart>>, WatchError> {
+    ) -> Result<Option<Arc<Segment>>, WatchError> {
         let range = reader.range_config().map(|config| tracing::field::display(config.range));
         let reader = reader.clone();
         let shared = self.shared.clone();
@@ -382,20 +384,21 @@ impl ReplicaHistory {
         let read = move || {
             let epoch = epoch_of(&reader);
             let upto = reader.point().revision;
-            let page = match bulk.is_some() {
-                true => reader.changes(since, upto, shared.part_bytes_max(), false)?,
-                false => reader.changes_before_bulk(since, upto, shared.part_bytes_max())?,
+            let page = if bulk.is_some() {
+                reader.changes(since, upto, shared.segment_bytes_max(), false)?
+            } else {
+                reader.changes_before_bulk(since, upto, shared.segment_bytes_max())?
             };
             if bulk.is_none() && since < upto && page.complete_to == since {
                 return Ok(None);
             }
-            let part = Arc::new(HistoryPart::new(owner, epoch, since, page));
-            shared.insert(part.clone());
-            Ok::<_, holdfast_kv::Error>(Some(part))
+            let segment = Arc::new(Segment::new(owner, epoch, since, page));
+            shared.insert(segment.clone());
+            Ok::<_, holdfast_kv::Error>(Some(segment))
         };
         let resume = Revision(since.0 + 1);
         match pool.answer(move |_| read()).await {
-            Ok(Ok(part)) => Ok(part),
+            Ok(Ok(segment)) => Ok(segment),
             Ok(Err(holdfast_kv::Error::Compacted { oldest })) => {
                 Err(WatchError::Compacted { oldest })
             }
@@ -418,13 +421,13 @@ impl ReplicaHistory {
     }
 }
 
-/// Returns the epoch at which a watch reads. A part of a later one lacks half of its events.
+/// Returns the epoch at which a watch reads. A segment from after a split lacks half of its events.
 fn epoch_of(reader: &Reader) -> RangeEpoch {
     reader.planned_epoch().unwrap_or_default()
 }
 
 impl Drop for ReplicaHistory {
     fn drop(&mut self) {
-        self.forget();
+        self.evict();
     }
 }

@@ -1,14 +1,21 @@
-//! Watches on the changes of a range.
+//! Serves the watches of one replica: streams of the changes to a key or an interval of keys.
 //!
-//! Owns: the events of watches and their order, their buffers, the history for those that are
-//! behind, waiting for locks.
+//! A *range* is one shard, and numbers its changes with *revisions*. Each replica has a [`Hub`], to
+//! which it publishes every change that it applies. A watch that keeps up is *live*, and gets its
+//! events from a bounded buffer. A watch that is behind reads *history*, the old versions in the
+//! storage engine. The gateway merges the watches of several ranges into one stream for the client.
+//!
+//! Owns: the events of watches and their order, their buffers, the cache of history, and the
+//! notification of waiters for locks.
 //! Must never know: Raft, other nodes, the clients that watch.
 //! Invariants:
-//! * A watch gets each revision that it wants once, whole and in order, or an item that ends it.
+//! * A watch gets each revision that matches its filter once, whole and in order, or an item that
+//!   cancels it.
 //! * All watches of a replica together hold a bounded number of bytes, and one revision for each
 //!   watch that has nothing else to deliver.
-//! * A watch covers one span: it delivers no revision in part because its range has split.
-//! * A watch that is not polled, because its client does not read, holds up no other one.
+//! * A watch covers the keys that its range had when it began. After a split it is cancelled, and
+//!   never delivers only half of a revision.
+//! * A watch that is not polled, because its client does not read, blocks no other one.
 
 mod error;
 mod filter;

@@ -1,10 +1,10 @@
-//! Slots for watches that need much memory: few of them at a time copy a large revision, or read
-//! long values.
+//! Limits how many watches of a node copy a large revision or read long values at the same time.
 //!
-//! A watch is polled only while its client reads. A slot that was handed to one that waits could
-//! therefore be lost for as long as the client does something else, and what it has read would stay
-//! in memory. So a watch takes its slot itself, at a moment when it is polled, and what it does not
-//! fetch soon is dropped, to be read again.
+//! A *slot* is the permit for such work. A fair semaphore would not do, because a watch is polled
+//! only while its client reads. A permit that was granted to a waiting watch could stay unused for
+//! as long as that client stalls, and the data read for it would stay in memory. So a watch
+//! acquires a slot only while it is being polled, and a separate task does the work. A result that
+//! is not collected soon is dropped, and read again later.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 /// Number of slots.
 const SLOTS_MAX: usize = 2;
 /// Longest time for which work holds a slot, and longest time for which its result is kept. Both
-/// take some milliseconds; a slow disk holds up only the watch that reads from it.
+/// normally take some milliseconds. A slow disk thus delays only the watch that reads from it.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Time after which a watch looks for a free slot although it was not woken: the last one that was
 /// released may have woken a watch that is not polled. It doubles each time, up to [`HOLD_MAX`],
@@ -52,9 +52,9 @@ impl Default for MemorySlots {
 }
 
 impl MemorySlots {
-    /// Does `work` in a slot and returns its result; `None` if it panicked. Cancel safe.
+    /// Runs `work` in a slot and returns its result; `None` if it panicked. Cancel safe.
     ///
-    /// The work is done again if this is not polled for a while once it is done.
+    /// The work is repeated if this future is not polled for a while after it has finished.
     pub async fn run<T, W>(&self, work: impl Fn() -> W) -> Option<T>
     where
         T: Send + 'static,
@@ -65,16 +65,16 @@ impl MemorySlots {
             let work = work();
             let result = Arc::new(Mutex::new(None));
             let (done, is_done) = oneshot::channel();
-            // It is never sent anything: dropping the other end is enough.
-            let (_waits, has_left) = oneshot::channel::<()>();
+            // Nothing is sent on this channel. Dropping the sender signals cancellation.
+            let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
             let kept = result.clone();
             spawn(contain(Box::pin(async move {
                 tokio::select! {
-                    () = do_in(slot, work, &kept, done) => {}
-                    _ = has_left => {}
+                    () = run_in_slot(slot, work, &kept, done) => {}
+                    _ = cancelled => {}
                 }
-                let left = kept.lock().take();
-                drop(left);
+                let uncollected = kept.lock().take();
+                drop(uncollected);
             })));
             is_done.await.ok()?;
             let result = result.lock().take();
@@ -97,8 +97,8 @@ impl MemorySlots {
     }
 }
 
-/// Does `work`, and returns when its result may be dropped.
-async fn do_in<T>(
+/// Runs `work`, and returns when its result may be dropped.
+async fn run_in_slot<T>(
     slot: MemorySlot,
     work: impl Future<Output = T>,
     result: &Mutex<Option<T>>,
@@ -114,7 +114,7 @@ async fn do_in<T>(
         }
     };
     *result.lock() = Some(found);
-    // A watch that has left does not fetch it.
+    // The watch may have been cancelled.
     let _ = done.send(());
     sleep(HOLD_MAX).await;
     drop(slot);
@@ -175,8 +175,8 @@ mod tests {
         for _ in 0..SLOTS_MAX {
             taken.push(slots.take().await);
         }
-        let mut left = pin!(slots.take());
-        begin(left.as_mut());
+        let mut uncollected = pin!(slots.take());
+        begin(uncollected.as_mut());
         drop(taken.pop());
         // The release of that slot wakes the one that waits no longer.
         assert!(timeout(2 * LOOK_AGAIN, slots.take()).await.is_ok(), "a slot is free");

@@ -1,12 +1,14 @@
-//! Compact copies of the events that wait for a watch, and what is left out of them.
+//! The buffered form of a revision's events, which may omit long values.
 //!
-//! A watch may wait for as long as its client likes, and each of thousands may wait for a revision
-//! of 16 MiB. All of that is in the engine. So of a large revision only an outline waits, its keys
-//! and its short values, unless it is live and the node has room for all of it. The rest is read
-//! once the watch can deliver it.
+//! A client can stall for any time, and each of thousands of watches may buffer a revision of 16
+//! MiB. But all that data is also in the storage engine. So a large revision is buffered as an
+//! *outline* with only its keys and its short values, unless it is new and fits into the node's
+//! memory budget. The omitted values are read when the watch can deliver them.
 //!
-//! Owns: what of a revision waits in memory, and reading the rest.
-//! Must never know: the watches that the events wait for.
+//! A *run* is a bulk deletion, packed into one event with a list of keys.
+//!
+//! Owns: which parts of a revision are buffered, and reading the rest.
+//! Must never know: the watches for which the events are buffered.
 
 use bytes::Bytes;
 use holdfast_kv::{
@@ -16,14 +18,14 @@ use holdfast_model::Revision;
 
 use crate::filter::WatchFilter;
 
-/// Values of this size or more are not copied: the log entry they are part of holds little else,
-/// since it is half of the most that an entry of several commands has.
+/// Values of this size or more are not copied out of their log entry. That entry holds little else,
+/// since this is half the maximum size of an entry with several commands.
 pub const HELD_IN_PLACE_BYTES: usize = 512 << 10;
 /// A revision of this size or more is large.
 const LARGE_BYTES: usize = HELD_IN_PLACE_BYTES;
 /// Longest value in an outline, bytes.
 const SHORT_BYTES_MAX: usize = 4 << 10;
-/// Previous versions delivered with the events of one revision, bytes: as much as one answer.
+/// Maximum size of the previous versions in the events of one revision, bytes: that of a response.
 const PREVIOUS_BYTES_MAX: usize = holdfast_model::limits::REQUEST_BYTES_MAX;
 
 /// The events of a revision, perhaps without their long values.
@@ -31,35 +33,35 @@ const PREVIOUS_BYTES_MAX: usize = holdfast_model::limits::REQUEST_BYTES_MAX;
 pub(crate) struct Outline {
     pub(crate) revision: RevisionEvents,
     /// Whether long values were left out; [`Outline::read`] returns them.
-    is_bare: bool,
+    is_partial: bool,
 }
 
 impl Outline {
     /// Copies a whole revision, so that it keeps no memory alive but its own.
     pub(crate) fn copy(revision: Revision, events: &[Event]) -> Self {
-        Self { revision: detached(revision, events), is_bare: false }
+        Self { revision: detached(revision, events), is_partial: false }
     }
 
     /// Leaves out the long values if the revision is large.
-    pub(crate) fn bare(mut revision: RevisionEvents) -> Self {
-        let mut is_bare = false;
+    pub(crate) fn without_long_values(mut revision: RevisionEvents) -> Self {
+        let mut is_partial = false;
         if is_large(&revision.events) {
             for event in &mut revision.events {
-                is_bare |= leave_out(event);
+                is_partial |= drop_long_values(event);
             }
         }
-        Self { revision, is_bare }
+        Self { revision, is_partial }
     }
 
-    /// Returns some of the events.
+    /// Returns an outline with some of the events of this one.
     pub(crate) fn of(&self, events: Vec<Event>) -> Self {
-        let is_bare = self.is_bare && events.iter().any(may_lack_value);
-        Self { revision: RevisionEvents { revision: self.revision.revision, events }, is_bare }
+        let is_partial = self.is_partial && events.iter().any(may_lack_value);
+        Self { revision: RevisionEvents { revision: self.revision.revision, events }, is_partial }
     }
 
-    /// Returns the events that a watch wants; `None` if it wants nothing.
-    pub(crate) fn cut(&self, filter: &WatchFilter) -> Option<Self> {
-        filter.cut(&self.revision).map(|cut| self.of(cut.events))
+    /// Returns the events that match `filter`; `None` if there are none.
+    pub(crate) fn select(&self, filter: &WatchFilter) -> Option<Self> {
+        filter.select(&self.revision).map(|selected| self.of(selected.events))
     }
 
     /// Returns a copy that keeps no memory alive but its own.
@@ -68,14 +70,14 @@ impl Outline {
     }
 
     /// Whether long values were left out, or keys are packed into runs.
-    pub(crate) fn is_bare(&self) -> bool {
-        self.is_bare || self.revision.has_runs()
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial || self.revision.has_runs()
     }
 
     /// Whether nothing has to be read for a watch with this filter.
     pub(crate) fn is_complete(&self, filter: &WatchFilter) -> bool {
         let is_known = |event: &Event| event.previous != Previous::OnDemand;
-        !self.is_bare() && (!filter.previous || self.revision.events.iter().all(is_known))
+        !self.is_partial() && (!filter.previous || self.revision.events.iter().all(is_known))
     }
 
     /// Reads what was left out, and the previous versions if the watch wants them. Runs stay
@@ -92,7 +94,7 @@ impl Outline {
         if revision.has_runs() && revision.count() <= UNPACKED_EVENTS_MAX {
             revision.events = detached(revision.revision, &revision.events).unpack().collect();
         }
-        if self.is_bare {
+        if self.is_partial {
             for event in revision.events.iter_mut().filter(|event| may_lack_value(event)) {
                 let key = &event.entry.key;
                 let at = event.entry.revision;
@@ -102,9 +104,10 @@ impl Outline {
                 event.entry = found.ok_or(Error::Unsettled)?;
             }
         }
-        match filter.previous {
-            true => Ok(fill_previous(reader, revision, PREVIOUS_BYTES_MAX)?.0),
-            false => Ok(revision),
+        if filter.previous {
+            Ok(fill_previous(reader, revision, PREVIOUS_BYTES_MAX)?.0)
+        } else {
+            Ok(revision)
         }
     }
 }
@@ -114,8 +117,8 @@ pub(crate) fn is_large(events: &[Event]) -> bool {
     Event::weight_of(events) >= LARGE_BYTES
 }
 
-/// Leaves out the long values of an event; returns whether one was written by it.
-fn leave_out(event: &mut Event) -> bool {
+/// Drops the long values of an event. Returns whether the value that it wrote was dropped.
+fn drop_long_values(event: &mut Event) -> bool {
     if let Previous::Loaded(Some(previous)) = &event.previous
         && previous.value.len() > SHORT_BYTES_MAX
     {
@@ -133,9 +136,9 @@ fn may_lack_value(event: &Event) -> bool {
     event.kind == EventKind::Put && event.entry.value.is_empty()
 }
 
-/// Reads the previous versions for the events of a revision; returns whether all of them fit into
-/// `bytes_max`. A revision is delivered as a whole, so the later ones are left out otherwise, as if
-/// history had lost them.
+/// Reads the previous versions for the events of a revision, and returns whether all of them fit
+/// into `bytes_max`. A revision cannot be divided, so the later ones are otherwise left out, as if
+/// they were compacted.
 pub(crate) fn fill_previous(
     reader: &Reader,
     mut events: RevisionEvents,
@@ -174,9 +177,12 @@ fn detached(revision: Revision, events: &[Event]) -> RevisionEvents {
 }
 
 fn detached_entry(entry: &Entry) -> Entry {
-    let copy = |bytes: &Bytes| match bytes.len() < HELD_IN_PLACE_BYTES {
-        true => Bytes::copy_from_slice(bytes),
-        false => bytes.clone(),
+    let copy = |bytes: &Bytes| {
+        if bytes.len() < HELD_IN_PLACE_BYTES {
+            Bytes::copy_from_slice(bytes)
+        } else {
+            bytes.clone()
+        }
     };
     Entry { key: copy(&entry.key), value: copy(&entry.value), ..entry.clone() }
 }
@@ -228,10 +234,10 @@ mod tests {
         let entry = |bytes| Entry { value: vec![7; bytes].into(), ..Entry::default() };
         let filter = WatchFilter::key(Bytes::new());
         let medium = put(entry(LARGE_BYTES / 2), Previous::Loaded(None));
-        let outline = Outline::bare(medium.clone());
+        let outline = Outline::without_long_values(medium.clone());
         assert!(outline.is_complete(&filter) && outline.revision == medium);
-        let outline = Outline::bare(put(entry(LARGE_BYTES), Previous::Loaded(None)));
+        let outline = Outline::without_long_values(put(entry(LARGE_BYTES), Previous::Loaded(None)));
         assert!(!outline.is_complete(&filter) && outline.revision.weight() < 1_000);
-        assert!(outline.cut(&filter).is_some_and(|cut| cut.is_bare()));
+        assert!(outline.select(&filter).is_some_and(|select| select.is_partial()));
     }
 }

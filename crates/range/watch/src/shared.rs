@@ -1,8 +1,10 @@
-//! The events of one revision, stored once for all watches that wait for them.
+//! The events of one revision, stored once for all watches that buffer them.
 //!
-//! A removal of a hundred thousand keys is one revision. If each watch got its own copy at once, a
-//! few hundred watches would take gigabytes of memory, and seconds of the reactor. So each gets a
-//! share in one copy, and extracts its events when its turn comes.
+//! A deletion of a hundred thousand keys is one revision. If each watch got its own copy at once, a
+//! few hundred watches would take gigabytes of memory, and block the replica's thread for seconds.
+//! So each gets a *share*, a reference to one copy, and extracts its events when it delivers them.
+//!
+//! The copy is an [`Outline`], which can omit the long values of a large revision.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,8 +29,8 @@ pub(crate) struct SharedRevision {
     outline: Outline,
     bytes: usize,
     buffered: Arc<AtomicUsize>,
-    /// The part that a large revision takes of the room of the node.
-    room: Option<Arc<OwnedSemaphorePermit>>,
+    /// The permits that a large revision holds in the node's memory budget.
+    budget: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl SharedRevision {
@@ -36,43 +38,44 @@ impl SharedRevision {
     fn new(
         outline: Outline,
         buffered: &Arc<AtomicUsize>,
-        room: Option<Arc<OwnedSemaphorePermit>>,
+        budget: Option<Arc<OwnedSemaphorePermit>>,
     ) -> Arc<Self> {
         let bytes = outline.revision.weight();
         buffered.fetch_add(bytes, Ordering::AcqRel);
-        Arc::new(Self { outline, bytes, buffered: buffered.clone(), room })
+        Arc::new(Self { outline, bytes, buffered: buffered.clone(), budget })
     }
 
     /// Returns a copy of `events` that keeps no memory alive but its own, with the previous
-    /// versions only if `previous`. A large revision is only outlined if `room` has none for it.
+    /// versions only if `previous`. A large revision loses its long values if it does not fit into
+    /// `budget`.
     pub(crate) fn detached(
         revision: Revision,
         events: &[Event],
         previous: bool,
         buffered: &Arc<AtomicUsize>,
-        room: &Arc<Semaphore>,
+        budget: &Arc<Semaphore>,
     ) -> Arc<Self> {
         let take = || {
             let bytes = u32::try_from(Event::weight_of(events)).unwrap_or(u32::MAX);
-            room.clone().try_acquire_many_owned(bytes)
+            budget.clone().try_acquire_many_owned(bytes)
         };
-        let (mut outline, room) = match is_large(events).then(take) {
+        let (mut outline, budget) = match is_large(events).then(take) {
             None => (Outline::copy(revision, events), None),
-            Some(Ok(room)) => (Outline::copy(revision, events), Some(Arc::new(room))),
+            Some(Ok(budget)) => (Outline::copy(revision, events), Some(Arc::new(budget))),
             Some(Err(_)) => {
                 let whole = RevisionEvents { revision, events: events.to_vec() };
-                (Outline::bare(whole).detached(), None)
+                (Outline::without_long_values(whole).detached(), None)
             }
         };
         if !previous {
             let events = &mut outline.revision.events;
             events.iter_mut().for_each(|event| event.previous = Previous::OnDemand);
         }
-        Self::new(outline, buffered, room)
+        Self::new(outline, buffered, budget)
     }
 
-    /// Returns a share with all events. It does not fill the buffer of a watch, which may want none
-    /// of them.
+    /// Returns a share with all events. It hardly counts toward the buffer of a watch, whose filter
+    /// may match none of them.
     pub(crate) fn whole(self: &Arc<Self>) -> Share {
         Share { revision: self.clone(), bytes: size_of::<Event>() }
     }
@@ -127,7 +130,7 @@ impl<'a> ByKey<'a> {
     /// searches, and a copy of a few events at most.
     pub(crate) fn share(&self, filter: &WatchFilter) -> Option<Share> {
         let first = self.events.partition_point(|(_, e)| filter.is_before(&e.entry.key));
-        let end = self.events.partition_point(|(_, e)| !filter.is_behind(&e.entry.key));
+        let end = self.events.partition_point(|(_, e)| !filter.is_after(&e.entry.key));
         let events = self.events.get(first..end)?;
         let ((bytes_before, puts_before), (bytes, puts)) =
             (self.before.get(first)?, self.before.get(end)?);
@@ -137,25 +140,29 @@ impl<'a> ByKey<'a> {
         if !is_wanted {
             return None;
         }
-        let is_part = events.len() <= self.events.len() / COPIED_SHARE
+        let is_small_part = events.len() <= self.events.len() / COPIED_SHARE
             || bytes <= self.revision.bytes / COPIED_SHARE;
-        let revision = match is_part && events.len() <= COPIED_EVENTS_MAX {
-            true => self.copy(events, filter.previous),
-            false => self.revision.clone(),
+        let revision = if is_small_part && events.len() <= COPIED_EVENTS_MAX {
+            self.copy(events, filter.previous)
+        } else {
+            self.revision.clone()
         };
         Some(Share { revision, bytes })
     }
 
     fn copy(&self, events: &[(usize, &Event)], previous: bool) -> Arc<SharedRevision> {
         let mut events = events.to_vec();
-        events.sort_by_key(|(place, _)| *place);
-        let copy = |(_, event): (usize, &Event)| match previous {
-            true => event.clone(),
-            false => Event { previous: Previous::OnDemand, ..event.clone() },
+        events.sort_by_key(|(index, _)| *index);
+        let copy = |(_, event): (usize, &Event)| {
+            if previous {
+                event.clone()
+            } else {
+                Event { previous: Previous::OnDemand, ..event.clone() }
+            }
         };
-        let SharedRevision { outline, buffered, room, .. } = &**self.revision;
+        let SharedRevision { outline, buffered, budget, .. } = &**self.revision;
         let part = outline.of(events.into_iter().map(copy).collect());
-        let room = room.clone().filter(|_| is_large(&part.revision.events));
-        SharedRevision::new(part, buffered, room)
+        let budget = budget.clone().filter(|_| is_large(&part.revision.events));
+        SharedRevision::new(part, buffered, budget)
     }
 }

@@ -1,4 +1,8 @@
-//! The buffer through which the hub passes live events to one watch.
+//! A *feed*: the bounded buffer through which the hub, which publishes a replica's changes, passes
+//! new events to one watch.
+//!
+//! The hub never waits. If the buffer is full, the hub closes it, and the watch catches up from the
+//! history in the storage engine.
 //!
 //! Unlike a channel, it allocates no slots before the first event: most watches are idle.
 
@@ -11,7 +15,7 @@ use holdfast_env::lock::{Mutex, MutexGuard};
 use holdfast_kv::ReadPoint;
 use holdfast_model::Revision;
 
-use super::{HubItem, Waiting};
+use super::{HubItem, Pending};
 use crate::filter::WatchFilter;
 use crate::shared::Share;
 
@@ -22,15 +26,15 @@ const ITEMS_TOTAL_MAX: usize = 1 << 19;
 /// Slots that an empty buffer keeps.
 const IDLE_SLOTS_MAX: usize = 4;
 
-/// A live watch, as the hub and the stream of the watch share it.
+/// The buffer and filter of one watch, shared by the hub and the watch's stream.
 pub(super) struct Feed {
     /// Unique among the feeds of a hub.
     pub(super) id: u64,
     pub(super) filter: Arc<WatchFilter>,
     /// Revisions below this one were delivered from history.
     pub(super) from: Revision,
-    /// A lock, since a watch is read on another thread than the one that applies. It is taken after
-    /// that of the hub.
+    /// A lock, since a watch is read on another thread than the one that applies entries. It is
+    /// taken after the lock of the hub.
     buffer: Mutex<Buffer>,
     /// Items in all buffers of the hub.
     items_total: Arc<AtomicUsize>,
@@ -38,10 +42,10 @@ pub(super) struct Feed {
 
 #[derive(Default)]
 struct Buffer {
-    items: VecDeque<Waiting>,
+    items: VecDeque<Pending>,
     bytes: usize,
     waker: Option<Waker>,
-    /// Set when live delivery ends: everything up to this revision has been added.
+    /// Set when the feed is closed: everything up to this revision has been added.
     complete_to: Option<Revision>,
 }
 
@@ -58,8 +62,8 @@ impl Feed {
     /// Adds a revision, unless the buffer is full or has more than `bytes_max` bytes already.
     /// Returns whether it did. A buffer without events accepts any revision.
     ///
-    /// The revision itself does not count: otherwise a removal of many keys would end live delivery
-    /// for every watch that has anything in its buffer, and each of them would read it again.
+    /// The size of the new revision does not count. Otherwise a deletion of many keys would close
+    /// every feed that is not empty, and each of those watches would read the revision again.
     pub(super) fn offer(&self, share: Share, bytes_max: usize) -> bool {
         let mut buffer = self.buffer.lock();
         let is_full = buffer.bytes > bytes_max
@@ -69,25 +73,25 @@ impl Feed {
             return false;
         }
         buffer.bytes += share.bytes;
-        self.push(buffer, Waiting::Shared(share.revision, share.bytes));
+        self.push(buffer, Pending::Shared(share.revision, share.bytes));
         true
     }
 
-    /// Adds a report of progress, or updates one that no event follows. Returns false if live
-    /// delivery has ended.
+    /// Adds a progress report, or updates one that no event follows. Returns false if the feed is
+    /// closed.
     pub(super) fn report(&self, point: ReadPoint) -> bool {
         let mut buffer = self.buffer.lock();
         if buffer.complete_to.is_some() {
             return false;
         }
         match buffer.items.back_mut() {
-            Some(Waiting::Item(HubItem::Progress(last))) => *last = point,
-            _ => self.push(buffer, Waiting::Item(HubItem::Progress(point))),
+            Some(Pending::Item(HubItem::Progress(last))) => *last = point,
+            _ => self.push(buffer, Pending::Item(HubItem::Progress(point))),
         }
         true
     }
 
-    /// Ends live delivery. All events up to `complete_to` must have been added.
+    /// Closes the feed. All events up to `complete_to` must have been added.
     pub(super) fn close(&self, complete_to: Revision) {
         let mut buffer = self.buffer.lock();
         buffer.complete_to = Some(complete_to);
@@ -97,15 +101,15 @@ impl Feed {
     /// Takes the next item.
     ///
     /// # Errors
-    /// Live delivery has ended, and everything up to the returned revision has been taken.
-    pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Waiting, Revision>> {
+    /// The feed is closed, and everything up to the returned revision has been taken.
+    pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Pending, Revision>> {
         let mut buffer = self.buffer.lock();
-        if let Some(waiting) = buffer.items.pop_front() {
+        if let Some(pending) = buffer.items.pop_front() {
             self.items_total.fetch_sub(1, Ordering::Relaxed);
-            if let Waiting::Shared(_, bytes) = &waiting {
+            if let Pending::Shared(_, bytes) = &pending {
                 buffer.bytes -= bytes;
             }
-            return Poll::Ready(Ok(waiting));
+            return Poll::Ready(Ok(pending));
         }
         if let Some(complete_to) = buffer.complete_to {
             return Poll::Ready(Err(complete_to));
@@ -122,9 +126,9 @@ impl Feed {
         buffer.items.is_empty().then(|| buffer.complete_to.unwrap_or(published))
     }
 
-    fn push(&self, mut buffer: MutexGuard<'_, Buffer>, waiting: Waiting) {
+    fn push(&self, mut buffer: MutexGuard<'_, Buffer>, pending: Pending) {
         self.items_total.fetch_add(1, Ordering::Relaxed);
-        buffer.items.push_back(waiting);
+        buffer.items.push_back(pending);
         wake(buffer);
     }
 }

@@ -1,8 +1,9 @@
-//! The live watches of a replica, indexed by their intervals of keys.
+//! An interval tree that finds the watches of a changed key.
 //!
-//! An AVL tree is ordered by the starts of the intervals. Each node knows the interval of its
-//! subtree that ends last, so a search skips the subtrees that end before its keys. A single key
-//! and a prefix are intervals like any other.
+//! It holds the *feeds*, the event buffers of the watches that are caught up. It is an AVL tree,
+//! ordered by the starts of their key intervals. Each node records the interval of its subtree that
+//! ends last, so a search skips the subtrees that end before its keys. A single key and a prefix
+//! are intervals like any other.
 //!
 //! Source: Cormen et al., Introduction to Algorithms, "Interval trees".
 
@@ -65,7 +66,7 @@ impl Index {
     /// most one path from the root for each key and for each feed that is found.
     pub(super) fn find<'a>(&'a self, keys: &[&[u8]], found: &mut Vec<&'a Arc<Feed>>) {
         let Some(node) = &self.0 else { return };
-        let keys = &keys[..keys.partition_point(|key| !node.furthest.is_behind(key))];
+        let keys = &keys[..keys.partition_point(|key| !node.furthest.is_after(key))];
         if keys.is_empty() {
             return;
         }
@@ -73,7 +74,7 @@ impl Index {
         let filter = &node.feed.filter;
         let keys = &keys[keys.partition_point(|key| filter.is_before(key))..];
         let Some(first) = keys.first() else { return };
-        if !filter.is_behind(first) {
+        if !filter.is_after(first) {
             found.push(&node.feed);
         }
         node.children[RIGHT].find(keys, found);
@@ -109,7 +110,7 @@ impl Index {
         self.0.as_ref().map_or(0, |node| node.height)
     }
 
-    /// Restores the root after one of its subtrees has gained or lost a feed.
+    /// Restores the balance of the root after one of its subtrees has gained or lost a feed.
     fn rebalance(&mut self) {
         let Some(node) = &mut self.0 else { return };
         let Some(side) = [LEFT, RIGHT].into_iter().find(|side| node.excess(*side) > 1) else {
@@ -229,7 +230,7 @@ mod tests {
             index.find(&keys.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &mut found);
             found.sort_by_key(|feed| feed.id);
             let expected = all.iter().filter(|feed| {
-                keys.iter().any(|key| !feed.filter.is_before(key) && !feed.filter.is_behind(key))
+                keys.iter().any(|key| !feed.filter.is_before(key) && !feed.filter.is_after(key))
             });
             assert!(found.iter().map(|feed| feed.id).eq(expected.map(|feed| feed.id)), "{id}");
         }

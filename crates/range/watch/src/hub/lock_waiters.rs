@@ -1,4 +1,8 @@
-//! Waiting for the grant of a lock.
+//! Wakes the requests that wait for a lock.
+//!
+//! A request registers here before it proposes to acquire the lock. When the replica later applies
+//! an entry that grants the lock to that owner, it publishes the grant to its [`Hub`], which wakes
+//! the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +15,7 @@ use tokio::sync::oneshot;
 use super::Hub;
 use crate::WatchError;
 
-/// Waiters for lock grants, per range.
+/// Maximum number of waiters per range (shard).
 const GRANT_WAITERS_MAX: usize = 100_000 * SPLITTABLE_FACTOR;
 
 impl Hub {
@@ -48,8 +52,8 @@ pub struct LockWaiter {
 }
 
 impl LockWaiter {
-    /// Returns the grant; `None` if the caller should look at the lock itself, because the
-    /// replica's state jumped or it stops. Cancel safe.
+    /// Returns the grant. Returns `None` if the caller must read the lock's state itself, as after
+    /// a snapshot or a split, or when the replica stops. Cancel safe.
     pub async fn granted(&mut self) -> Option<LockGrant> {
         (&mut self.granted).await.ok()
     }
@@ -58,7 +62,7 @@ impl LockWaiter {
 impl Drop for LockWaiter {
     fn drop(&mut self) {
         self.granted.close();
-        self.hub.state.lock().lock_waiters.forget(&self.lock);
+        self.hub.state.lock().lock_waiters.remove_cancelled(&self.lock);
     }
 }
 
@@ -82,14 +86,14 @@ impl LockWaiters {
             let waiters = waiters.unwrap_or_default();
             self.count -= waiters.len();
             for waiter in waiters {
-                // A waiter that has gone finds its grant in the lock's state.
+                // A waiter that was cancelled finds its grant in the lock's state.
                 let _ = waiter.send(grant.clone());
             }
         }
     }
 
-    /// Removes the waiters for `lock` that have gone.
-    fn forget(&mut self, lock: &(Bytes, Bytes)) {
+    /// Removes the cancelled waiters for `lock`.
+    fn remove_cancelled(&mut self, lock: &(Bytes, Bytes)) {
         let Some(waiters) = self.by_lock.get_mut(lock) else { return };
         let before = waiters.len();
         waiters.retain(|waiter| !waiter.is_closed());

@@ -1,22 +1,30 @@
-//! Publishing the changes of a replica to its watches.
+//! The *hub*, which distributes the changes of one replica to its watches.
 //!
-//! A watch gets live events while its consumer keeps up, and history from the engine while it does
-//! not; [`stream`] switches between the two. [`lock_waiters`] passes on the grants of locks.
+//! A watch is *live* while its consumer keeps up. The hub then appends each matching revision to
+//! the watch's buffer, its *feed*. Otherwise the watch reads *history*, the old versions in the
+//! storage engine. For example:
+//!
+//! 1. A watch starts at revision 41, and the hub appends 41 to 90 to its feed.
+//! 2. The client has stopped reading, and revision 91 does not fit. The hub closes the feed.
+//! 3. When the client reads again, it gets 41 to 90 from the feed, and 91 onwards from history.
+//! 4. Once the watch has reached the hub's latest revision, it registers a new feed.
+//!
+//! [`stream`] switches between the two modes. [`lock_waiters`] wakes the requests that wait for
+//! locks.
 //!
 //! Owns: the watches and their filters, the bounded buffer of each watch.
 //! Invariants:
 //! * Revisions are delivered in order, whole, and exactly once.
-//! * A full buffer ends live delivery for its watch: the events are in the engine, and the watch
-//!   reads them there at its own pace. Nothing is lost until history itself is compacted, which the
-//!   watch reports ([`HubItem::Canceled`]).
-//! * A buffer may exceed its bound by one revision. All of them together hold a bounded number of
-//!   bytes, and one revision for each watch whose buffer is empty: watches that are read are not
-//!   held up by those that are not. Events that several watches wait for are stored once.
-//! * Large revisions that wait take a bounded part of the node's memory. If it has no more room for
-//!   them, their long values are read when their watch is next.
-//! * A write touches only the watches of its keys. All others progress with the hub's own point.
-//! * Progress never runs ahead of delivered events.
-//! * What is read for a watch is not lost if its caller stops waiting and asks again.
+//! * A full buffer loses no event. Only a compaction of history does, which the watch reports
+//!   ([`HubItem::Canceled`]).
+//! * A buffer may exceed its bound by one revision. All buffers together hold a bounded number of
+//!   bytes, plus one revision for each watch whose buffer is empty, so that stalled watches do not
+//!   block the others. Events for several watches are stored once.
+//! * Large revisions in buffers take a bounded part of the node's memory. Beyond that, their long
+//!   values are dropped, and read again on delivery.
+//! * A write touches only the watches of its keys. The others progress with the hub's revision.
+//! * A progress report never precedes the events that it covers.
+//! * Data that was read for a watch is not lost if its caller cancels a poll and polls again.
 
 mod feed;
 mod index;
@@ -62,10 +70,10 @@ pub enum HubItem {
 
 /// An item that waits to be delivered.
 #[derive(Clone)]
-enum Waiting {
-    /// A revision of which the watch wants some events, and the bytes it counts with.
+enum Pending {
+    /// A revision with some matching events, and the bytes that it counts for in the buffer.
     Shared(Arc<SharedRevision>, usize),
-    /// The events that the watch wants of a revision of history.
+    /// The matching events of a revision from history.
     Past(Outline),
     Item(HubItem),
 }
@@ -106,7 +114,7 @@ struct HubState {
 }
 
 impl Hub {
-    /// Has no watches yet; everything up to `point` counts as published.
+    /// Creates a hub without watches. Everything up to `point` counts as published.
     pub fn new(limits: WatchLimits, history: ReplicaHistory, point: ReadPoint) -> Arc<Self> {
         let state = Mutex::new(HubState { point, ..HubState::default() });
         let (history, buffered, wakes_many) =
@@ -125,8 +133,8 @@ impl Hub {
         state.watches > 0 || !state.lock_waiters.is_empty()
     }
 
-    /// Whether the last changes were for so many watches that the reactor is busy with them for a
-    /// while. The next ones will usually be, too.
+    /// Whether the last changes were for so many watches that they keep the replica's thread busy
+    /// for a while. The next ones usually will, too.
     pub fn wakes_many(&self) -> bool {
         self.wakes_many.load(Ordering::Relaxed)
     }
@@ -145,10 +153,10 @@ impl Hub {
         state.lock_waiters.grant(grants);
     }
 
-    /// Adds a revision to the buffers of the watches that want it; returns their number.
+    /// Adds a revision to the buffers of the matching watches, and returns their number.
     fn deliver(&self, state: &mut HubState, number: Revision, events: &[Event]) -> usize {
         let mut interested = Vec::new();
-        // Each watch searches the runs for its keys when it is read.
+        // A bulk deletion goes to every watch, which searches it for its keys when it is read.
         let has_runs = events.iter().any(|event| event.run.is_some());
         if has_runs {
             state.live.all(&mut interested);
@@ -164,8 +172,8 @@ impl Hub {
             return 0;
         }
         let previous = interested.iter().any(|feed| feed.filter.previous);
-        let room = self.history.live_room();
-        let revision = SharedRevision::detached(number, events, previous, &self.buffered, room);
+        let budget = self.history.live_budget();
+        let revision = SharedRevision::detached(number, events, previous, &self.buffered, budget);
         let by_key = ByKey::new(&revision);
         let mut reached = 0;
         let mut full = Vec::new();
@@ -187,16 +195,17 @@ impl Hub {
         reached
     }
 
-    /// Makes live watches go on from history, because the state jumped: a snapshot was installed,
-    /// or the range was suspended or advanced. They end if that history is not available.
+    /// Makes live watches continue from history, because the state changed without events: a
+    /// snapshot was installed, or a restore suspended the range or raised its revision. The watches
+    /// are cancelled if that history is not available.
     pub fn jumped(&self, point: ReadPoint) {
         let mut state = self.state.lock();
-        // Every live watch is complete up to here, even one that had no event for long. It must not
-        // go on from its last event: the history after that may be compacted.
+        // Every live watch is complete up to here, even one that had no event for a long time. It
+        // must not continue from its last event, because the history after that may be compacted.
         let complete_to = state.point.revision;
         state.live.drain(&|feed| feed.close(complete_to));
         state.point = point;
-        // Callers that wait for a lock look at its state again.
+        // Callers that wait for a lock read its state again.
         state.lock_waiters = LockWaiters::default();
     }
 
@@ -204,13 +213,13 @@ impl Hub {
     /// after the split was applied.
     ///
     /// A watch first delivers what it has in memory, and then ends with [`WatchError::Split`] at a
-    /// revision from which both halves can resume. A caller that waits for a lock looks at its
-    /// state again, and so learns whether the lock has left the range.
+    /// revision from which both halves can resume. A caller that waits for a lock reads its state
+    /// again, and so learns whether the lock has left the range.
     pub fn split(&self, point: ReadPoint) {
         // Each watch compares the range's epoch with its own before it continues. So it also
         // notices a split that came with a snapshot.
         self.jumped(point);
-        self.history.forget();
+        self.history.evict();
     }
 
     /// Ends all watches.

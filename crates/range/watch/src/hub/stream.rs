@@ -1,4 +1,12 @@
-//! The stream of one watch: it reads history until it has caught up, and then takes live events.
+//! The stream of one watch, which switches between past and new events.
+//!
+//! A watch that is behind reads pages of *history* from the storage engine. Once it has caught up,
+//! it becomes *live*: it registers a buffer (a *feed*) with the *hub*, which publishes the
+//! replica's changes. If the hub closes that feed, the watch returns to history. It becomes live
+//! under the hub's lock, and only if nothing newer was published, so no revision is missed.
+//!
+//! A watch is tied to one *epoch* of its range (shard). A split increases the epoch, and so cancels
+//! the watch. To load a large revision, a watch needs one of the node's few memory *slots*.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -12,21 +20,21 @@ use holdfast_model::{RangeEpoch, Revision};
 use holdfast_runtime::{BoxFuture, Pool};
 
 use super::feed::Feed;
-use super::{Hub, HubItem, HubState, Waiting};
+use super::{Hub, HubItem, HubState, Pending};
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
 use crate::outline::{Outline, fill_previous};
 
-/// History read at a time for one watch, bytes: its share of what all watches may hold, within
-/// these bounds.
+/// Bounds on the size of one page of history, bytes. Within them, a watch gets an equal share of
+/// the memory for all watches.
 const HISTORY_BYTES_MIN: usize = 4 << 10;
 const HISTORY_BYTES_MAX: usize = 256 << 10;
-/// Previous versions of one revision that a watch reads without a slot, bytes.
-const PREVIOUS_FEW_BYTES_MAX: usize = HISTORY_BYTES_MAX;
-/// Events of one revision that a watch filters on the reactor; more of them take milliseconds, and
-/// the watch needs a slot.
-const CUT_HERE_EVENTS_MAX: usize = 1_000;
+/// Bytes of previous versions that a watch may read for one revision without a memory slot.
+const PREVIOUS_INLINE_BYTES_MAX: usize = HISTORY_BYTES_MAX;
+/// Maximum number of events of one revision that a watch filters on its own thread. More would take
+/// milliseconds, and need a memory slot.
+const INLINE_FILTER_EVENTS_MAX: usize = 1_000;
 
 enum Mode {
     /// Reading past revisions.
@@ -34,14 +42,15 @@ enum Mode {
     Live(Arc<Feed>),
 }
 
-/// A part of history: the revisions read and not delivered yet, and the last one it covers.
+/// A page of history: the revisions that were read and not delivered yet, and the last one that it
+/// covers.
 #[derive(Default)]
 struct History {
     revisions: VecDeque<Outline>,
     complete_to: Revision,
 }
 
-/// The access of one watch to what is not in memory.
+/// Reads what one watch needs from the storage engine.
 #[derive(Clone)]
 struct Source {
     history: Arc<ReplicaHistory>,
@@ -53,9 +62,9 @@ struct Source {
 
 /// The result of a read.
 enum Read {
-    /// The next part of history.
+    /// The next page of history.
     Past(History),
-    /// The next item; `None` if the watch wants nothing of the revision that waited.
+    /// The next item; `None` if no event of the buffered revision matches.
     Item(Option<HubItem>),
 }
 
@@ -66,8 +75,8 @@ pub struct WatchStream {
     /// First revision not delivered yet.
     next: Revision,
     mode: Mode,
-    /// The read for which the next item waits. It is here, and not in the future that waits for the
-    /// item, because the caller may drop that one at any time.
+    /// The read in progress for the next item. It is stored here for cancel safety, because the
+    /// caller may drop the future of `next` at any time.
     reading: Option<BoxFuture<'static, Result<Read, WatchError>>>,
     /// Whether progress was requested while history was read.
     progress: bool,
@@ -75,7 +84,7 @@ pub struct WatchStream {
 }
 
 impl Hub {
-    /// Begins a watch on the span that the range has now, or at the epoch for which `reader` is
+    /// Starts a watch on the keys that the range has now, or at the epoch for which `reader` is
     /// [planned](Reader::planned_for).
     ///
     /// # Errors
@@ -89,7 +98,7 @@ impl Hub {
     ) -> Result<WatchStream, WatchError> {
         let mut state = self.state.lock();
         // Under the lock, so that the revision is not from a later epoch.
-        let reader = for_one_span(&reader, &filter, state.point.revision)?;
+        let reader = reader_for_epoch(&reader, &filter, state.point.revision)?;
         if state.stopped {
             return Err(WatchError::Stopped);
         }
@@ -104,7 +113,7 @@ impl Hub {
         }
         state.watches += 1;
         let filter = Arc::new(filter);
-        // At once: after the next write, it would have to read history first.
+        // Register at once. After the next write, the watch would have to read history first.
         let feed = self.go_live(&mut state, &filter, next, false);
         drop(state);
         let mode = feed.map_or_else(|| Mode::History(History::default()), Mode::Live);
@@ -134,7 +143,7 @@ impl Hub {
         state.live.insert(feed.clone());
         assert!(state.live.count() <= state.watches, "every buffer belongs to a counted watch");
         if state.live.count() == state.watches {
-            self.history.forget();
+            self.history.evict();
         }
         Some(feed)
     }
@@ -161,13 +170,13 @@ impl Hub {
 }
 
 /// Returns a reader for the epoch at which a watch begins, in a range at the revision `now`.
-fn for_one_span(
+fn reader_for_epoch(
     reader: &Reader,
     filter: &WatchFilter,
     now: Revision,
 ) -> Result<Reader, WatchError> {
     let config = reader.range_config();
-    // `now` may be later than a split. The watch would then skip the child's events up to it.
+    // `now` may be later than a split. The watch would then skip the other half's events up to it.
     if config.is_none() && filter.from.is_none() && now > Revision(1) {
         return Err(WatchError::Stopped);
     }
@@ -198,16 +207,16 @@ impl WatchStream {
     }
 
     /// Returns the next item; `None` after a [`HubItem::Canceled`]. Cancel safe: the next call
-    /// goes on with what this one reads.
+    /// continues the read that this one started.
     pub async fn next(&mut self) -> Option<HubItem> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// Does the same as [`WatchStream::next`], but gives up if `limit` ends while the item has to
-    /// be read. `limit` is polled only then.
+    /// Like [`WatchStream::next`], but returns early if `limit` completes while the item is being
+    /// read from the engine. `limit` is polled only then.
     ///
     /// # Errors
-    /// The result of `limit`. The next call goes on with the read.
+    /// The result of `limit`. The next call continues the read.
     pub async fn next_within<E>(
         &mut self,
         limit: impl Future<Output = E>,
@@ -221,8 +230,8 @@ impl WatchStream {
         .await
     }
 
-    /// Returns the next item if nothing has to be read for it. Begins no read either: the caller
-    /// may not ask again for long, and other watches would wait for it.
+    /// Returns the next item if it is in memory. Starts no read: the caller may not poll again for
+    /// a long time, and other watches would wait for that read.
     pub fn next_ready(&mut self) -> Option<HubItem> {
         match self.poll_in_memory(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(item) => item,
@@ -238,8 +247,8 @@ impl WatchStream {
         }
     }
 
-    /// Returns the first revision that was not delivered yet, at which another watch would go on.
-    /// Revisions of which the watch wants nothing count as delivered.
+    /// Returns the first revision that was not delivered yet, at which another watch could resume.
+    /// Revisions without a matching event count as delivered.
     pub fn resume(&self) -> Revision {
         match &self.mode {
             Mode::Live(feed) if self.reading.is_none() && !self.ended => {
@@ -272,13 +281,13 @@ impl WatchStream {
         }
     }
 
-    /// Returns the next item; `None` if there is none any more, or if it has to be read, which is
-    /// then left to `reading`.
+    /// Returns the next item. Returns `None` if the watch has ended, or if it has started a read in
+    /// `reading`.
     fn poll_in_memory(&mut self, context: &mut Context<'_>) -> Poll<Option<HubItem>> {
         while !self.ended && self.reading.is_none() {
-            let waiting = match &mut self.mode {
+            let pending = match &mut self.mode {
                 Mode::Live(feed) => match ready!(feed.poll_take(context)) {
-                    Ok(waiting) => waiting,
+                    Ok(pending) => pending,
                     Err(complete_to) => {
                         self.next = self.next.max(Revision(complete_to.0 + 1));
                         if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
@@ -289,7 +298,7 @@ impl WatchStream {
                     }
                 },
                 Mode::History(history) => match history.revisions.pop_front() {
-                    Some(outline) => Waiting::Past(outline),
+                    Some(outline) => Pending::Past(outline),
                     None => {
                         self.next = self.next.max(Revision(history.complete_to.0 + 1));
                         match self.advance() {
@@ -299,14 +308,14 @@ impl WatchStream {
                     }
                 },
             };
-            if let Some(item) = self.taken_from(waiting) {
+            if let Some(item) = self.resolve(pending) {
                 return Poll::Ready(Some(self.delivered(item)));
             }
         }
         Poll::Ready(None)
     }
 
-    /// Notes that nothing is left to deliver up to `item`, and returns it.
+    /// Advances the position of the watch past `item`, and returns it.
     fn delivered(&mut self, item: HubItem) -> HubItem {
         let delivered = match &item {
             HubItem::Events(events) => {
@@ -329,7 +338,7 @@ impl WatchStream {
         HubItem::Canceled { resume: self.next, reason }
     }
 
-    /// Switches to live events, or leaves the next part of history to `reading`.
+    /// Switches to live events, or starts to read the next page of history.
     fn advance(&mut self) -> Result<(), WatchError> {
         let filter = &self.source.filter;
         let feed = self.hub.go_live(&mut self.hub.state.lock(), filter, self.next, self.progress);
@@ -337,7 +346,8 @@ impl WatchStream {
             self.progress = false;
             self.mode = Mode::Live(feed);
         }
-        // Only now: a split or a suspension that this misses has yet to end live delivery.
+        // Check only after registering: a split or a suspension that this misses will close the
+        // feed.
         check_epoch(&self.source.reader)?;
         if self.source.reader.is_suspended() {
             return Err(WatchError::Suspended);
@@ -355,37 +365,38 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Returns the item to deliver; `None` if the watch wants nothing of the revision that waits,
-    /// or if something has to be read for it, which is then left to `reading`.
-    fn taken_from(&mut self, waiting: Waiting) -> Option<HubItem> {
+    /// Returns the item to deliver. Returns `None` if no event matches, or if it has started a read
+    /// in `reading`.
+    fn resolve(&mut self, pending: Pending) -> Option<HubItem> {
         let filter = &self.source.filter;
-        let wanted = match &waiting {
-            Waiting::Item(item) => return Some(item.clone()),
-            Waiting::Past(outline) => Some(outline.clone()),
-            Waiting::Shared(revision, _) => {
+        let matching = match &pending {
+            Pending::Item(item) => return Some(item.clone()),
+            Pending::Past(outline) => Some(outline.clone()),
+            Pending::Shared(revision, _) => {
                 let outline = revision.outline();
-                match outline.revision.events.len() > CUT_HERE_EVENTS_MAX {
-                    true => None,
-                    false => Some(outline.cut(filter)?),
+                if outline.revision.events.len() > INLINE_FILTER_EVENTS_MAX {
+                    None
+                } else {
+                    Some(outline.select(filter)?)
                 }
             }
         };
-        let events = match wanted {
-            Some(wanted) if wanted.is_complete(filter) => {
-                return Some(HubItem::Events(wanted.revision));
+        let events = match matching {
+            Some(matching) if matching.is_complete(filter) => {
+                return Some(HubItem::Events(matching.revision));
             }
-            Some(wanted) if !wanted.is_bare() => Some(wanted.revision),
+            Some(matching) if !matching.is_partial() => Some(matching.revision),
             _ => None,
         };
-        // Nothing before it is left to deliver. If the read takes long, another watch goes on here.
-        self.next = self.next.max(waiting.revision());
-        let reading = self.source.clone().item(waiting, events, self.next);
+        // Everything before it is delivered. If the read takes long, another watch can resume here.
+        self.next = self.next.max(pending.revision());
+        let reading = self.source.clone().item(pending, events, self.next);
         self.reading = Some(Box::pin(reading));
         None
     }
 }
 
-impl Waiting {
+impl Pending {
     /// Returns the revision whose events wait; 0 for other items.
     fn revision(&self) -> Revision {
         match self {
@@ -395,23 +406,23 @@ impl Waiting {
         }
     }
 
-    /// Returns the events that the watch wants, with everything that has to be read for them.
+    /// Returns the matching events, with everything that has to be read for them.
     fn read(
         &self,
         reader: &Reader,
         filter: &WatchFilter,
     ) -> holdfast_kv::Result<Option<RevisionEvents>> {
-        let wanted = match self {
-            Self::Shared(revision, _) => revision.outline().cut(filter),
+        let matching = match self {
+            Self::Shared(revision, _) => revision.outline().select(filter),
             Self::Past(outline) => Some(outline.clone()),
             Self::Item(_) => None,
         };
-        wanted.map(|outline| outline.read(reader, filter)).transpose()
+        matching.map(|outline| outline.read(reader, filter)).transpose()
     }
 }
 
 impl Source {
-    /// Reads the next part of history, about `bytes_max` bytes after `since`.
+    /// Reads the next page of history, about `bytes_max` bytes after `since`.
     async fn history_after(self, since: Revision, bytes_max: usize) -> Result<Read, WatchError> {
         let source = (&self.reader, &self.pool);
         let page = self.history.page(source, &self.filter, since, bytes_max).await?;
@@ -420,29 +431,32 @@ impl Source {
         Ok(Read::Past(History { revisions, complete_to }))
     }
 
-    /// Reads what is missing of the revision that waits. `events` are those that the watch wants,
-    /// if all they may lack is previous versions.
+    /// Reads what is missing of a buffered revision. `events` are the matching ones, if they lack
+    /// at most their previous versions.
     async fn item(
         self,
-        waiting: Waiting,
+        pending: Pending,
         events: Option<RevisionEvents>,
         next: Revision,
     ) -> Result<Read, WatchError> {
         if let Some(events) = events
-            && let Some(events) = self.with_few(events).await?
+            && let Some(events) = self.with_small_previous(events).await?
         {
             return Ok(Read::Item(Some(HubItem::Events(events))));
         }
-        self.in_memory_slot(&waiting, next).await.map(Read::Item)
+        self.in_memory_slot(&pending, next).await.map(Read::Item)
     }
 
-    /// Adds the previous versions; returns `None` if they have many bytes, which are not kept in
+    /// Adds the previous versions. Returns `None` if they are large, so that they are not kept in
     /// memory while the watch waits for a slot.
-    async fn with_few(&self, events: RevisionEvents) -> Result<Option<RevisionEvents>, WatchError> {
+    async fn with_small_previous(
+        &self,
+        events: RevisionEvents,
+    ) -> Result<Option<RevisionEvents>, WatchError> {
         let reader = self.reader.clone();
         let resume = events.revision;
         let read = move || {
-            let (events, is_whole) = fill_previous(&reader, events, PREVIOUS_FEW_BYTES_MAX)?;
+            let (events, is_whole) = fill_previous(&reader, events, PREVIOUS_INLINE_BYTES_MAX)?;
             Ok::<_, holdfast_kv::Error>(is_whole.then_some(events))
         };
         match self.pool.answer(move |_| read()).await {
@@ -451,26 +465,26 @@ impl Source {
         }
     }
 
-    /// Returns the item to deliver, for revisions that take much memory. Without slots, copies of
-    /// them would be made for all watches long before they can be sent.
+    /// Reads a revision that takes much memory. Without slots, all watches would make their copies
+    /// long before they can be sent.
     async fn in_memory_slot(
         &self,
-        waiting: &Waiting,
+        pending: &Pending,
         next: Revision,
     ) -> Result<Option<HubItem>, WatchError> {
         let read = || {
-            let waiting = waiting.clone();
+            let pending = pending.clone();
             let pool = self.pool.clone();
             let reader = self.reader.clone();
             let filter = self.filter.clone();
-            async move { pool.answer(move |_| waiting.read(&reader, &filter)).await }
+            async move { pool.answer(move |_| pending.read(&reader, &filter)).await }
         };
         match self.history.memory_slots().run(read).await {
             Some(Ok(Ok(events))) => Ok(events.map(HubItem::Events)),
             Some(Ok(Err(holdfast_kv::Error::Compacted { oldest }))) => {
                 Err(WatchError::Compacted { oldest })
             }
-            // Damage is reported to the replica's alarm, and the watch can go on at this revision.
+            // The reader reports damage to the replica, and the watch can resume at this revision.
             Some(Ok(Err(_)) | Err(_)) | None => Err(WatchError::Failed { resume: next }),
         }
     }
@@ -484,7 +498,7 @@ impl Drop for WatchStream {
             state.live.remove(feed);
         }
         if state.live.count() == state.watches {
-            self.hub.history.forget();
+            self.hub.history.evict();
         }
     }
 }
