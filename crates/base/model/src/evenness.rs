@@ -1,4 +1,8 @@
-//! Estimates from a sample whether splits would divide the keys or the requests of a range.
+//! Estimates from a sample whether splitting a range (one shard) would divide its keys or requests
+//! evenly.
+//!
+//! A split halves the range's *span*, its interval of key hashes (*positions*). Keys with the same
+//! `{tag}` have the same hash, so no split can divide a range whose load is all on one tag.
 
 use crate::Span;
 

@@ -1,4 +1,6 @@
 //! Identifiers as newtypes, so that a node id can never be passed where a replica id is meant.
+//!
+//! A *range* is one shard of a keyspace. It owns a *span*, an arc of the ring of key hashes.
 
 use std::fmt;
 
@@ -91,11 +93,11 @@ id_u64!(
     "t"
 );
 id_u128!(
-    /// Random identity of a cluster, drawn once by `cluster init`.
+    /// Random identity of a cluster, generated once by `cluster init`.
     ClusterId
 );
 id_u128!(
-    /// Random identity of a data directory, drawn when the directory is first used.
+    /// Random identity of a data directory, generated when the directory is first used.
     StoreId
 );
 id_u128!(

@@ -1,4 +1,9 @@
-//! The vocabulary of Holdfast: identifiers, hash positions, spans, the cluster map, every limit.
+//! The basic types of Holdfast: identifiers, key hashes, the cluster map, and all limits.
+//!
+//! A *keyspace* is a named collection of keys. Each key is hashed to a *position* on a ring of 2^64
+//! points. The keyspace is divided into *ranges*, its shards, each of which owns one *span* of the
+//! ring and is replicated by one Raft group. Range 0, the *system range*, stores the cluster's own
+//! metadata.
 //!
 //! Owns: the terms that all other crates use, every size limit with its unit, and the notation of
 //! durations, sizes and other settings.

@@ -1,7 +1,10 @@
 //! Every size limit of the product, with its unit, in one place.
 //!
-//! These are the hard ceilings and defaults; configuration may lower a limit, never raise it
-//! over its ceiling. Relations between limits are checked at compile time below.
+//! These are the hard ceilings and defaults; configuration may lower a limit, never raise it over
+//! its ceiling. Relations between limits are checked at compile time below.
+//!
+//! A *range* is one shard of a keyspace, and its *span* is its interval of key hashes
+//! (*positions*). A *session* is the state with which a range recognizes a client's retries.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ pub const VALUE_BYTES_MAX: usize = 10 * 1024 * 1024;
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest message between nodes, bytes (17 MiB): the largest request plus overhead.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
-/// Most memory that one response reserves, bytes (128 MiB).
+/// Maximum memory that one response reserves, bytes (128 MiB).
 pub const ANSWER_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Maximum number of operations in a batch.
 pub const BATCH_OPERATIONS_MAX: usize = 1_000;
@@ -37,7 +40,7 @@ pub const RANGE_DELETE_KEYS_RAISED_MAX: usize = 4_000_000;
 pub const TTL_MIN: Duration = Duration::from_secs(1);
 /// Longest TTL: ten years.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Longest TTL of a lease, about 285 years: the longest that etcd's clients may ask for.
+/// Longest TTL of a lease, about 285 years: the longest that etcd's clients may request.
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 /// Maximum number of leases in one listing.
 pub const LEASES_LISTED_MAX: usize = 10_000;
@@ -47,11 +50,11 @@ pub const LOCKS_LISTED_MAX: usize = 1_000;
 pub const VERSIONS_LISTED_MAX: usize = 1_000;
 /// Maximum number of sessions of one range.
 pub const SESSIONS_PER_RANGE_MAX: usize = 100_000;
-/// Maximum number of unanswered mutations of one session in one range.
+/// Maximum number of unacknowledged writes of one session in one range.
 pub const SESSION_UNANSWERED_MAX: usize = 1_024;
-/// Maximum size of one remembered answer in bytes.
+/// Maximum size of one result that a session stores, bytes.
 pub const SESSION_ANSWER_BYTES_MAX: usize = 1_024;
-/// An idle session ends after this much range time.
+/// An idle session expires after this time, by the range's replicated clock.
 pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of ranges of one keyspace at creation.
 pub const RANGES_PER_KEYSPACE_MAX: u32 = 256;
@@ -76,7 +79,7 @@ pub const ZONE_BYTES_MAX: usize = 255;
 pub const ADDRESS_BYTES_MAX: usize = 1_024;
 /// Largest weight of a node, in thousandths.
 pub const WEIGHT_MILLI_MAX: u32 = 100_000;
-/// Longest deadline a request may ask for.
+/// Longest deadline that a request may set.
 pub const REQUEST_DEADLINE_MAX: Duration = Duration::from_secs(60);
 /// Deadline of a request that does not set one.
 pub const REQUEST_DEADLINE_DEFAULT: Duration = Duration::from_secs(5);

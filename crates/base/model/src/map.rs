@@ -1,8 +1,11 @@
-//! The cluster map as every node and client caches it: a copy, never the source of truth.
+//! The cluster map: the list of nodes, keyspaces and ranges (shards) with which nodes and clients
+//! route requests.
 //!
-//! A range's span and epoch are part of its own replicated state, and its replica set is its Raft
-//! membership. The map is a published copy of both, ordered per range by (epoch, membership log
-//! position); the newer copy wins. Nothing is served, refused or deleted because of the map.
+//! The map is a cache, never the source of truth. A range's *span* (its arc of the ring of key
+//! hashes) and its *epoch* (which increases with each split) are part of its own replicated state.
+//! Its replica set is its Raft membership. The map is a published copy of both. Of two copies of a
+//! range, the one with the higher (epoch, membership log position) wins. Nothing is served, refused
+//! or deleted because of the map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -17,7 +20,7 @@ use crate::{
 pub enum History {
     /// Only the newest version of each key.
     Latest,
-    /// Versions newer than this much range time.
+    /// Versions newer than this age, by the range's replicated clock.
     Duration(Duration),
     /// The given number of latest revisions.
     Revisions(u64),
@@ -221,7 +224,7 @@ impl RangeDescriptor {
 /// Nodes, keyspaces and ranges as of one revision of the system range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
-    /// The cluster's id; zero before the cluster is founded.
+    /// The cluster's id; zero before the cluster is bootstrapped.
     pub cluster: ClusterId,
     /// The revision of range 0 that this copy reflects.
     pub revision: Revision,
@@ -239,35 +242,35 @@ pub struct ClusterMap {
     pub recoveries: u64,
     /// Ranges by keyspace and span start; maintained by [`ClusterMap::put_range`].
     by_start: BTreeMap<(KeyspaceId, u64), RangeId>,
-    names: Names,
+    names: NameIndex,
     /// Only of keyspaces that set one.
     request_limits: BTreeMap<KeyspaceId, RequestLimits>,
     /// Only of keyspaces that have one.
     owners: BTreeMap<KeyspaceId, String>,
 }
 
-/// The names of a map's keyspaces by id, collected when a keyspace is first looked up by its id.
+/// An index from keyspace id to name, built on the first lookup by id.
 ///
-/// The map may change afterwards, so they only say where to look. They are no part of its value:
-/// maps are equal with and without them, and a copy collects its own.
+/// The map may change afterwards, so the index is only a hint. It is not part of the map's value:
+/// equality ignores it, and a clone builds its own.
 #[derive(Debug, Default)]
-struct Names(OnceLock<BTreeMap<KeyspaceId, String>>);
+struct NameIndex(OnceLock<BTreeMap<KeyspaceId, String>>);
 
-impl Clone for Names {
+impl Clone for NameIndex {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl PartialEq for Names {
+impl PartialEq for NameIndex {
     fn eq(&self, _other: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Names {}
+impl Eq for NameIndex {}
 
-/// A lookup the map cannot answer.
+/// A failed lookup in the map.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapError {
     /// No keyspace has that name.
@@ -307,7 +310,7 @@ impl ClusterMap {
     }
 
     /// Returns the tenant to which the data of a keyspace belongs: its name, a colon, and a text
-    /// that tells it from other tenants of that name. The tenant may no longer exist.
+    /// that distinguishes it from other tenants of that name. The tenant may no longer exist.
     pub fn owner(&self, keyspace: KeyspaceId) -> Option<&str> {
         self.owners.get(&keyspace).map(String::as_str)
     }
@@ -410,7 +413,7 @@ impl ClusterMap {
     /// Returns the range of `keyspace` that holds `position`. Cost: two tree lookups.
     ///
     /// # Errors
-    /// [`MapError`]: refresh the map, then look again.
+    /// [`MapError`]: refresh the map, then retry.
     pub fn lookup(&self, keyspace: &str, position: u64) -> Result<&RangeDescriptor, MapError> {
         let space = self.keyspace(keyspace)?;
         self.by_start

@@ -1,7 +1,9 @@
-//! The margin of a range: how many of its voters, and which zones, can still fail.
+//! The *margin* of a range (one Raft group): how many of its voters, and which zones, can still
+//! fail before it loses its quorum.
 //!
 //! Placement, readiness, the status and the alerts all derive from it. A voter counts only while it
-//! syncs: one that is down, cut off, hung or corrupt acknowledges no write, whatever the reason.
+//! *syncs*, that is, while it persists and acknowledges writes. One that is down, partitioned, hung
+//! or corrupt does not.
 //!
 //! | voters by zone | spare voters | critical zones |
 //! |---|---|---|
@@ -38,8 +40,8 @@ impl<Zone: Ord + Clone> Margin<Zone> {
         Self { spare_voters, critical_zones: critical.map(|zone| zone[0].clone()).collect() }
     }
 
-    /// Returns the margin that a keyspace asks for: that of `replicas` voters which all sync, and
-    /// are spread as evenly as the nodes allow. `nodes` has the zone of each node.
+    /// Returns the target margin of a keyspace: that of `replicas` voters which all sync, and are
+    /// spread as evenly as the nodes allow. `nodes` has the zone of each node.
     pub fn wanted(replicas: usize, nodes: impl IntoIterator<Item = Zone>) -> Self {
         let mut counts = BTreeMap::new();
         let mut ranked = Vec::new();

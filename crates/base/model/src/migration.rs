@@ -1,4 +1,7 @@
-//! The facts about a migration from etcd on which the server and `holdfast etcd` must agree.
+//! The formats that the server and the tool `holdfast etcd` share for a migration from etcd.
+//!
+//! The tool copies etcd's data into a keyspace, and stores its progress there as a *cursor*. The
+//! *cut-over* is the final step, which moves the clients from etcd to the copy.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -13,8 +16,9 @@ const POSITION_OFFSET: usize = 35;
 /// A cut-over whose copy is complete, and about to be resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Switch {
-    /// The range time until which the copy confirms lease renewals, in milliseconds. It is 0 while
-    /// the cut-over can roll back, because etcd would not honor them.
+    /// The time until which the copy confirms lease renewals, in milliseconds of the range's
+    /// replicated clock. It is 0 while the cut-over can roll back, because etcd would not honor
+    /// them.
     pub renews_until_ms: u64,
 }
 

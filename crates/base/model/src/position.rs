@@ -1,4 +1,4 @@
-//! The position of a key on the ring.
+//! The *position* of a key: its hash, which determines the range (shard) that stores it.
 //!
 //! `position(key) = xxh3_64(hashed part)`, seed 0. The hashed part is the text between the first
 //! `{` and the next `}` if both exist and it is not empty, else the whole key: Redis Cluster's

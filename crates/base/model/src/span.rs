@@ -1,4 +1,5 @@
-//! A half-open arc of the ring.
+//! A *span*: the interval of key hashes that a range (one shard) owns. The hashes are called
+//! *positions*, and together form the *ring*.
 
 use std::fmt;
 
