@@ -1,16 +1,21 @@
-//! Moves that even out the loads of the nodes.
+//! Plans the replica moves that balance the load of the nodes.
 //!
-//! A move needs a giver well above its share and a taker well below: by the replicas of one
-//! keyspace, or by the number, bytes or requests of all. Whatever its reason, it must also lower
-//! the one common measure of [`Loads::change`]. The first keeps a calm cluster calm. The second
-//! means that no sequence of moves returns to an earlier placement, so the rules cannot fight.
+//! A node's *share* is the load that it should have by its weight. Load is measured in replicas of
+//! one keyspace, and in the number, bytes and requests of all replicas. A move from a *donor* node
+//! to a *recipient* must meet two conditions:
 //!
-//! The load of a node whose weight was changed has to follow, so it is compared with that of each
-//! other node. The first condition is weaker then. Nothing moves for [`WEIGHTS_PAUSE`] after the
-//! change, since those of other nodes may follow, and the last one may make all loads right again.
+//! 1. By one of these measures, the donor is well above its share and the recipient well below.
+//!    This keeps a balanced cluster from moving replicas.
+//! 2. The move lowers the combined imbalance of [`Loads::change`]. No sequence of moves can
+//!    therefore return to an earlier placement, so the measures cannot undo each other's moves.
 //!
-//! Ranges split until a node's share has several of them, so that loads can be more even. Such
-//! halves move on a smaller difference than other ranges do.
+//! The first condition is weaker in two cases. A node whose weight was changed is compared with
+//! each other node, so that its load follows the weight. Nothing moves for [`WEIGHTS_PAUSE`] after
+//! such a change, because the weights of other nodes may change too, and the last change may make
+//! all loads right again.
+//!
+//! Also, ranges (shards) split until a node's share consists of several, so that loads can be more
+//! even. The halves of a split move on a smaller difference than other ranges do.
 //!
 //! [`WEIGHTS_PAUSE`]: crate::WEIGHTS_PAUSE
 
@@ -22,69 +27,76 @@ use crate::loads::{Load, Loads, SNAPSHOTS_MAX, sum};
 use crate::plan::Planner;
 use crate::{Cause, Range, Reason};
 
-/// A node above this part of its share, and one more replica of the usual size, gives to one below
-/// [`LOW`]. The ring, which placed the ranges of older clusters, loads no node as much.
+/// A node above this multiple of its share, plus one average replica, donates to a node below
+/// [`LOW`]. The hash ring, which placed the ranges of older clusters, loads no node that much.
 const HIGH: f64 = 1.25;
 const LOW: f64 = 0.95;
 
-/// A node below this part of its share takes from any above its own. In a large cluster no node is
-/// far above it because one node is empty.
+/// A node below this fraction of its share receives from any node above its own. In a large
+/// cluster, one empty node does not put any other far above its share.
 const VERY_LOW: f64 = 0.85;
 
-/// The same for founders, which must also lack [`SHORTAGE_MIN`] replicas of the usual size: the
-/// ring leaves some of them with less than others.
+/// The same for the nodes that bootstrapped the cluster, which must also lack [`SHORTAGE_MIN`]
+/// average replicas. The hash ring leaves some of them with less than others.
 const VERY_LOW_FOUNDER: f64 = 0.5;
 const SHORTAGE_MIN: f64 = 2.0;
 
-/// If the weight of one of two nodes was changed, they are uneven as soon as one is this many times
-/// fuller than the other, each measured against its share. The shares alone are not enough: if the
-/// weight of one node is halved in a large cluster, no other is far below its own.
+/// If the weight of one of two nodes was changed, they are imbalanced as soon as one is this many
+/// times fuller than the other, each relative to its share. The other thresholds are not enough: if
+/// the weight of one node is halved in a large cluster, no other is far below its share.
 ///
-/// One replica of the usual size does not count. Otherwise replicas would go back and forth while
-/// large ranges grow and shrink, and so would the odd one of three equal replicas on two nodes.
-const APART: f64 = 1.25;
+/// One average replica is ignored. Otherwise replicas would move back and forth while large ranges
+/// grow and shrink, and so would the odd one of three equal replicas on two nodes.
+const IMBALANCE_MIN: f64 = 1.25;
 
-/// The halves of splits also go from a node above the first part of its share to one below the
-/// second, for each of these pairs. They are a quarter of a share apart, which is the size of the
-/// largest half that does not split again: such a half does not go back and forth.
-const HALVES_APART: [(f64, f64); 2] = [(1.2, 0.95), (1.05, 0.8)];
+/// For each of these pairs, the half of a split also moves from a node above the first multiple of
+/// its share to one below the second. The two differ by a quarter of a share. That is the size of
+/// the largest half that does not split again, so such a half does not move back.
+const HALVES_THRESHOLDS: [(f64, f64); 2] = [(1.2, 0.95), (1.05, 0.8)];
 
-/// A replica moves because of requests only if its node is this many times busier than the taker
-/// will be with it. Otherwise the move would copy a range just to shift the problem.
+/// A replica moves because of requests only if the donor is this many times busier than the
+/// recipient will be. Otherwise the move would copy a range just to shift the problem.
 const RELIEF_MIN: f64 = 1.33;
 
-/// The least part of the possible relief that such a move must bring. Otherwise a node with one
-/// very busy range would give away all others that get any requests.
-const NOTICEABLE: f64 = 0.1;
+/// The minimum fraction of the possible relief that such a move must bring. Otherwise a node with
+/// one very busy range would donate all other ranges that get any requests.
+const RELIEF_FRACTION_MIN: f64 = 0.1;
 
-/// The least improvement worth a move. It bounds the number of moves.
+/// The minimum improvement that is worth a move. It bounds the number of moves.
 const GAIN_MIN: f64 = 1e-9;
 
 /// A replica that may move.
-type Held<'a> = (RangeId, &'a Range, ReplicaId);
+type MovableReplica<'a> = (RangeId, &'a Range, ReplicaId);
 
 /// All replicas that may move.
 #[derive(Default)]
 struct Movable<'a> {
-    by_node: BTreeMap<NodeId, Vec<Held<'a>>>,
-    /// Replicas of a node that can go to a zone without harm to their range. They are looked
-    /// up once, since a zone has many nodes, and each of them is asked again after each move.
-    to_zone: BTreeMap<(NodeId, usize), Vec<Held<'a>>>,
+    by_node: BTreeMap<NodeId, Vec<MovableReplica<'a>>>,
+    /// A cache of the replicas of a node that can move to a zone without harm to their range. A
+    /// zone has many nodes, and each of them is considered again after each move.
+    to_zone: BTreeMap<(NodeId, usize), Vec<MovableReplica<'a>>>,
     /// Whether any of them belongs to a half of a split.
     has_halves: bool,
 }
 
 impl<'a> Movable<'a> {
-    /// Returns the replicas of `giver` that can go to the zone of `taker`.
-    fn for_zone_of(&mut self, planner: &Planner<'_>, giver: &Load, taker: &Load) -> &[Held<'a>] {
-        let held = self.by_node.get(&giver.id).into_iter().flatten();
-        self.to_zone.entry((giver.id, taker.zone)).or_insert_with(|| {
-            let keeps = |held: &&Held<'a>| planner.may_replace(held.0, held.1, held.2, taker.id);
+    /// Returns the replicas of `donor` that can go to the zone of `recipient`.
+    fn for_zone_of(
+        &mut self,
+        planner: &Planner<'_>,
+        donor: &Load,
+        recipient: &Load,
+    ) -> &[MovableReplica<'a>] {
+        let held = self.by_node.get(&donor.id).into_iter().flatten();
+        self.to_zone.entry((donor.id, recipient.zone)).or_insert_with(|| {
+            let keeps = |held: &&MovableReplica<'a>| {
+                planner.may_replace(held.0, held.1, held.2, recipient.id)
+            };
             held.filter(keeps).copied().collect()
         })
     }
 
-    /// Notes that a range moves already.
+    /// Removes a range that now has a planned move.
     fn remove(&mut self, id: RangeId) {
         let lists = self.by_node.values_mut().chain(self.to_zone.values_mut());
         lists.for_each(|held| held.retain(|(other, ..)| *other != id));
@@ -92,14 +104,16 @@ impl<'a> Movable<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans moves between nodes until none helps or all slots are taken. `calm` are the ranges
-    /// that need nothing else. While the size of any range is unknown, nothing moves: a node would
-    /// seem to have too little, and would give back later what it got. Ranges that may never have a
-    /// leader again, since voters are lost or damaged, are not waited for.
+    /// Plans moves between nodes until none helps or all snapshot slots are in use. `stable` are
+    /// the ranges that need no other move.
     ///
-    /// While the weights of more nodes may change, the range that would move first gets the reason
-    /// to wait.
-    pub fn balance(&mut self, calm: &[RangeId]) {
+    /// Nothing moves while the size of any range is unknown: a node would seem underloaded, and
+    /// would later have to return what it received. The exception is a range that may never have a
+    /// leader again, because its voters are lost or damaged.
+    ///
+    /// While the weights of more nodes may change, the range that would move first is reported as
+    /// waiting.
+    pub fn balance(&mut self, stable: &[RangeId]) {
         let view = self.view;
         let may_be_led = |range: &Range| range.retired.is_empty() && view.has_majority(range);
         let is_awaited = |range: &Range| range.bytes.is_none() && may_be_led(range);
@@ -107,7 +121,7 @@ impl Planner<'_> {
             return;
         }
         let mut movable = Movable::default();
-        for (id, range) in calm.iter().filter_map(|id| view.ranges.get_key_value(id)) {
+        for (id, range) in stable.iter().filter_map(|id| view.ranges.get_key_value(id)) {
             movable.has_halves |= range.has_split;
             for replica in range.voters() {
                 if let Some(node) = range.copy.members.get(replica) {
@@ -117,14 +131,14 @@ impl Planner<'_> {
         }
         // Keyspaces come first, since spreading them usually evens out the totals too.
         let mut keyspaces: Vec<KeyspaceId> = self.loads.keyspaces.keys().copied().collect();
-        // Each move takes a slot of its taker.
+        // Each move uses a snapshot slot of its recipient.
         for _ in 0..self.loads.nodes.len() * SNAPSHOTS_MAX {
             let nodes = emptiest_first(&self.loads);
             let next = next_spreading(self, &nodes, &mut keyspaces, &mut movable)
                 .or_else(|| next_move(self, &nodes, &mut movable));
             let Some(((id, range, replica), to)) = next else { return };
             if let Some(left) = view.weights_pause() {
-                self.put_off(id, Reason::WeightsMayChange(left));
+                self.defer(id, Reason::WeightsMayChange(left));
                 return;
             }
             assert!(self.may_replace(id, range, replica, to), "balancing harms {id}");
@@ -134,15 +148,15 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the nodes that take replicas and are not successors, ordered by the measure in which
-/// each is fullest.
+/// Returns the nodes that accept replicas, ordered by the measure in which each is fullest. Leaves
+/// out those that are still replacing another node at the same address.
 fn emptiest_first(loads: &Loads) -> Vec<&Load> {
     let fullness = |load: &Load| {
         let ratios = loads.held_and_share(load).map(|(held, share)| held / share);
         ratios.into_iter().fold(0.0, f64::max)
     };
-    let takers = loads.nodes.iter().filter(|load| load.takes_replicas && load.is_settled());
-    let mut nodes: Vec<(f64, &Load)> = takers.map(|load| (fullness(load), load)).collect();
+    let recipients = loads.nodes.iter().filter(|load| load.takes_replicas && load.is_settled());
+    let mut nodes: Vec<(f64, &Load)> = recipients.map(|load| (fullness(load), load)).collect();
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
     nodes.into_iter().map(|(_, load)| load).collect()
 }
@@ -154,15 +168,15 @@ fn next_spreading<'a>(
     nodes: &[&Load],
     keyspaces: &mut Vec<KeyspaceId>,
     movable: &mut Movable<'a>,
-) -> Option<(Held<'a>, NodeId)> {
+) -> Option<(MovableReplica<'a>, NodeId)> {
     let loads = &planner.loads;
     while let Some(&id) = keyspaces.last() {
         let spread = &loads.keyspaces[&id];
         let belongs = |range: &Range| range.keyspace == Some(id) && !range.is_pinned;
-        for (giver, taker) in spread.uneven_pairs(nodes) {
-            let ranges = movable.for_zone_of(planner, giver, taker);
-            if let Some(found) = best(loads, ranges, giver, taker, &belongs) {
-                return Some((found, taker.id));
+        for (donor, recipient) in spread.uneven_pairs(nodes) {
+            let ranges = movable.for_zone_of(planner, donor, recipient);
+            if let Some(found) = best(loads, ranges, donor, recipient, &belongs) {
+                return Some((found, recipient.id));
             }
         }
         keyspaces.pop();
@@ -175,97 +189,110 @@ fn next_move<'a>(
     planner: &Planner<'_>,
     nodes: &[&Load],
     movable: &mut Movable<'a>,
-) -> Option<(Held<'a>, NodeId)> {
+) -> Option<(MovableReplica<'a>, NodeId)> {
     let loads = &planner.loads;
-    for taker in nodes.iter().filter(|load| load.is_ready()) {
-        for giver in nodes.iter().rev() {
-            let uneven = uneven(loads, giver, taker);
-            let for_halves = match movable.has_halves {
-                true => uneven_for_halves(loads, giver, taker, uneven),
-                false => uneven,
+    for recipient in nodes.iter().filter(|load| load.is_ready()) {
+        for donor in nodes.iter().rev() {
+            let uneven = uneven(loads, donor, recipient);
+            let for_halves = if movable.has_halves {
+                uneven_for_halves(loads, donor, recipient, uneven)
+            } else {
+                uneven
             };
-            let rate_max = rate_to_shed(loads, giver, taker);
+            let rate_max = rate_to_shed(loads, donor, recipient);
             if for_halves == [false; 2] && rate_max.is_none() {
                 continue;
             }
-            let ranges = movable.for_zone_of(planner, giver, taker);
+            let ranges = movable.for_zone_of(planner, donor, recipient);
             let helps = |range: &Range| {
                 let [by_number, by_bytes] = if range.has_split { for_halves } else { uneven };
                 let by_rate = rate_max.is_some_and(|max| is_worth_shedding(range, max));
                 let changes =
-                    sum(loads.changes(giver, range, -1.0), loads.changes(taker, range, 1.0));
+                    sum(loads.changes(donor, range, -1.0), loads.changes(recipient, range, 1.0));
                 (by_number && changes[0] < 0.0) || (by_bytes && changes[1] < 0.0) || by_rate
             };
-            if let Some(found) = best(loads, ranges, giver, taker, &helps) {
-                return Some((found, taker.id));
+            if let Some(found) = best(loads, ranges, donor, recipient, &helps) {
+                return Some((found, recipient.id));
             }
         }
     }
     None
 }
 
-/// Returns the most requests per second that may go from a giver to a taker in one move, if the two
-/// are far enough apart.
-fn rate_to_shed(loads: &Loads, giver: &Load, taker: &Load) -> Option<f64> {
-    let [.., (given, its_share)] = loads.held_and_share(giver);
-    let [.., (taken, own_share)] = loads.held_and_share(taker);
-    let is_uneven = given > HIGH * its_share && taken < LOW * own_share;
-    is_uneven.then(|| given / its_share / RELIEF_MIN * own_share - taken)
+/// Returns the maximum request rate that one move may shift from a donor to a recipient, if the two
+/// are imbalanced enough.
+fn rate_to_shed(loads: &Loads, donor: &Load, recipient: &Load) -> Option<f64> {
+    let [.., (donor_load, donor_share)] = loads.held_and_share(donor);
+    let [.., (recipient_load, recipient_share)] = loads.held_and_share(recipient);
+    let is_uneven = donor_load > HIGH * donor_share && recipient_load < LOW * recipient_share;
+    is_uneven.then(|| donor_load / donor_share / RELIEF_MIN * recipient_share - recipient_load)
 }
 
 /// Whether `range` has at most `rate_max` requests per second, and a noticeable part of that.
 fn is_worth_shedding(range: &Range, rate_max: f64) -> bool {
     let rate = f64::from(range.rate);
-    !range.is_pinned && rate <= rate_max && rate > NOTICEABLE * rate_max
+    !range.is_pinned && rate <= rate_max && rate > RELIEF_FRACTION_MIN * rate_max
 }
 
-/// Returns for number and bytes whether a giver and a taker are far enough apart.
-fn uneven(loads: &Loads, giver: &Load, taker: &Load) -> [bool; 2] {
-    let has_joined = taker.has_joined;
-    let high = HIGH * giver.zone_burden;
-    let are_compared = giver.weight_was_changed || taker.weight_was_changed;
-    let giver = loads.held_and_share(giver);
-    let taker = loads.held_and_share(taker);
+/// Returns whether a donor and a recipient are imbalanced enough, by number and by bytes.
+fn uneven(loads: &Loads, donor: &Load, recipient: &Load) -> [bool; 2] {
+    let has_joined = recipient.has_joined;
+    let high = HIGH * donor.zone_burden;
+    let are_compared = donor.weight_was_changed || recipient.weight_was_changed;
+    let donor = loads.held_and_share(donor);
+    let recipient = loads.held_and_share(recipient);
     [0, 1].map(|measure| {
-        let [(given, its_share), (taken, own_share)] = [giver[measure], taker[measure]];
-        let usual = loads.usual_replica[measure];
-        let is_high = given > high * its_share + usual;
-        let is_short = own_share - taken >= SHORTAGE_MIN * usual;
-        let is_very_low = match has_joined {
-            true => taken < VERY_LOW * own_share,
-            false => taken < VERY_LOW_FOUNDER * own_share && is_short,
+        let [(donor_load, donor_share), (recipient_load, recipient_share)] =
+            [donor[measure], recipient[measure]];
+        let average = loads.average_replica[measure];
+        let is_high = donor_load > high * donor_share + average;
+        let is_short = recipient_share - recipient_load >= SHORTAGE_MIN * average;
+        let is_very_low = if has_joined {
+            recipient_load < VERY_LOW * recipient_share
+        } else {
+            recipient_load < VERY_LOW_FOUNDER * recipient_share && is_short
         };
-        let is_apart = are_compared && (given - usual) * own_share > APART * taken * its_share;
-        (is_high && taken < LOW * own_share) || (given > its_share && (is_very_low || is_apart))
+        let is_apart = are_compared
+            && (donor_load - average) * recipient_share
+                > IMBALANCE_MIN * recipient_load * donor_share;
+        (is_high && recipient_load < LOW * recipient_share)
+            || (donor_load > donor_share && (is_very_low || is_apart))
     })
 }
 
 /// Returns the same for the halves of splits, given whether they are `uneven` for all ranges.
-fn uneven_for_halves(loads: &Loads, giver: &Load, taker: &Load, uneven: [bool; 2]) -> [bool; 2] {
-    let (giver, taker) = (loads.held_and_share(giver), loads.held_and_share(taker));
+fn uneven_for_halves(
+    loads: &Loads,
+    donor: &Load,
+    recipient: &Load,
+    uneven: [bool; 2],
+) -> [bool; 2] {
+    let (donor, recipient) = (loads.held_and_share(donor), loads.held_and_share(recipient));
     [0, 1].map(|measure| {
-        let [(given, its_share), (taken, own_share)] = [giver[measure], taker[measure]];
-        let is_apart =
-            |(high, low): (f64, f64)| given > high * its_share && taken < low * own_share;
-        uneven[measure] || HALVES_APART.into_iter().any(is_apart)
+        let [(donor_load, donor_share), (recipient_load, recipient_share)] =
+            [donor[measure], recipient[measure]];
+        let is_apart = |(high, low): (f64, f64)| {
+            donor_load > high * donor_share && recipient_load < low * recipient_share
+        };
+        uneven[measure] || HALVES_THRESHOLDS.into_iter().any(is_apart)
     })
 }
 
-/// Returns the one of `giver`'s replicas `ranges` that helps most on `taker`, if any does. It must
-/// lower the common measure, and be one that `helps` with what is uneven.
+/// Returns the one of `donor`'s replicas `ranges` whose move to `recipient` lowers the combined
+/// imbalance most, if any does. It must also be one that `helps` with the uneven measure.
 fn best<'a>(
     loads: &Loads,
-    ranges: &[Held<'a>],
-    giver: &Load,
-    taker: &Load,
+    ranges: &[MovableReplica<'a>],
+    donor: &Load,
+    recipient: &Load,
     helps: &dyn Fn(&Range) -> bool,
-) -> Option<Held<'a>> {
-    let change = |range| loads.change(giver, range, -1.0) + loads.change(taker, range, 1.0);
-    let may_move = |(_, range, _): &&Held<'a>| {
+) -> Option<MovableReplica<'a>> {
+    let change = |range| loads.change(donor, range, -1.0) + loads.change(recipient, range, 1.0);
+    let may_move = |(_, range, _): &&MovableReplica<'a>| {
         let source = range.leader.and_then(|leader| loads.get(leader));
         source.is_none_or(|source| source.outgoing < SNAPSHOTS_MAX)
-            && taker.has_room(range)
-            && !range.occupies(taker.id)
+            && recipient.has_disk_space(range)
+            && !range.occupies(recipient.id)
     };
     let with_change = ranges.iter().filter(|held| helps(held.1)).map(|held| (change(held.1), held));
     let helpful = with_change.filter(|(change, held)| *change < -GAIN_MIN && may_move(held));

@@ -1,12 +1,16 @@
-//! The choice of a node for one more replica of a range: zones first, then load.
+//! Chooses the node for a new replica of a range (one shard).
+//!
+//! Failure zones come first: only nodes in the zones with the fewest replicas of the range are
+//! candidates. Among those, the node whose load suffers least is chosen.
 
 use holdfast_model::{NodeId, RangeId};
 
 use crate::loads::{Load, Loads};
 use crate::{Range, Reason};
 
-/// Returns the nodes that could take one more replica of `range` sooner or later, if the others are
-/// on `staying`. Of those that `may_take` it, it returns the ones in the least crowded zones.
+/// Returns the nodes that could accept a new replica of `range` sooner or later, if its other
+/// replicas are on `staying`. Of those that `may_take` it, returns the ones in the zones with the
+/// fewest replicas.
 ///
 /// # Errors
 /// The reason why there is none, and why waiting does not help, or [`Reason::CleaningUp`].
@@ -16,13 +20,13 @@ pub(crate) fn candidates<'a>(
     staying: &[NodeId],
     may_take: fn(&Load) -> bool,
 ) -> Result<Vec<&'a Load>, Reason> {
-    let takers = loads.nodes.iter().filter(|load| load.takes_replicas && may_take(load));
+    let recipients = loads.nodes.iter().filter(|load| load.takes_replicas && may_take(load));
     let is_free = |load: &&Load| !staying.contains(&load.id) && !range.occupies(load.id);
-    let mut found: Vec<&Load> = takers.filter(is_free).collect();
+    let mut found: Vec<&Load> = recipients.filter(is_free).collect();
     if found.is_empty() {
         return Err(shortage(loads, range, staying));
     }
-    found.retain(|load| load.has_room(range));
+    found.retain(|load| load.has_disk_space(range));
     if found.is_empty() {
         return Err(Reason::NoRoomAnywhere);
     }
@@ -36,13 +40,13 @@ pub(crate) fn any_node(_: &Load) -> bool {
 
 /// Returns why no node is free for one more replica of `range`.
 fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
-    let takers = || loads.nodes.iter().filter(|load| load.takes_replicas);
-    let mut others = takers().filter(|load| !staying.contains(&load.id)).peekable();
+    let recipients = || loads.nodes.iter().filter(|load| load.takes_replicas);
+    let mut others = recipients().filter(|load| !staying.contains(&load.id)).peekable();
     if others.peek().is_none() {
         let replicas = range.replicas_wanted.max(staying.len() + 1);
-        return Reason::TooFewNodes { replicas, nodes: takers().count() };
+        return Reason::TooFewNodes { replicas, nodes: recipients().count() };
     }
-    // A node without a member still has to destroy a replica.
+    // A node that has no member of the range still has to destroy an old replica of it.
     let has_member = |load: &Load| range.copy.members.values().any(|node| *node == load.id);
     if others.all(has_member) { Reason::NoOtherNode } else { Reason::CleaningUp }
 }
@@ -50,8 +54,8 @@ fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
 /// Returns the node that takes one more replica of `range` now, if the others are on `staying`.
 ///
 /// # Errors
-/// As [`candidates`]; [`Reason::Queued`] if a better node than those that are ready will be soon,
-/// [`Reason::TargetIsSilent`] if it only has to answer.
+/// As [`candidates`]. [`Reason::Queued`] if the best candidates are busy, and
+/// [`Reason::TargetIsSilent`] if they are unreachable.
 pub(crate) fn choose(
     loads: &Loads,
     id: RangeId,
@@ -60,8 +64,8 @@ pub(crate) fn choose(
     may_take: fn(&Load) -> bool,
 ) -> Result<NodeId, Reason> {
     let candidates = candidates(loads, range, staying, may_take)?;
-    let is_any_answering = candidates.iter().any(|load| load.syncs);
-    let silent = candidates.first().filter(|_| !is_any_answering);
+    let is_any_reachable = candidates.iter().any(|load| load.syncs);
+    let silent = candidates.first().filter(|_| !is_any_reachable);
     let obstacle = silent.map_or(Reason::Queued, |load| Reason::TargetIsSilent(load.id));
     let ready = candidates.into_iter().filter(|load| load.is_ready());
     least_loaded(loads, id, range, ready).ok_or(obstacle)
@@ -69,8 +73,8 @@ pub(crate) fn choose(
 
 /// Returns the node whose load suffers least from a replica of `range`.
 ///
-/// Of equal nodes, each range prefers others. So the ranges of a node have their other replicas all
-/// over the cluster, and many nodes help to replace it.
+/// Ties are broken differently for each range. The ranges of a node thus have their other replicas
+/// all over the cluster, and many nodes help to replace it.
 pub(crate) fn least_loaded<'a>(
     loads: &Loads,
     id: RangeId,

@@ -1,26 +1,31 @@
-//! The evidence on which a node destroys one of its replicas, and the ids it never takes again.
+//! Decides when a node may destroy one of its replicas, and when it must refuse to create one.
 //!
-//! A node reads linearizably each record with evidence that names it, also for replicas it does not
-//! have. It stores the id as the highest removed one of the range, destroys the replica, and then
-//! deletes the record. A request to create the replica may arrive later than all that.
+//! Each replica has a record in the cluster's metadata. When a replica has left its range (shard),
+//! the leader adds *evidence* to that record: the *position* (log index) of a Raft membership
+//! without it.
+//!
+//! A node reads each record with evidence that names it, linearizably, even for replicas that it
+//! does not have. It stores the ID as the highest removed one of the range, destroys the replica,
+//! and then deletes the record. The stored ID lets it refuse a delayed request to create that
+//! replica, which may arrive after all this.
 
 use std::fmt;
 
 use holdfast_model::{NodeId, ReplicaId};
 
-use crate::rule::{Rule, holds};
+use crate::rule::{Rule, is_enforced};
 use crate::{Membership, ReplicaRecord};
 
-/// The answer to whether a replica may be destroyed.
+/// Whether a replica may be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing speaks against the replica.
+    /// There is no evidence against the replica on this node.
     Keep,
     /// Store the id as the highest removed one, destroy the replica if it is here, then delete the
     /// record.
     Destroy,
     /// There is evidence against a member of a newer membership: keep the replica, and raise an
-    /// alarm. No correct program gets here.
+    /// alarm. Only a bug causes this.
     Alarm,
 }
 
@@ -71,7 +76,7 @@ pub fn may_create(
     present: Option<ReplicaId>,
     removed: Option<ReplicaId>,
 ) -> Result<(), Refusal> {
-    if removed.is_some_and(|removed| replica <= removed) && holds(Rule::NotedIds) {
+    if removed.is_some_and(|removed| replica <= removed) && is_enforced(Rule::NotedIds) {
         return Err(Refusal::Removed);
     }
     match present {

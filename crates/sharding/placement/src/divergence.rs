@@ -1,8 +1,10 @@
-//! The verdict on replicas of a range whose contents were compared after one entry of its log.
+//! Decides what to do when the replicas of a range (one shard) have different data at the same log
+//! index.
 //!
-//! Two replicas that agree prove little if one of them is a copy of the other: then the third may
-//! be the good one. So a replica is replaced only if those that agree are known to have kept their
-//! data to themselves since all of them agreed. Everything else is left to people.
+//! If a and b agree and c differs, c is usually wrong, and is replaced. But if b was copied from a,
+//! their agreement proves little, and c may be the correct one. So a replica is replaced only if
+//! none of the agreeing replicas can have been copied since all members last agreed. Every other
+//! case is left to an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,11 +14,11 @@ use holdfast_model::ReplicaId;
 /// The content of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content {
-    /// Digests of its parts.
+    /// The digests of the parts of its state.
     pub digests: Vec<u64>,
-    /// The version of the program that computed them.
+    /// The version of the binary that computed them.
     pub version: String,
-    /// A number that is another one as soon as the data may be a copy of another replica's.
+    /// A number that changes whenever the data may have been copied from another replica.
     pub lineage: u64,
 }
 
@@ -25,13 +27,13 @@ pub struct Content {
 pub struct Comparison<'a> {
     /// All members.
     pub members: &'a BTreeSet<ReplicaId>,
-    /// The contents of those that answered.
+    /// The contents of those that responded.
     pub contents: &'a BTreeMap<ReplicaId, Content>,
     /// The lineages when all members were last seen to agree; empty if that is not known.
     pub agreed: &'a BTreeMap<ReplicaId, u64>,
     /// Whether the range gets or loses replicas.
     pub is_moving: bool,
-    /// Whether no replica may be replaced for now without a command.
+    /// Whether automatic replacement is paused, because a replica was replaced recently.
     pub is_spent: bool,
 }
 
@@ -40,13 +42,13 @@ pub struct Comparison<'a> {
 pub enum Judgement {
     /// All members have the same content.
     Equal,
-    /// The members that answered have the same content, but not all answered.
+    /// The members that responded have the same content, but not all responded.
     Incomplete,
-    /// Programs of different versions computed different digests, which proves nothing.
+    /// Binaries of different versions computed different digests, which proves nothing.
     Incomparable,
     /// Some replicas differ.
     Different {
-        /// The replicas that differ from most members; all that answered if no majority agrees.
+        /// The replicas that differ from most members; all that responded if no majority agrees.
         replicas: BTreeSet<ReplicaId>,
         /// One of the replicas that agree; `None` if no majority does.
         model: Option<ReplicaId>,
@@ -60,9 +62,9 @@ pub enum Judgement {
 pub enum Doubt {
     /// Most replicas do not agree with each other.
     NoMajority,
-    /// Not all members answered.
+    /// Not all members responded.
     Silence,
-    /// Their programs have different versions.
+    /// Their binaries have different versions.
     Versions,
     /// The replicas that agree may be copies of each other.
     Copies,
@@ -119,7 +121,7 @@ pub fn judge(comparison: &Comparison<'_>) -> Judgement {
     Judgement::Different { replicas, model, remedy }
 }
 
-/// Returns the reason to touch nothing, if there is one.
+/// Returns the reason to replace no replica, if there is one.
 fn doubt(
     comparison: &Comparison<'_>,
     agreeing: &BTreeSet<ReplicaId>,

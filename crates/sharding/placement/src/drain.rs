@@ -1,4 +1,9 @@
-//! The nodes that can leave: a drain that could never end is refused at once.
+//! Checks whether a node can leave the cluster.
+//!
+//! To *drain* a node is to move all its replicas to other nodes. A drain that could never finish is
+//! refused at once, so the check plans a new node for each of its replicas. A move must not lower
+//! the *margin* of a range (shard): the voters and zones that it can lose without losing its
+//! quorum.
 
 use std::fmt;
 
@@ -47,8 +52,8 @@ impl fmt::Display for CannotLeave {
     }
 }
 
-/// Checks whether every range of `node` has another place to go, with disk space and without
-/// losing margin. Nodes that are leaving already are none.
+/// Checks whether every replica of `node` can move to a node with disk space, without lowering its
+/// range's margin. Nodes that are already leaving are no targets.
 ///
 /// # Errors
 /// [`CannotLeave`], with what has to change before the node can be drained.
@@ -71,7 +76,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
         if surplus(range.voters().len(), after.voters_wanted(*id, range)) > 0 {
             continue;
         }
-        if let Err(reason) = find_place(&mut planner, *id, range, *replica) {
+        if let Err(reason) = find_target(&mut planner, *id, range, *replica) {
             return Err(match explained(&after, range, reason) {
                 Reason::NodeIsJoining(node) => CannotLeave::Joining(node),
                 reason => CannotLeave::Range { range: *id, reason },
@@ -82,25 +87,26 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
 }
 
 /// Finds another node for a voter of `range`, and counts the range there.
-fn find_place(
+fn find_target(
     planner: &mut Planner<'_>,
     id: RangeId,
     range: &Range,
     replica: ReplicaId,
 ) -> Result<(), Reason> {
-    // Which nodes will be free after a move is not known yet, only how many it takes.
-    let takers = planner.loads.nodes.iter().filter(|load| load.takes_replicas).count();
-    if range.records.planned_move.is_some() && range.voters().len() <= takers {
+    // It is not known yet which nodes will be free after the planned move, only how many are
+    // needed.
+    let recipients = planner.loads.nodes.iter().filter(|load| load.takes_replicas).count();
+    if range.records.planned_move.is_some() && range.voters().len() <= recipients {
         return Ok(());
     }
     let staying = range.nodes_without(&[replica]);
-    let place = |may_take: fn(&Load) -> bool| -> Result<NodeId, Reason> {
+    let target = |may_take: fn(&Load) -> bool| -> Result<NodeId, Reason> {
         let found = candidates(&planner.loads, range, &staying, may_take)?.into_iter();
         let found = found.filter(|load| planner.keeps_margin(id, range, &[replica], &[load.id]));
         least_loaded(&planner.loads, id, range, found)
             .ok_or_else(|| planner.margin_obstacle(range, &staying))
     };
-    match place(Load::is_settled).or_else(|_| place(any_node)) {
+    match target(Load::is_settled).or_else(|_| target(any_node)) {
         Ok(to) => planner.loads.add(to, range),
         Err(Reason::CleaningUp) => {}
         Err(reason) => return Err(reason),
@@ -108,8 +114,9 @@ fn find_place(
     Ok(())
 }
 
-/// Whether `node`, which is being drained, can be removed for good: no active record and no
-/// published copy names it. A copy alone would not do, since it may lack a replica that votes.
+/// Whether `node`, which is being drained, can be removed permanently: no active replica record and
+/// no published membership lists it. The memberships alone would not do, since a published copy may
+/// lack a replica that votes.
 pub fn can_remove(view: &ClusterView, node: NodeId) -> bool {
     let is_draining = view.nodes.get(&node).is_some_and(|node| node.state == NodeState::Draining);
     let holds_something = view.ranges.values().any(|range| {

@@ -1,28 +1,42 @@
-//! Decisions about replicas that come, move and go: functions from records, observations and the
-//! time to the next step.
+//! The placement policy: pure functions that decide where the replicas of each range (shard) live,
+//! and which step a move, a split or a recovery takes next.
 //!
-//! The leader of range 0, the *planner*, plans moves; the leader of a range takes the steps; a node
-//! destroys only its own replicas. The progress of a move is not stored: the next step follows from
-//! the records and from the range's committed membership, so any leader can go on after any crash.
-//! The *position* of a membership is the index of its log entry. Positions are ordered, and that is
-//! what keeps an old leader with an old copy of range 0 from doing harm.
+//! * *Range 0* is the system range, which stores the cluster's metadata. Its leader is the
+//!   *planner*.
+//! * A *move* adds and removes replicas of one range. The planner writes it to range 0, and the
+//!   range's own leader executes it.
+//! * A *membership* is the Raft log entry that lists a range's voters and learners. Its *position*
+//!   is its log index, and serves as a version number.
+//! * *Evidence* against a replica is a position at which it is no longer a member. A node destroys
+//!   a replica only on such evidence.
+//! * The *margin* of a range is the number of voters, and the zones, that it can lose without
+//!   losing its quorum.
 //!
-//! Owns: the steps of a range's leader ([`step()`]), the moves that the planner plans
-//! ([`plan_moves()`]), the evidence for destroying a replica ([`destroy()`], [`may_create`]), the
-//! first nodes of new ranges ([`homes()`]), moves by hand ([`manual_move()`]), which nodes can
-//! leave ([`can_drain`], [`can_remove`]), the verdict on replicas whose contents differ
-//! ([`judge()`]), the steps after a lost majority ([`recovery`]), the ranges that split
-//! ([`split`]), the load that replicas and leaders follow ([`Traffic`]), and the reasons why
-//! something has to wait ([`Reason`]).
+//! For example, to move a replica from node c to node d, the planner writes a move that is planned
+//! on position 100. The leader creates a replica on d, adds it as a learner, and then swaps the
+//! voters, which ends at position 191. It records 191 as evidence against c's replica, and c
+//! destroys that replica.
+//!
+//! The progress of a move is not stored. The next step follows from the records and from the
+//! range's committed membership, so any leader can continue after a crash. A deposed leader, or one
+//! with an outdated copy of range 0, can do no harm, because every step requires a certain
+//! position.
+//!
+//! Owns: the steps of a range's leader ([`step()`]), the planning of moves ([`plan_moves()`]), the
+//! evidence for destroying a replica ([`destroy()`], [`may_create`]), the initial nodes of new
+//! ranges ([`homes()`]), manual moves ([`manual_move()`]), which nodes can leave ([`can_drain`],
+//! [`can_remove`]), the verdict on diverged replicas ([`judge()`]), the steps after a lost majority
+//! ([`recovery`]), the ranges that split ([`split`]), the request rates for balancing
+//! ([`Traffic`]), and the reasons why something has to wait ([`Reason`]).
 //! Must never know: async, files, sockets, openraft, protobuf; it reads no clock.
 //! Invariants:
-//! * A replica enters memberships once, on the position it was planned on; evidence against it is
-//!   a newer position that no longer has it.
-//! * One voter never becomes two on the way to three, and only a member of a uniform membership
-//!   proposes it.
-//! * No move lowers the margin of a range below the one that its keyspace asks for.
-//! * Each move for balance lowers one measure of all loads, so balance ends.
-//! * Each beginning of a plan is a plan: the caller may carry out as much as fits.
+//! * A replica joins the membership once, at the position that it was planned on. Evidence against
+//!   it is a newer position that does not have it.
+//! * One voter never becomes two on the way to three. Only a voter of the new set proposes the end
+//!   of a joint membership.
+//! * No move lowers the margin of a range below the one that its keyspace requires.
+//! * Each balancing move lowers one measure of imbalance, so balancing terminates.
+//! * Every prefix of a plan is valid: the caller may execute only its first decisions.
 
 mod balance;
 mod choice;

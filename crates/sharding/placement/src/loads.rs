@@ -1,4 +1,9 @@
-//! The load of every node, measured against its share, with everything that is under way.
+//! The load of every node relative to its fair *share*, as it will be after the moves in progress.
+//!
+//! Load has three measures: the number of replicas, their bytes, and their requests per second. A
+//! node's share follows from its weight and its failure zone. [`Loads::change`] combines the
+//! measures into one figure of imbalance, by which the planner compares possible moves of a range
+//! (shard).
 
 use std::array::from_fn;
 use std::collections::BTreeMap;
@@ -12,7 +17,7 @@ use crate::{ClusterView, Range};
 /// Snapshots that a node may receive at once, and that it may send.
 pub(crate) const SNAPSHOTS_MAX: usize = 2;
 
-/// The least bytes per node that are worth a look: below it, sizes do not matter.
+/// The bytes per node below which differences in size do not matter.
 const BYTES_MIN: f64 = (1u64 << 30) as f64;
 
 /// The same for the requests per second to the ranges of which a node has a replica.
@@ -22,7 +27,7 @@ const RATE_MIN: f64 = 2_000.0;
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub id: NodeId,
-    /// Its place in [`Loads::nodes`].
+    /// Its index in [`Loads::nodes`].
     pub index: usize,
     pub zone: usize,
     /// Whether it may hold more replicas, now or soon.
@@ -31,16 +36,18 @@ pub(crate) struct Load {
     pub stays: bool,
     /// Whether it responds and its logs advance.
     pub syncs: bool,
+    /// The member whose address it took over with an empty disk, until that member is removed.
     pub predecessor: Option<NodeId>,
     pub has_joined: bool,
     pub weight_was_changed: bool,
-    /// Part of all loads that it should carry; 0 if it takes no replicas.
+    /// The fraction of the total load that it should have; 0 if it accepts no replicas.
     pub share: f64,
     /// The multiple of its share that it has to hold because its zone is small; at least 1.
     pub zone_burden: f64,
     held: Amounts,
-    /// Room that is not spoken for.
-    pub room: u64,
+    /// Free disk space that no planned move has reserved, bytes.
+    pub free_bytes: u64,
+    /// The snapshots that it is receiving and sending.
     pub incoming: usize,
     pub outgoing: usize,
 }
@@ -49,12 +56,13 @@ pub(crate) struct Load {
 #[derive(Clone, Debug)]
 pub(crate) struct Loads {
     pub nodes: Vec<Load>,
-    /// The zones to spread over: those with a node that takes replicas. While some of these nodes
-    /// have a zone and others none, it is 1: each is about to get its own in a rolling restart.
+    /// The number of zones to spread over: those with a node that accepts replicas. While some of
+    /// these nodes have a zone and others none, it is 1, because each is about to get its own in a
+    /// rolling restart.
     pub zones: usize,
     total: Amounts,
     /// The number and bytes of the average replica, weighted by bytes. Empty ranges do not count.
-    pub usual_replica: [f64; 2],
+    pub average_replica: [f64; 2],
     /// The keyspaces that have several ranges.
     pub keyspaces: BTreeMap<KeyspaceId, Spread>,
 }
@@ -70,7 +78,7 @@ impl Loads {
         let takes = |node: &crate::Node| node.takes_replicas(view.dead_after);
         let weight = |node: &crate::Node| f64::from(node.weight_milli) * f64::from(takes(node));
         let weights: f64 = view.nodes.values().map(weight).sum();
-        let parts = zone_parts(view);
+        let parts = zone_fractions(view);
         let part = |node: &crate::Node| parts.get(node.zone.as_str()).copied().unwrap_or(1.0);
         let load = |(index, (id, node)): (usize, (&NodeId, &crate::Node))| Load {
             id: *id,
@@ -85,7 +93,7 @@ impl Loads {
             share: weight(node) / weights.max(1.0) * part(node).min(1.0),
             zone_burden: part(node).max(1.0),
             held: [0.0; 3],
-            room: node.room_bytes,
+            free_bytes: node.room_bytes,
             incoming: 0,
             outgoing: 0,
         };
@@ -93,25 +101,26 @@ impl Loads {
         let zones = parts.len();
         let sizes = || view.ranges.values().map(|range| amounts(range)[1]);
         let squares: f64 = sizes().map(|size| size * size).sum();
-        let usual_replica = [1.0, squares / sizes().sum::<f64>().max(1.0)];
+        let average_replica = [1.0, squares / sizes().sum::<f64>().max(1.0)];
         let keyspaces = keyspaces(view);
-        let mut loads = Self { nodes, zones, total: [0.0; 3], usual_replica, keyspaces };
+        let mut loads = Self { nodes, zones, total: [0.0; 3], average_replica, keyspaces };
         view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = Range::default();
         for node in view.unfounded.iter().flatten() {
             loads.total = sum(loads.total, amounts(&empty));
-            loads.carry(*node, &empty, 1.0);
+            loads.account(*node, &empty, 1.0);
         }
         let [replicas, bytes, rate] = loads.total;
-        let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1) as f64;
+        let recipients =
+            loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1) as f64;
         loads.total =
-            [replicas.max(1.0), bytes.max(BYTES_MIN * takers), rate.max(RATE_MIN * takers)];
+            [replicas.max(1.0), bytes.max(BYTES_MIN * recipients), rate.max(RATE_MIN * recipients)];
         loads
     }
 
     /// Adds the replicas that a range will have after its planned move. A range that has lost its
-    /// majority sends no snapshot, and a lost node receives none: they would take the slots of
-    /// others for as long.
+    /// majority sends no snapshot, and a lost node receives none, so they must not block the slots
+    /// of others.
     fn count(&mut self, view: &ClusterView, range: &Range) {
         let planned_move = range.records.planned_move.as_ref();
         let is_led = planned_move.is_some() && view.has_majority(range);
@@ -120,22 +129,22 @@ impl Loads {
         };
         for (_, node) in range.copy.members.iter().filter(|(id, _)| stays(id)) {
             self.total = sum(self.total, amounts(range));
-            self.carry(*node, range, 1.0);
+            self.account(*node, range, 1.0);
         }
         for (id, node) in planned_move.iter().flat_map(|planned_move| &planned_move.add) {
             if !range.copy.members.contains_key(id) {
                 self.total = sum(self.total, amounts(range));
-                self.carry(*node, range, 1.0);
+                self.account(*node, range, 1.0);
             }
             let is_sent = is_led && !view.is_dead(*node);
             if is_sent && !range.copy.is_voter(*id) && !range.caught_up.contains(id) {
-                self.occupy(*node, range.leader);
+                self.reserve_snapshot_slot(*node, range.leader);
             }
         }
     }
 
     /// Takes a slot for a snapshot to `to` from the leader's node.
-    fn occupy(&mut self, to: NodeId, leader: Option<NodeId>) {
+    fn reserve_snapshot_slot(&mut self, to: NodeId, leader: Option<NodeId>) {
         if let Some(load) = self.get_mut(to) {
             load.incoming += 1;
         }
@@ -144,27 +153,27 @@ impl Loads {
         }
     }
 
-    fn carry(&mut self, node: NodeId, range: &Range, sign: f64) {
+    fn account(&mut self, node: NodeId, range: &Range, sign: f64) {
         let Some(index) = self.get(node).map(|load| load.index) else { return };
         let load = &mut self.nodes[index];
         load.held = sum(load.held, amounts(range).map(|amount| sign * amount));
         if let Some(spread) = range.keyspace.and_then(|id| self.keyspaces.get_mut(&id)) {
-            spread.carry(load, sign);
+            spread.account(load, sign);
         }
     }
 
-    /// Notes that `node` gets a replica of `range`.
+    /// Records that `node` gets a replica of `range`.
     pub fn add(&mut self, node: NodeId, range: &Range) {
-        self.occupy(node, range.leader);
-        self.carry(node, range, 1.0);
+        self.reserve_snapshot_slot(node, range.leader);
+        self.account(node, range, 1.0);
         if let Some(load) = self.get_mut(node) {
-            load.room = load.room.saturating_sub(room_needed(range.snapshot_bytes()));
+            load.free_bytes = load.free_bytes.saturating_sub(room_needed(range.snapshot_bytes()));
         }
     }
 
-    /// Notes that `node` loses its replica of `range`.
+    /// Records that `node` loses its replica of `range`.
     pub fn remove(&mut self, node: NodeId, range: &Range) {
-        self.carry(node, range, -1.0);
+        self.account(node, range, -1.0);
     }
 
     pub fn get(&self, node: NodeId) -> Option<&Load> {
@@ -228,13 +237,13 @@ fn keyspaces(view: &ClusterView) -> BTreeMap<KeyspaceId, Spread> {
     keyspaces.into_iter().filter(|(_, ranges)| ranges.len() > 1).map(spread).collect()
 }
 
-/// Returns the zones to spread over (see [`Loads::zones`]), each with the part of its share by
-/// weight that it can hold: each range has replicas in other zones too, so the nodes of a large
-/// zone hold less than their weights ask for.
+/// Returns the zones to spread over (see [`Loads::zones`]), each with the fraction of its share by
+/// weight that it can hold. Each range has replicas in other zones too, so the nodes of a large
+/// zone hold less than their weights suggest.
 ///
 /// The nodes of small zones hold more instead. Their shares do not grow by it, or a node that joins
 /// a small zone would copy far more than others do.
-fn zone_parts(view: &ClusterView) -> BTreeMap<&str, f64> {
+fn zone_fractions(view: &ClusterView) -> BTreeMap<&str, f64> {
     let mut zones: BTreeMap<&str, Zone> = BTreeMap::new();
     for node in view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)) {
         let zone = zones.entry(&node.zone).or_default();
@@ -259,8 +268,8 @@ fn zone_parts(view: &ClusterView) -> BTreeMap<&str, f64> {
 }
 
 impl Load {
-    pub fn has_room(&self, range: &Range) -> bool {
-        self.room > room_needed(range.snapshot_bytes())
+    pub fn has_disk_space(&self, range: &Range) -> bool {
+        self.free_bytes > room_needed(range.snapshot_bytes())
     }
 
     /// Whether it can receive a snapshot now.
@@ -268,7 +277,8 @@ impl Load {
         self.syncs && self.incoming < SNAPSHOTS_MAX
     }
 
-    /// Whether it is not a successor, so that margins count its voters.
+    /// Whether it is not replacing another node at the same address, so that its voters count
+    /// toward fault tolerance.
     pub fn is_settled(&self) -> bool {
         self.predecessor.is_none()
     }

@@ -1,4 +1,5 @@
-//! Moves that operators ask for: the range, the node that gives, and maybe the one that takes.
+//! Validates and plans a replica move that an operator requests: a range (shard), the source node,
+//! and optionally the target node.
 
 use std::fmt;
 
@@ -21,11 +22,11 @@ pub enum CannotMove {
     NoReplica(RangeId, NodeId),
     /// The node has a replica of the range, or has to destroy one first.
     Occupied(RangeId, NodeId),
-    /// The node takes no replicas: it is not active, is leaving, or was silent for too long.
+    /// The node accepts no replicas: it is not active, is leaving, or was unreachable for too long.
     TakesNone(NodeId),
     /// The voters of the range would be spread less evenly over the zones.
     FewerZones(RangeId, NodeId),
-    /// Something else is in the way.
+    /// Something else prevents the move.
     Range(RangeId, Reason),
 }
 
@@ -64,8 +65,8 @@ impl fmt::Display for CannotMove {
     }
 }
 
-/// Returns the decision that `range` moves from the node `from` to the node `to`, or to the one
-/// that suits best. Whether the nodes have a free slot does not matter: the range's leader waits.
+/// Returns the decision that `range` moves from the node `from` to the node `to`, or to the best
+/// node. The nodes need no free snapshot slot, because the range's leader waits for one.
 ///
 /// # Errors
 /// [`CannotMove`], with what has to change first.
@@ -82,7 +83,7 @@ pub fn manual_move(
     if range.is_splitting {
         return Err(CannotMove::Range(id, Reason::Splitting));
     }
-    if !range.is_tidy() {
+    if !range.is_clean() {
         return Err(CannotMove::Range(id, Reason::CleaningUp));
     }
     let is_there = |replica: &&ReplicaId| range.copy.members.get(replica) == Some(&from);
@@ -104,7 +105,7 @@ pub fn manual_move(
     Ok(decision(id, range, planned_move))
 }
 
-/// Returns the node that suits best in the place of `replica`.
+/// Returns the best node to replace `replica`.
 fn best(
     planner: &Planner<'_>,
     id: RangeId,
@@ -118,7 +119,7 @@ fn best(
     best.ok_or(Reason::NoOtherNode)
 }
 
-/// Returns `to` if it can take the place of `replica`.
+/// Returns `to` if it can replace `replica`.
 fn check(
     planner: &Planner<'_>,
     id: RangeId,
@@ -126,12 +127,12 @@ fn check(
     replica: ReplicaId,
     to: NodeId,
 ) -> Result<NodeId, CannotMove> {
-    let taker = planner.loads.get(to).filter(|load| load.takes_replicas && load.syncs);
-    let taker = taker.ok_or(CannotMove::TakesNone(to))?;
+    let recipient = planner.loads.get(to).filter(|load| load.takes_replicas && load.syncs);
+    let recipient = recipient.ok_or(CannotMove::TakesNone(to))?;
     if range.occupies(to) {
         return Err(CannotMove::Occupied(id, to));
     }
-    if !taker.has_room(range) {
+    if !recipient.has_disk_space(range) {
         return Err(CannotMove::Range(id, Reason::NoRoom(to)));
     }
     if !planner.loads.keeps_spread(range, replica, to) {
@@ -141,7 +142,7 @@ fn check(
         let succeeds = |predecessor| Reason::Succeeds { node: to, predecessor };
         return Err(CannotMove::Range(
             id,
-            taker.predecessor.map_or(Reason::LowersMargin, succeeds),
+            recipient.predecessor.map_or(Reason::LowersMargin, succeeds),
         ));
     }
     Ok(to)

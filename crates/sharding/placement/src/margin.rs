@@ -1,11 +1,13 @@
-//! The margin of a range before and after a move, and the spread of its voters over the zones.
+//! Checks that a replica move does not reduce the fault tolerance of its range (shard).
 //!
-//! One rule limits every move: it may lower the [`Margin`] only down to the one that the keyspace
-//! asks for. A repair always passes, because the voter that it replaces does not count.
+//! The [`Margin`] of a range is the number of voters, and the zones, that it can lose without
+//! losing its quorum. A move may lower the margin only down to the one that the keyspace requires.
+//! A repair always passes, because the failed voter that it replaces does not count.
 //!
-//! Placement counts on a voter if it syncs and its node is not a *successor*. A successor has
-//! started with an empty directory at the address of a member. Its machine may only have booted
-//! without the volume, and then the successor disappears when the operator mounts that.
+//! A voter counts if it *syncs*, that is, responds and appends to its log, and if its node is not a
+//! *successor*. A successor has started with an empty directory at the address of a member. Its
+//! machine may only have booted without the volume, and then the successor disappears when the
+//! operator mounts that.
 //!
 //! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
 //! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
@@ -39,8 +41,8 @@ impl Planner<'_> {
             && (after.survives_any_zone() || !needs_zones)
     }
 
-    /// Whether a replica on `node` can take the place of `replica` without crowding the range or
-    /// lowering its margin.
+    /// Whether a replica on `node` can replace `replica` without crowding the range or lowering its
+    /// margin.
     pub fn may_replace(
         &self,
         id: RangeId,
@@ -59,8 +61,8 @@ impl Planner<'_> {
             && !range.retired.contains(&replica)
     }
 
-    /// Returns why the nodes that could keep the margin of `range` take no replica beside those on
-    /// `staying`. These are the nodes of the zones that have the fewest.
+    /// Returns why no node that would keep the margin of `range` can get a replica in addition to
+    /// those on `staying`. These are the nodes of the zones with the fewest replicas.
     pub fn margin_obstacle(&self, range: &Range, staying: &[NodeId]) -> Reason {
         let hosts = range.nodes_without(&[]);
         let is_outside = |load: &&Load| load.stays && !hosts.contains(&load.id);
@@ -68,7 +70,7 @@ impl Planner<'_> {
         let obstacle = |load: &Load| match load.predecessor {
             Some(predecessor) => Reason::Succeeds { node: load.id, predecessor },
             None if !load.takes_replicas => Reason::ZoneIsDown(load.id),
-            None if !load.has_room(range) => Reason::NoRoom(load.id),
+            None if !load.has_disk_space(range) => Reason::NoRoom(load.id),
             None if range.occupies(load.id) => Reason::CleaningUp,
             None => Reason::LowersMargin,
         };
@@ -116,7 +118,7 @@ impl Loads {
         nodes
     }
 
-    /// Whether `range` is no more crowded if `node` gets the place of `replica`.
+    /// Whether `range` is no more crowded if `node` replaces `replica`.
     pub fn keeps_spread(&self, range: &Range, replica: ReplicaId, node: NodeId) -> bool {
         let staying = range.nodes_without(&[replica]);
         let from = range.copy.members.get(&replica);

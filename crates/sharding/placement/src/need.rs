@@ -1,4 +1,9 @@
-//! The most urgent shortcoming of a range's replicas.
+//! Determines the most urgent change that the replicas of a range (one shard) need.
+//!
+//! A range drops surplus voters if that is safe. Otherwise it replaces a damaged, lost or draining
+//! voter, adds missing voters, or spreads its voters more evenly over the zones, in that order. Its
+//! *margin* is the voters and zones that it can lose without losing its quorum. Its *crowding* is
+//! the number of pairs of voters that share a zone.
 
 use std::cmp::Reverse;
 
@@ -17,9 +22,10 @@ pub(crate) struct Need {
     pub add: usize,
 }
 
-/// Returns how many voters a range can do without. An odd number changes by two where it can: four
-/// voters in three zones do not survive the loss of a zone, while three and five do. Three voters
-/// never become two: one of two dead nodes would stop the range, as with a single voter.
+/// Returns how many surplus voters a range drops next. An odd number changes by two where it can:
+/// four voters in three zones do not survive the loss of a zone, while three and five do. Three
+/// voters never become two, because the loss of either node would stop the range, as with a single
+/// voter.
 pub(crate) fn surplus(voters: usize, wanted: usize) -> usize {
     match (voters, wanted) {
         (3, 2) => 0,
@@ -64,28 +70,28 @@ impl Planner<'_> {
             .or_else(|| worst.map(replace))
             .or_else(|| growth.clone().filter(can_grow))
             .or_else(|| Some(replace((Cause::Zones, self.crowded(range)?))))
-            // It has to wait, and gets a reason.
+            // These cannot be executed now, but the planner then reports why.
             .or(growth)
             .or_else(|| shrinking.into_iter().next())
     }
 
     /// Returns the number of nodes that can keep or take a replica of `range`.
     fn possible_hosts(&self, range: &Range) -> usize {
-        let takers = self.loads.nodes.iter().filter(|load| load.takes_replicas);
-        takers.filter(|load| range.occupies(load.id) || load.has_room(range)).count()
+        let recipients = self.loads.nodes.iter().filter(|load| load.takes_replicas);
+        recipients.filter(|load| range.occupies(load.id) || load.has_disk_space(range)).count()
     }
 
     /// Returns the voter that most urgently has to be replaced, and why.
     pub fn worst(&self, range: &Range) -> Option<(Cause, ReplicaId)> {
-        range.voters().iter().filter_map(|id| Some((self.trouble(range, *id)?, *id))).min()
+        range.voters().iter().filter_map(|id| Some((self.problem(range, *id)?, *id))).min()
     }
 
-    /// Whether the replicas of `host` are replaced because its logs stand still.
+    /// Whether the replicas of `host` are replaced because its logs have stopped advancing.
     pub fn is_stuck(&self, host: NodeId) -> bool {
         self.view.nodes.get(&host).is_some_and(|node| silence::is_stuck(self.view, node))
     }
 
-    fn trouble(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
+    fn problem(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
         let host = range.copy.members.get(&replica)?;
         if range.retired.contains(&replica) {
             return Some(Cause::Damaged);
@@ -105,16 +111,16 @@ impl Planner<'_> {
         let is_vacated = |node: NodeId| {
             self.loads.neighbours(node, &staying) == 0 && self.loads.neighbours(node, &hosts) > 0
         };
-        let takers = || candidates(&self.loads, range, &staying, any_node).unwrap_or_default();
+        let recipients = || candidates(&self.loads, range, &staying, any_node).unwrap_or_default();
         need.cause == Cause::Drain
             && range.voters().iter().all(|id| self.counts_on(range, *id))
             && self.loads.crowding(&staying) > 0
-            && takers().iter().any(|load| is_vacated(load.id))
+            && recipients().iter().any(|load| is_vacated(load.id))
     }
 
-    /// Returns `count` voters to do without: those that are lost, then those with wrong content,
-    /// then those with a bad sector, then others in trouble, then those that the margin does not
-    /// count, then those in the fullest zone, then those on the fullest nodes.
+    /// Returns `count` voters to remove. It prefers, in this order, those that are lost, have wrong
+    /// content, have a bad sector, have another problem, do not count toward the margin, are in the
+    /// fullest zone, or are on the fullest nodes.
     fn least_useful(&self, range: &Range, count: usize) -> Vec<ReplicaId> {
         let mut chosen = Vec::new();
         while chosen.len() < count {
@@ -122,12 +128,12 @@ impl Planner<'_> {
                 |without: &[ReplicaId]| self.loads.crowding(&range.nodes_without(without));
             let key = |id: &ReplicaId| {
                 let with: Vec<_> = chosen.iter().copied().chain([*id]).collect();
-                let trouble = self.trouble(range, *id);
+                let problem = self.problem(range, *id);
                 let silence = self.view.node_of(range, *id).map(|node| node.silent_for);
                 let counts = self.counts_on(range, *id);
-                let rank = (trouble.is_none(), trouble, Reverse(silence), counts, crowding(&with));
-                // A lost replica does not answer: those that stay have to be a majority.
-                let is_there = trouble != Some(Cause::Lost);
+                let rank = (problem.is_none(), problem, Reverse(silence), counts, crowding(&with));
+                // A lost replica goes first, because those that stay have to form a majority.
+                let is_there = problem != Some(Cause::Lost);
                 let is_sound = (!range.wrong.contains(id), !range.unreadable.contains(id));
                 ((is_there, is_sound, rank), self.relief(range, *id))
             };
@@ -140,13 +146,13 @@ impl Planner<'_> {
         chosen
     }
 
-    /// Returns the change of the common measure if the replica goes.
+    /// Returns the change of the cluster's imbalance if the replica is removed.
     fn relief(&self, range: &Range, replica: ReplicaId) -> f64 {
         let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
         load.map_or(0.0, |load| self.loads.change(load, range, -1.0))
     }
 
-    /// Returns a voter in the fullest zone, if a node in a zone with fewer could take its place.
+    /// Returns a voter in the fullest zone, if a node in a zone with fewer could replace it.
     fn crowded(&self, range: &Range) -> Option<ReplicaId> {
         let crowding = self.loads.crowding(&range.nodes_without(&[]));
         if crowding <= self.loads.crowding_min(range.voters().len()) {

@@ -1,4 +1,12 @@
-//! The moves that the planner plans for all ranges, most urgent first.
+//! The *planner*, which decides the replica moves of all ranges (shards), most urgent first.
+//!
+//! It runs on the leader of range 0, the system range, and its decisions are writes to that range.
+//! One pass reviews the moves that are already planned, plans repairs and other needed changes, and
+//! then balances the remaining ranges. For example, a range with a lost voter gets a snapshot slot
+//! before a range that would only move for balance.
+//!
+//! No move may lower the *margin* of a range, the voters and zones that it can lose without losing
+//! its quorum, below its target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,23 +20,21 @@ use crate::shortage::explained;
 use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, silence};
 
 /// A change of the records of range 0. It is written only if the records that it changes or deletes
-/// are still as in the view, a planned move only if `sys/cluster` is as well.
+/// are still as in the view. A planned move also requires that of `sys/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Write the planned move, in place of the current one if there is one, and the records, all in
-    /// one transaction that also takes the replica ids.
+    /// Write the planned move, replacing the current one if there is one, and the records. All this
+    /// is one transaction, which also allocates the replica ids.
     Move {
-        /// The range.
         range: RangeId,
         /// Its planned move.
         planned_move: PlannedMove,
-        /// Records that do not exist yet: those of new replicas, and of founders to remove that
-        /// were created without one.
+        /// Records that do not exist yet: those of new replicas, and of initial replicas to remove
+        /// that were created without one.
         records: BTreeMap<ReplicaId, ReplicaRecord>,
     },
     /// Delete the planned move. The range's leader cleans up.
     Withdraw {
-        /// The range.
         range: RangeId,
         /// The reason to delete it.
         reason: Reason,
@@ -50,7 +56,7 @@ pub struct Plan {
 pub fn plan_moves(view: &ClusterView) -> Plan {
     let mut planner = Planner::new(view);
     let mut needs: Vec<(RangeId, &Range, Need)> = Vec::new();
-    let mut calm = Vec::new();
+    let mut stable = Vec::new();
     for (id, range) in &view.ranges {
         if let Some(planned_move) = &range.records.planned_move {
             planner.revise(*id, range, planned_move);
@@ -59,20 +65,20 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
         } else if let Some(reason) = planner.waits_for_a_node(range) {
             planner.plan.waiting.insert(*id, reason);
         } else if range.is_splitting || !range.foreign.is_empty() {
-            // A snapshot would carry the other half as well.
-        } else if range.is_tidy() && !range.is_doubtful {
-            calm.push(*id);
+            // Do not balance it: a snapshot would include the other half of the split as well.
+        } else if range.is_clean() && !range.is_doubtful {
+            stable.push(*id);
         }
     }
-    // Range 0 comes first among equals: without it the cluster has no memory.
+    // Range 0 comes first among equals, because all other decisions depend on it.
     needs.sort_by_key(|(id, _, need)| (need.cause, *id));
     for (id, range, need) in needs {
-        if let Err(reason) = planner.meet(id, range, &need) {
+        if let Err(reason) = planner.plan_for_need(id, range, &need) {
             planner.plan.waiting.insert(id, explained(view, range, reason));
         }
     }
-    planner.balance(&calm);
-    planner.forget();
+    planner.balance(&stable);
+    planner.delete_obsolete_records();
     assert!(are_independent(&planner.plan.decisions), "two decisions concern the same range");
     planner.plan
 }
@@ -86,13 +92,13 @@ fn are_independent(decisions: &[Decision]) -> bool {
     })
 }
 
-/// A plan under way, with the loads as they will be.
+/// A plan in progress, with the loads as they will be after its moves.
 pub(crate) struct Planner<'a> {
     pub view: &'a ClusterView,
     pub loads: Loads,
-    /// Whether the planner hears a majority of the nodes.
-    most_answer: bool,
-    /// Silent nodes whose replicas are replaced now.
+    /// Whether the planner can reach a majority of the nodes.
+    most_reachable: bool,
+    /// Unreachable nodes whose replicas are replaced now.
     pub replaced: BTreeSet<NodeId>,
     next_replica: ReplicaId,
     plan: Plan,
@@ -101,14 +107,14 @@ pub(crate) struct Planner<'a> {
 impl<'a> Planner<'a> {
     pub fn new(view: &'a ClusterView) -> Self {
         let loads = Loads::new(view);
-        let most_answer = silence::most_answer(view);
-        let replaced = silence::replaced(view, &loads, most_answer);
+        let most_reachable = silence::most_reachable(view);
+        let replaced = silence::replaced(view, &loads, most_reachable);
         let next_replica = view.next_replica;
-        Self { view, loads, most_answer, replaced, next_replica, plan: Plan::default() }
+        Self { view, loads, most_reachable, replaced, next_replica, plan: Plan::default() }
     }
 
-    /// Deletes what names nodes that never come back.
-    fn forget(&mut self) {
+    /// Deletes the records of removed replicas on nodes that have left permanently.
+    fn delete_obsolete_records(&mut self) {
         let is_removed = |node: &NodeId| {
             self.view.nodes.get(node).is_some_and(|node| node.state == NodeState::Removed)
         };
@@ -130,7 +136,7 @@ impl<'a> Planner<'a> {
             Review::Replace(planned_move) => self.decide(id, range, planned_move),
             Review::Extend(node) => {
                 let mut planned_move = planned_move.clone();
-                planned_move.add.insert(self.take_id(), node);
+                planned_move.add.insert(self.allocate_id(), node);
                 planned_move.planned_on = range.copy.position;
                 planned_move.since = self.view.now;
                 self.loads.add(node, range);
@@ -139,22 +145,22 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns why a range with a silent voter is left as it is.
+    /// Returns why a range with an unreachable voter is not repaired now.
     fn waits_for_a_node(&self, range: &Range) -> Option<Reason> {
         let mut hosts = range.copy.members.values();
-        hosts.find_map(|node| silence::reason_to_wait(self.view, *node, self.most_answer))
+        hosts.find_map(|node| silence::reason_to_wait(self.view, *node, self.most_reachable))
     }
 
     /// Plans the move that the range needs.
-    fn meet(&mut self, id: RangeId, range: &Range, need: &Need) -> Result<(), Reason> {
-        if !range.is_tidy() {
+    fn plan_for_need(&mut self, id: RangeId, range: &Range, need: &Need) -> Result<(), Reason> {
+        if !range.is_clean() {
             return Err(Reason::CleaningUp);
         }
         if range.is_splitting && need.cause > Cause::Missing {
             return Err(Reason::Splitting);
         }
-        let is_given_up = need.add < need.remove.len() || need.cause == Cause::Zones;
-        if is_given_up && self.is_in_doubt(range) {
+        let drops_replica = need.add < need.remove.len() || need.cause == Cause::Zones;
+        if drops_replica && self.is_in_doubt(range) {
             return Err(Reason::ReplicasDiffer);
         }
         if !self.view.has_majority(range) {
@@ -163,7 +169,7 @@ impl<'a> Planner<'a> {
             return Err(stalled.map_or(Reason::NoMajority, Reason::Stalled));
         }
         let add = match self.newcomers(id, range, need) {
-            Err(_) if need.cause == Cause::Damaged && self.has_no_other_place(range) => Vec::new(),
+            Err(_) if need.cause == Cause::Damaged && self.has_no_other_node(range) => Vec::new(),
             Err(
                 reason
                 @ (Reason::TooFewNodes { .. } | Reason::NoOtherNode | Reason::NoRoomAnywhere),
@@ -178,26 +184,27 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Whether any replica may be the only right one. Those that differ from a majority count as
-    /// wrong once all of them are lost: they can never be compared again.
+    /// Whether any replica may be the only correct one. Those that differ from a majority count as
+    /// wrong once all of them are lost, because they can never be compared again.
     fn is_in_doubt(&self, range: &Range) -> bool {
         let is_lost = |id: &ReplicaId| {
             let node = self.view.node_of(range, *id);
-            self.most_answer && node.is_some_and(|node| silence::is_lost(self.view, node))
+            self.most_reachable && node.is_some_and(|node| silence::is_lost(self.view, node))
         };
         range.is_doubtful && (range.wrong.is_empty() || !range.wrong.iter().all(is_lost))
     }
 
     /// Whether the only node for a new replica is that of the damaged one, which has to destroy its
-    /// own first. The others bear no less without it.
-    fn has_no_other_place(&self, range: &Range) -> bool {
+    /// own first. The range tolerates no fewer failures without the damaged replica.
+    fn has_no_other_node(&self, range: &Range) -> bool {
         let hosts = range.nodes_without(&[]);
         let mut others = self.loads.nodes.iter().filter(|load| !hosts.contains(&load.id));
-        range.voters().len() > 1 && !others.any(|load| load.takes_replicas && load.has_room(range))
+        range.voters().len() > 1
+            && !others.any(|load| load.takes_replicas && load.has_disk_space(range))
     }
 
     /// Returns the nodes of the new replicas, with which `range` keeps its margin. A move for zones
-    /// must also leave it less crowded, or the next one would undo it.
+    /// must also spread the range more evenly, or the next move would undo it.
     fn newcomers(&self, id: RangeId, range: &Range, need: &Need) -> Result<Vec<NodeId>, Reason> {
         let staying = range.nodes_without(&need.remove);
         let crowding = self.loads.crowding(&range.nodes_without(&[]));
@@ -250,8 +257,8 @@ impl<'a> Planner<'a> {
         Ok(chosen)
     }
 
-    /// Notes why a range that should move has to wait.
-    pub fn put_off(&mut self, id: RangeId, reason: Reason) {
+    /// Records why a range that should move has to wait.
+    pub fn defer(&mut self, id: RangeId, reason: Reason) {
         self.plan.waiting.insert(id, reason);
     }
 
@@ -269,7 +276,7 @@ impl<'a> Planner<'a> {
         }
         add.iter().for_each(|node| self.loads.add(*node, range));
         let planned_move = PlannedMove {
-            add: add.iter().map(|node| (self.take_id(), *node)).collect(),
+            add: add.iter().map(|node| (self.allocate_id(), *node)).collect(),
             remove: remove.iter().copied().collect(),
             planned_on: range.copy.position,
             cause,
@@ -278,7 +285,7 @@ impl<'a> Planner<'a> {
         self.decide(id, range, planned_move);
     }
 
-    fn take_id(&mut self) -> ReplicaId {
+    fn allocate_id(&mut self) -> ReplicaId {
         let id = self.next_replica;
         self.next_replica = ReplicaId(id.0 + 1);
         id

@@ -1,4 +1,8 @@
-//! The reasons why a range that should move has to wait, as data with a sentence each.
+//! The reasons why a replica move of a range (one shard) has to wait or is withdrawn, each with its
+//! message for operators.
+//!
+//! A *newcomer* is a replica that a move adds. A *silent* node is an unreachable one. The *margin*
+//! of a range is the voters and zones that it can lose without losing its quorum.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,7 +25,7 @@ const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their 
                            they are permanently lost, see `holdfast cluster recover` and \
                            `holdfast backup create --salvage`";
 
-/// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
+/// A reason to wait. Its text is for operators, and includes the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The last change of members is not committed yet.
@@ -30,23 +34,24 @@ pub enum Reason {
     LeaderIsBehind,
     /// No other replica could lead now.
     NoSuccessor,
-    /// The leader's node sends as many snapshots as it may.
+    /// The leader's node is sending the maximum number of snapshots.
     SourceIsBusy,
-    /// The node receives as many snapshots as it may.
+    /// The node is receiving the maximum number of snapshots.
     TargetIsBusy(NodeId),
-    /// The node could take a replica and does not answer.
+    /// The node could accept a replica, but is unreachable.
     TargetIsSilent(NodeId),
-    /// The node has no room for the range.
+    /// The node lacks disk space for the range.
     NoRoom(NodeId),
-    /// The leader does not reach the replica.
+    /// The leader cannot reach the replica.
     Disconnected(ReplicaId),
     /// The replica has not applied what was committed a second ago.
     CatchingUp(ReplicaId),
-    /// The replica would decide alone with other newcomers, and was not connected for long enough.
+    /// The replica would form a majority with other newcomers, and has not been connected for long
+    /// enough.
     Unproven(ReplicaId),
-    /// Too few of the voters that stay answer.
+    /// Too few of the remaining voters respond.
     VotersAreSilent {
-        /// The voters that stay and answer.
+        /// The remaining voters that respond.
         answering: usize,
         /// A majority of the new set.
         needed: usize,
@@ -68,10 +73,10 @@ pub enum Reason {
     NodeIsJoining(NodeId),
     /// Only the node of the replica to replace could take a new one.
     NoOtherNode,
-    /// Every node that could take a replica lacks room.
+    /// Every node that could accept a replica lacks disk space.
     NoRoomAnywhere,
-    /// The logs of the node stand still, and no other node can take its replica, or the range has
-    /// no majority without it.
+    /// The logs of the node have stopped advancing, and no other node can accept its replica, or
+    /// the range has no majority without it.
     Stalled(NodeId),
     /// The range would survive fewer failures after the move.
     LowersMargin,
@@ -90,26 +95,26 @@ pub enum Reason {
     CleaningUp,
     /// A split of the range is planned, and the move is not urgent enough to overtake it.
     Splitting,
-    /// The range has split lately, and its snapshot would still carry the other half.
+    /// The range has split recently, and its snapshot would still include the other half.
     Rewriting,
     /// Its replicas differ, and any of them may be the only right one.
     ReplicasDiffer,
-    /// Most nodes are silent, so the fault may be on this side.
+    /// Most nodes are unreachable, so the fault may be on the planner's side.
     MostNodesAreSilent,
-    /// Another silent node or zone is replaced first.
+    /// Another unreachable node or zone is replaced first.
     AnotherIsReplacedFirst,
-    /// The node is silent for this planner, and others still reach it.
+    /// The planner cannot reach the node, but other nodes can.
     OthersReach(NodeId),
     /// The node is under maintenance.
     Maintained(NodeId),
     /// The move began this long ago. Its leader knows why it takes so long.
     Slow(Duration),
-    /// It is to move for balance. The weight of a node was changed lately, and those of others may
-    /// follow within this time.
+    /// The range should move for balance. But the weight of a node was changed recently, and those
+    /// of others may follow within this time.
     WeightsMayChange(Duration),
     /// The move is withdrawn: the newcomer's node is leaving.
     NewcomerLeaves(NodeId),
-    /// The move is withdrawn: the newcomer's node has been silent for too long.
+    /// The move is withdrawn: the newcomer's node has been unreachable for too long.
     NewcomerIsLost(NodeId),
     /// The move is withdrawn: its reason has gone.
     NotNeeded,

@@ -1,4 +1,9 @@
-//! The members of a range, and the records of range 0 that speak of its replicas.
+//! The Raft membership of a range (one shard), and the records about its replicas in range 0, which
+//! stores the cluster's metadata.
+//!
+//! The *position* of a membership is its log index, and serves as a version number. *Evidence*
+//! against a replica is a position at which it is no longer a member. It permits the replica's node
+//! to destroy it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,14 +15,14 @@ use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 pub struct Membership {
     /// The index of that entry: the position of this membership.
     pub position: LogIndex,
-    /// One set of voters, or the old and the new one while a change is under way.
+    /// One set of voters, or the old and the new one while a change is in progress.
     pub voters: Vec<BTreeSet<ReplicaId>>,
     /// All members, learners included, and the nodes that host them.
     pub members: BTreeMap<ReplicaId, NodeId>,
 }
 
 impl Membership {
-    /// Whether a change of voters is under way.
+    /// Whether a change of voters is in progress.
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
@@ -37,7 +42,7 @@ impl Membership {
         self.members.keys().copied().filter(|replica| !self.is_voter(*replica))
     }
 
-    /// Returns the voters that remain once no change is under way.
+    /// Returns the voters that remain once no change is in progress.
     pub(crate) fn last_voters(&self) -> &BTreeSet<ReplicaId> {
         static NONE: BTreeSet<ReplicaId> = BTreeSet::new();
         self.voters.last().unwrap_or(&NONE)
@@ -47,24 +52,26 @@ impl Membership {
 /// `sys/nodes/<id>`: the phases of a node's membership of the cluster, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
-    /// Has an id and has not spoken under it yet.
+    /// Has an id, but has not used it yet.
     Joining,
-    /// Takes replicas.
+    /// Accepts replicas.
     Active,
-    /// Gives its replicas away.
+    /// Its replicas are being moved to other nodes.
     Draining,
-    /// Refused for good.
+    /// Permanently removed from the cluster.
     Removed,
 }
 
-/// `sys/replicas/<id>`: a replica that exists or is about to, or the evidence that it may go.
+/// `sys/replicas/<id>`: a replica that exists or is about to, or the evidence that it may be
+/// destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaRecord {
     /// Its range.
     pub range: RangeId,
     /// The node that hosts it.
     pub node: NodeId,
-    /// The only position on which it may become a member; `None` for founders.
+    /// The only position on which it may become a member; `None` for the initial replicas of a
+    /// range.
     pub planned_on: Option<LogIndex>,
     /// A position that no longer has it; the highest number once the keyspace is dropped. A record
     /// without one is active.
@@ -83,7 +90,7 @@ impl ReplicaRecord {
 pub enum Cause {
     /// A replica's data is damaged.
     Damaged,
-    /// A replica's node has been silent, or its log has stood still, for too long.
+    /// A replica's node has been unreachable, or its log has not advanced, for too long.
     Lost,
     /// A replica's node is leaving.
     Drain,
@@ -104,9 +111,8 @@ pub struct PlannedMove {
     pub add: BTreeMap<ReplicaId, NodeId>,
     /// The voters to remove.
     pub remove: BTreeSet<ReplicaId>,
-    /// The position of the published copy that it was planned on.
+    /// The position of the published membership that it was planned on.
     pub planned_on: LogIndex,
-    /// The reason.
     pub cause: Cause,
     /// The time of the decision, since the Unix epoch.
     pub since: Duration,

@@ -1,4 +1,10 @@
-//! The review of a planned move: kept, changed or withdrawn.
+//! Reviews a replica move that is already planned, and decides whether to keep, change or withdraw
+//! it.
+//!
+//! The cluster can change while a move runs. The node of a *newcomer*, a replica that the move
+//! adds, may fail or fill up. The reason for the move may disappear, or a more urgent repair may
+//! arise. And the move may now lower the *margin* of its range (shard): the voters and zones that
+//! it can lose without losing its quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +20,8 @@ use crate::{Cause, PlannedMove, Range, Reason, silence};
 /// The age at which a planned move is reported.
 const SLOW_AFTER: Duration = Duration::from_secs(600);
 
-/// Time after which the copy of a range shows that a move has begun, unless something stops it.
+/// Time after which the published membership shows that a move has begun, unless something stops
+/// it.
 const BEGUN_AFTER: Duration = Duration::from_secs(10);
 
 /// The verdict on a planned move.
@@ -23,7 +30,7 @@ pub(crate) enum Review {
     Keep(Option<Reason>),
     Withdraw(Reason),
     Replace(PlannedMove),
-    /// A third node has come for the range with a voter and a learner.
+    /// A range with one voter and one learner gets its third replica on this node.
     Extend(NodeId),
 }
 
@@ -45,19 +52,19 @@ impl Planner<'_> {
         }
         let has_reason = self.has_reason(id, range, planned_move);
         let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
-        // A range that grows does so first: it loses nothing by it. But it cannot while too few of
-        // its voters answer for the larger set.
+        // A range that is growing finishes that first, which costs it nothing. But it cannot while
+        // too few of its voters respond for the larger set.
         let voters = range.voters().len();
         let can_grow = self.view.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)
             || (voters == 1 && planned_move.add.len() > 1);
-        // A newcomer whose node is away replaces no member.
-        let is_away = planned_move.add.values().any(|host| self.view.is_dead(*host));
-        let is_free = !grows && !is_away;
+        // A newcomer whose node is down replaces no member.
+        let is_down = planned_move.add.values().any(|host| self.view.is_dead(*host));
+        let is_free = !grows && !is_down;
         if let Some((cause, replica)) =
             worst.filter(|(cause, _)| is_free && (*cause < planned_move.cause || !has_reason))
         {
-            if !self.take_over(id, range, planned_move, replica) {
+            if !self.can_replace_instead(id, range, planned_move, replica) {
                 return Review::Withdraw(Reason::LessUrgent);
             }
             let remove = [replica].into();
@@ -67,7 +74,7 @@ impl Planner<'_> {
         if !has_reason {
             return Review::Withdraw(Reason::NotNeeded);
         }
-        if rests(range, planned_move) {
+        if awaits_third_node(range, planned_move) {
             let third = self.third_node(id, range);
             return third.map_or_else(|reason| Review::Keep(Some(reason)), Review::Extend);
         }
@@ -99,7 +106,7 @@ impl Planner<'_> {
         }
         // The clock of the planner that planned the move may have been far ahead.
         let is_new = self.view.now.abs_diff(planned_move.since) < BEGUN_AFTER;
-        // What has arrived takes up room itself.
+        // The data that has already arrived uses disk space itself.
         let may_arrive = range.copy.is_learner(newcomer) || is_new;
         let needed = if may_arrive { 0 } else { room_needed(range.snapshot_bytes()) };
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
@@ -138,11 +145,14 @@ impl Planner<'_> {
         if !is_alone || !range.copy.is_learner(newcomer) {
             return false;
         }
-        let is_better = |(other, host): (&ReplicaId, &NodeId)| match self.view.is_dead(*host) {
-            true => *other < newcomer && range.copy.is_learner(*other),
-            false => range.caught_up.contains(other),
+        let is_better = |(other, host): (&ReplicaId, &NodeId)| {
+            if self.view.is_dead(*host) {
+                *other < newcomer && range.copy.is_learner(*other)
+            } else {
+                range.caught_up.contains(other)
+            }
         };
-        // A voter that is to go cannot wait for a node.
+        // A voter that has to be replaced cannot wait for a node.
         let is_fit = self.worst(range).is_none();
         !planned_move.add.iter().any(is_better) || (is_fit && self.third_node(id, range).is_err())
     }
@@ -181,8 +191,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether the newcomer of `planned_move` can take the place of `replica` instead.
-    fn take_over(
+    /// Whether the newcomer of `planned_move` can replace `replica` instead.
+    fn can_replace_instead(
         &self,
         id: RangeId,
         range: &Range,
@@ -219,7 +229,7 @@ impl Planner<'_> {
 
 /// Whether the range has one voter and one learner, and the planned move adds that one, which waits
 /// for a third replica.
-fn rests(range: &Range, planned_move: &PlannedMove) -> bool {
+fn awaits_third_node(range: &Range, planned_move: &PlannedMove) -> bool {
     range.voters().len() == 1
         && planned_move.remove.is_empty()
         && planned_move.add.len() == 1

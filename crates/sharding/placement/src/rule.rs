@@ -1,5 +1,9 @@
-//! Rules that tests can leave out, to show that the explorer notices. Elsewhere all hold, unless a
-//! seeded defect leaves one out.
+//! Switches for the safety rules of replica moves.
+//!
+//! Tests disable one rule at a time, to show that the model checker in `explorer` notices.
+//! Elsewhere all rules are enforced, unless a seeded defect disables one. A *position* is the log
+//! index of a Raft membership, and *evidence* is the position that proves that a replica was
+//! removed.
 
 #[cfg(not(test))]
 use holdfast_env::defect;
@@ -15,14 +19,14 @@ pub(crate) enum Rule {
     Order,
     /// A node refuses ids up to the highest that was removed.
     NotedIds,
-    /// An outgoing leader hands over instead of finishing the joint membership.
+    /// An outgoing leader transfers its leadership instead of finishing the joint membership.
     HandOver,
-    /// The voters that stay and answer are a majority of the new set.
+    /// The voters that stay and respond are a majority of the new set.
     SilentVoters,
 }
 
 #[cfg(not(test))]
-pub(crate) fn holds(rule: Rule) -> bool {
+pub(crate) fn is_enforced(rule: Rule) -> bool {
     match rule {
         Rule::Fence => !defect!(EVIDENCE_WITHOUT_FENCE),
         Rule::Order => !defect!(POSITIONS_NOT_ORDERED),
@@ -33,7 +37,7 @@ pub(crate) fn holds(rule: Rule) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) use switch::{holds, without};
+pub(crate) use switch::{is_enforced, without};
 
 #[cfg(test)]
 mod switch {
@@ -45,7 +49,7 @@ mod switch {
         static LEFT_OUT: Cell<Option<Rule>> = const { Cell::new(None) };
     }
 
-    pub(crate) fn holds(rule: Rule) -> bool {
+    pub(crate) fn is_enforced(rule: Rule) -> bool {
         LEFT_OUT.get() != Some(rule)
     }
 

@@ -1,7 +1,7 @@
-//! The remedy for a range that has no node for another replica.
+//! Chooses the advice for an operator when a range (one shard) has no node for another replica.
 //!
-//! Adding a node is the whole truth only if none is on its way and none is down. Fewer replicas are
-//! never the remedy: the operator would give up copies just when some are missing.
+//! "Add a node" is the right advice only if no node is joining and none is down. Fewer replicas are
+//! never the advice, because the operator would give up copies just when some are missing.
 
 use holdfast_model::NodeId;
 
@@ -22,7 +22,8 @@ fn down(view: &ClusterView, range: &Range) -> Option<NodeId> {
     down.min_by_key(|id| !range.occupies(*id))
 }
 
-/// Replaces a `reason` that asks for another node by one that names the node that is missing.
+/// Replaces a `reason` whose remedy is another node by one that identifies the joining or failed
+/// node.
 pub(crate) fn explained(view: &ClusterView, range: &Range, reason: Reason) -> Reason {
     if !reason.asks_for_a_node() {
         return reason;

@@ -1,4 +1,10 @@
-//! The silent nodes that are replaced now, and why the others have to wait.
+//! Decides which unreachable (*silent*) nodes have their replicas replaced now, and why the others
+//! have to wait.
+//!
+//! A node is *lost* once no node has reached it for the configured time, unless it is under
+//! maintenance. Only one lost node, or the lost nodes of one zone, are replaced at a time. Nothing
+//! is replaced unless the planner reaches most nodes, because the fault may otherwise be on its own
+//! side.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +17,13 @@ use crate::loads::Loads;
 use crate::{ClusterView, Node, NodeState, Reason};
 
 /// Returns the silent nodes whose replicas are replaced now: one node, or the nodes of one zone.
-/// There are none unless [`most_answer`].
-pub(crate) fn replaced(view: &ClusterView, loads: &Loads, most_answer: bool) -> BTreeSet<NodeId> {
-    if !most_answer {
+/// There are none unless [`most_reachable`].
+pub(crate) fn replaced(
+    view: &ClusterView,
+    loads: &Loads,
+    most_reachable: bool,
+) -> BTreeSet<NodeId> {
+    if !most_reachable {
         return BTreeSet::new();
     }
     let mut groups: BTreeMap<(&str, Option<NodeId>), BTreeSet<NodeId>> = BTreeMap::new();
@@ -30,7 +40,7 @@ pub(crate) fn replaced(view: &ClusterView, loads: &Loads, most_answer: bool) -> 
     };
     let mut groups: Vec<BTreeSet<NodeId>> = groups.into_values().collect();
     groups.sort_by_key(|nodes| Reverse(silence(nodes)));
-    // A group that cannot be replaced does not hold up the others.
+    // A group that cannot be replaced does not block the others.
     let helped = groups.iter().find(|nodes| holds_ranges(view, loads, nodes, true));
     let stuck = || groups.iter().find(|nodes| holds_ranges(view, loads, nodes, false));
     helped.or_else(stuck).cloned().unwrap_or_default()
@@ -48,30 +58,30 @@ fn holds_ranges(
         let hosts = range.nodes_without(&[]);
         let staying: Vec<_> = hosts.iter().copied().filter(|node| !nodes.contains(node)).collect();
         let is_moving = range.records.planned_move.is_some();
-        let has_place = || is_moving || candidates(loads, range, &staying, any_node).is_ok();
-        let can_move = || view.has_majority(range) && has_place();
+        let has_target = || is_moving || candidates(loads, range, &staying, any_node).is_ok();
+        let can_move = || view.has_majority(range) && has_target();
         staying.len() < hosts.len() && (!replaceable || can_move())
     })
 }
 
-/// Whether the planner hears a majority of the nodes that work, those that are leaving included.
-/// Silent ones without replicas do not count: a node leaves one behind each time it is wiped.
-/// Cost: a look at all ranges for each silent node, so a plan asks once.
-pub(crate) fn most_answer(view: &ClusterView) -> bool {
+/// Whether the planner reaches a majority of the active and draining nodes. Silent nodes without
+/// replicas do not count, because a node leaves one behind each time it is wiped. Cost: a scan of
+/// all ranges for each silent node, so a plan calls it once.
+pub(crate) fn most_reachable(view: &ClusterView) -> bool {
     let works = |node: &Node| matches!(node.state, NodeState::Active | NodeState::Draining);
     let has_replicas = |id: &NodeId| {
         let mut ranges = view.ranges.values();
         ranges.any(|range| range.copy.members.values().any(|host| host == id))
     };
-    let (mut answering, mut silent) = (0, 0);
+    let (mut reachable, mut silent) = (0, 0);
     for (id, node) in view.nodes.iter().filter(|(_, node)| works(node)) {
         if node.silent_for.is_zero() {
-            answering += 1;
+            reachable += 1;
         } else if has_replicas(id) {
             silent += 1;
         }
     }
-    answering > silent
+    reachable > silent
 }
 
 /// Whether `node` is dead, and not only under maintenance.
@@ -80,7 +90,7 @@ pub(crate) fn is_lost(view: &ClusterView, node: &Node) -> bool {
     node.is_dead(view.dead_after) && !may_return
 }
 
-/// Whether the replicas of `node` are replaced because its logs stand still.
+/// Whether the replicas of `node` are replaced because its logs have stopped advancing.
 pub(crate) fn is_stuck(view: &ClusterView, node: &Node) -> bool {
     node.is_stalled(view.dead_after) && !is_maintained(node, view.now)
 }
@@ -90,7 +100,11 @@ fn is_maintained(node: &Node, now: Duration) -> bool {
 }
 
 /// Returns why `id`, silent for long enough, is not replaced now; `None` if it is not silent.
-pub(crate) fn reason_to_wait(view: &ClusterView, id: NodeId, most_answer: bool) -> Option<Reason> {
+pub(crate) fn reason_to_wait(
+    view: &ClusterView,
+    id: NodeId,
+    most_reachable: bool,
+) -> Option<Reason> {
     let node = view.nodes.get(&id)?;
     if node.silent_for.is_zero() || node.silent_for < view.dead_after {
         return None;
@@ -99,7 +113,7 @@ pub(crate) fn reason_to_wait(view: &ClusterView, id: NodeId, most_answer: bool) 
         Reason::OthersReach(id)
     } else if is_maintained(node, view.now) {
         Reason::Maintained(id)
-    } else if !most_answer {
+    } else if !most_reachable {
         Reason::MostNodesAreSilent
     } else {
         Reason::AnotherIsReplacedFirst

@@ -1,13 +1,17 @@
-//! The replicas of one keyspace on each node, measured against the node's share of them.
+//! Measures how evenly the replicas of one keyspace are spread over the nodes.
 //!
-//! Hashing gives the ranges of a keyspace similar loads, while two keyspaces can differ by any
-//! factor. Equal numbers of replicas therefore say little unless each keyspace is spread by itself.
+//! Hashing gives the ranges (shards) of a keyspace similar loads, while two keyspaces can differ by
+//! any factor. Equal numbers of replicas therefore mean little unless each keyspace is spread by
+//! itself.
+//!
+//! A node's *share* is its fair number of the keyspace's replicas. With a share of 10, it may have
+//! 8 to 12. Each replica that it has or lacks beyond that counts as *misplaced*.
 
 use std::collections::BTreeMap;
 
 use crate::loads::Load;
 
-/// The part of its share that a node may have too much or too little, rounded to whole replicas.
+/// The fraction of its share by which a node may deviate, rounded to whole replicas.
 const TOLERANCE: f64 = 0.2;
 
 /// The replicas of one keyspace.
@@ -26,25 +30,27 @@ impl Spread {
         Self { held: vec![0.0; nodes], total: replicas as f64, range_bytes }
     }
 
-    /// Notes that a node gets (`sign` 1) or loses (−1) a replica.
-    pub fn carry(&mut self, node: &Load, sign: f64) {
+    /// Records that a node gets (`sign` 1) or loses (−1) a replica.
+    pub fn account(&mut self, node: &Load, sign: f64) {
         self.held[node.index] += sign;
     }
 
-    /// Returns the givers above their share and the ready takers below theirs between which a move
-    /// leaves fewer replicas misplaced, the most uneven first. `nodes` begin with the emptiest.
+    /// Returns the pairs of a donor above its share and a ready recipient below its own, between
+    /// which a move leaves fewer replicas misplaced. The most uneven come first. `nodes` begin with
+    /// the emptiest.
     pub fn uneven_pairs<'a>(&self, nodes: &[&'a Load]) -> Vec<(&'a Load, &'a Load)> {
         let fullness = |node: &Load| self.held[node.index] / self.share(node);
         let mut nodes: Vec<_> = nodes.iter().map(|node| (fullness(node), *node)).collect();
         nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let givers = nodes.iter().rev().take_while(|(fullness, _)| *fullness > 1.0);
-        let givers: Vec<_> = givers.map(|(_, node)| (self.change(node, -1.0), *node)).collect();
+        let donors = nodes.iter().rev().take_while(|(fullness, _)| *fullness > 1.0);
+        let donors: Vec<_> = donors.map(|(_, node)| (self.change(node, -1.0), *node)).collect();
         let mut pairs = Vec::new();
-        for (_, taker) in nodes.iter().filter(|(fullness, node)| *fullness < 1.0 && node.is_ready())
+        for (_, recipient) in
+            nodes.iter().filter(|(fullness, node)| *fullness < 1.0 && node.is_ready())
         {
-            let taken = self.change(taker, 1.0);
-            let helpful = givers.iter().filter(|(given, _)| given + taken < 0.0);
-            pairs.extend(helpful.map(|(_, giver)| (*giver, *taker)));
+            let taken = self.change(recipient, 1.0);
+            let helpful = donors.iter().filter(|(given, _)| given + taken < 0.0);
+            pairs.extend(helpful.map(|(_, donor)| (*donor, *recipient)));
         }
         pairs
     }
@@ -60,8 +66,8 @@ impl Spread {
         misplaced(held + sign) - misplaced(held)
     }
 
-    /// Keeps those of `nodes` that are first in line for the next replica of a new keyspace. The
-    /// zones that lack the most come first, since each range can give them only one replica.
+    /// Keeps those of `nodes` that have priority for the next replica of a new keyspace. The zones
+    /// that lack the most come first, since each range can give them only one replica.
     pub fn keep_first(&self, nodes: &mut Vec<&Load>) {
         let mut lacking: BTreeMap<usize, f64> = BTreeMap::new();
         for node in &*nodes {
@@ -74,8 +80,8 @@ impl Spread {
         nodes.retain(|node| self.rank(node) <= first);
     }
 
-    /// Returns the place of a node in that line, the lowest first. It is 0 for all nodes whose
-    /// share the replica would round up, so that their other load can decide.
+    /// Returns the priority of a node, the lowest first. It is 0 for all nodes whose share the
+    /// replica would round up, so that their other load can decide.
     fn rank(&self, node: &Load) -> f64 {
         let share = self.share(node);
         let held = self.held[node.index];

@@ -1,11 +1,18 @@
-//! The next step of a range's leader.
+//! Chooses the next step with which the leader of a range (one shard) executes a replica move.
 //!
-//! The first row that fits is taken:
+//! The planned move, and a record for each replica, are in range 0, which stores the cluster's
+//! metadata. The *position* of a Raft membership is its log index, and each move is planned on one
+//! position. *Evidence* is a position without a replica. Once it is in the replica's record, that
+//! record is no longer *active*, and the replica's node may destroy it.
+//!
+//! A normal move passes through the rows 7, 10, 1, 5 and 9: add a learner, enter a joint
+//! membership, finish it, write the evidence, and delete the move. The first row that fits is
+//! taken:
 //!
 //! |    | the leader sees | step |
 //! |----|---|---|
 //! | 1  | a joint membership whose new set has this replica | finish it |
-//! | 2  | one whose new set lacks it | hand over to a replica of the new set |
+//! | 2  | one whose new set lacks it | transfer leadership to a replica of the new set |
 //! | 3  | a learner that no planned move adds | remove it |
 //! | 4  | an active record of no member, planned on this position, that no move adds | fence |
 //! | 5  | the same, planned on an older position | write the evidence |
@@ -16,9 +23,9 @@
 //! | 10 | all to add are learners, all to remove vote | change the voters, under conditions |
 //! | 11 | anything else | end the move |
 //!
-//! To fence is to propose the same voters again: then the position has moved, and the replica can
-//! never be added. A copy of range 0 is enough to carry out a planned move, never to act on its
-//! absence: rows 3 to 5 ask for the current records first.
+//! To *fence* is to propose the same voters again. That changes the position, so the replica can
+//! never be added. A cached copy of range 0 is enough to execute a planned move, but never to act
+//! on its absence. Rows 3 to 5 therefore read the current records first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +33,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_model::{LogIndex, NodeId, ReplicaId};
 
-use crate::rule::{Rule, holds};
+use crate::rule::{Rule, is_enforced};
 use crate::{Membership, PlannedMove, RangeRecords, Reason, ReplicaRecord, vote};
 
 /// The leader's knowledge of another replica, or of one to add.
@@ -40,7 +47,7 @@ pub struct Peer {
     pub is_created: bool,
     /// Whether its node may receive one more snapshot.
     pub has_slot: bool,
-    /// Whether its node has room for the range.
+    /// Whether its node has disk space for the range.
     pub has_room: bool,
 }
 
@@ -53,7 +60,7 @@ pub struct Leading<'a> {
     pub membership: &'a Membership,
     /// Whether that is committed.
     pub is_committed: bool,
-    /// The range's records in this node's copy of range 0, which may be old.
+    /// The range's records in this node's copy of range 0, which may be outdated.
     pub copy: &'a RangeRecords,
     /// The same, read linearizably for this call. `None` until a call returns [`MoveStep::Read`].
     pub present: Option<&'a RangeRecords>,
@@ -75,7 +82,7 @@ pub enum MoveStep {
     Rest,
     /// Something is to be done, but not now.
     Wait(Reason),
-    /// Read the range's records linearizably, then ask again with them.
+    /// Read the range's records linearizably, then call [`step`] again with them.
     Read,
     /// Propose these voters alone, which ends a joint membership.
     Finish(BTreeSet<ReplicaId>),
@@ -93,38 +100,43 @@ pub enum MoveStep {
     AddLearners(BTreeMap<ReplicaId, NodeId>),
     /// Set `removed_at` of the replica's record to the position of the membership.
     Condemn(ReplicaId),
-    /// Publish the range's copy and delete the planned move, in one transaction.
+    /// Publish the range's membership and delete the planned move, in one transaction.
     EndMove,
 }
 
-/// Returns what the leader of a range does next. Call it again after each step, and each time
-/// anything that it looks at may have changed.
+/// Returns what the leader of a range does next. Call it again after each step, and whenever one of
+/// its inputs may have changed.
 pub fn step(leading: &Leading<'_>) -> MoveStep {
     let step = choose(leading);
     assert!(is_safe(leading, &step), "{step:?} breaks an invariant of moves: {leading:?}");
     step
 }
 
-/// Whether a step keeps the invariants of this crate. A rule that is left out is not checked, so
-/// that the explorer and the simulation have to notice its consequences.
+/// Whether a step keeps the invariants of this crate. A disabled rule is not checked, so that the
+/// model checker and the simulation have to notice its consequences.
 fn is_safe(leading: &Leading<'_>, step: &MoveStep) -> bool {
     let membership = leading.membership;
     match step {
         MoveStep::AddLearners(_) => {
             let planned_on = leading.copy.planned_move.as_ref().map(|planned| planned.planned_on);
-            planned_on == Some(membership.position) || !holds(Rule::Position)
+            planned_on == Some(membership.position) || !is_enforced(Rule::Position)
         }
         MoveStep::Condemn(replica) => {
             let record = leading.present.and_then(|present| present.replicas.get(replica));
             let is_outdated = record.is_some_and(|r| r.planned_on < Some(membership.position));
-            let is_waived =
-                || !holds(Rule::Fence) || !holds(Rule::Order) || defect!(DEPOSED_LEADER_CONDEMNS);
+            let is_waived = || {
+                !is_enforced(Rule::Fence)
+                    || !is_enforced(Rule::Order)
+                    || defect!(DEPOSED_LEADER_CONDEMNS)
+            };
             !membership.members.contains_key(replica) && (is_outdated || is_waived())
         }
         MoveStep::ChangeVoters(voters) => {
             !membership.is_joint() && (membership.last_voters().len(), voters.len()) != (1, 2)
         }
-        MoveStep::Finish(voters) => voters.contains(&leading.replica) || !holds(Rule::HandOver),
+        MoveStep::Finish(voters) => {
+            voters.contains(&leading.replica) || !is_enforced(Rule::HandOver)
+        }
         _ => true,
     }
 }
@@ -143,19 +155,19 @@ fn choose(leading: &Leading<'_>) -> MoveStep {
         .copy
         .planned_move
         .as_ref()
-        .map_or(MoveStep::Rest, |planned_move| serve(leading, planned_move))
+        .map_or(MoveStep::Rest, |planned_move| execute_move(leading, planned_move))
 }
 
 /// Rows 1 and 2.
 ///
-/// A leader outside the new set must not finish it: an only voter campaigns at once, whatever lease
-/// it has granted, and the old leader would go on answering reads.
+/// A leader outside the new set must not finish it. An only voter campaigns at once, whatever lease
+/// it has granted, and the old leader would continue to serve reads.
 fn leave_joint(leading: &Leading<'_>) -> MoveStep {
     let new = leading.membership.last_voters();
-    if new.contains(&leading.replica) || !holds(Rule::HandOver) {
+    if new.contains(&leading.replica) || !is_enforced(Rule::HandOver) {
         return MoveStep::Finish(new.clone());
     }
-    vote::hand_over(leading, new)
+    vote::transfer_leadership(leading, new)
 }
 
 /// Rows 3 to 5: everything that no planned move adds.
@@ -180,7 +192,7 @@ fn clean_up(leading: &Leading<'_>) -> Option<MoveStep> {
         return Some(MoveStep::RemoveLearner(learner));
     }
     let (replica, record) = stray?;
-    if record.planned_on == Some(membership.position) && holds(Rule::Fence) {
+    if record.planned_on == Some(membership.position) && is_enforced(Rule::Fence) {
         return Some(MoveStep::Fence(membership.last_voters().clone()));
     }
     Some(MoveStep::Condemn(*replica))
@@ -189,22 +201,24 @@ fn clean_up(leading: &Leading<'_>) -> Option<MoveStep> {
 /// Whether the replica was planned on `position` or an older one. If not, this leader is deposed or
 /// behind, and others may have made a voter of it.
 fn is_older(record: &ReplicaRecord, position: LogIndex) -> bool {
-    record.planned_on <= Some(position) || !holds(Rule::Order) || defect!(DEPOSED_LEADER_CONDEMNS)
+    record.planned_on <= Some(position)
+        || !is_enforced(Rule::Order)
+        || defect!(DEPOSED_LEADER_CONDEMNS)
 }
 
 /// Rows 6 to 11.
-fn serve(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
+fn execute_move(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
     let membership = leading.membership;
     let is_planned_here = membership.position == planned_move.planned_on;
-    if membership.position < planned_move.planned_on && holds(Rule::Order) {
+    if membership.position < planned_move.planned_on && is_enforced(Rule::Order) {
         return MoveStep::Wait(Reason::LeaderIsBehind);
     }
     let is_outside = |(id, _): &(&ReplicaId, &NodeId)| !membership.members.contains_key(id);
     let outside: BTreeMap<_, _> =
         planned_move.add.iter().filter(is_outside).map(|(id, node)| (*id, *node)).collect();
     if !outside.is_empty() {
-        let may_enter = is_planned_here || !holds(Rule::Position);
-        return if may_enter { bring_in(leading, outside) } else { MoveStep::EndMove };
+        let may_enter = is_planned_here || !is_enforced(Rule::Position);
+        return if may_enter { add_learners(leading, outside) } else { MoveStep::EndMove };
     }
     let adds_learners = planned_move.add.keys().all(|id| membership.is_learner(*id));
     let removes_voters = planned_move.remove.iter().all(|id| membership.is_voter(*id));
@@ -220,8 +234,8 @@ fn serve(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
     vote::change(leading, planned_move)
 }
 
-/// Row 7. All newcomers enter in one entry, since the position is another one afterwards.
-fn bring_in(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> MoveStep {
+/// Row 7. All new replicas join in one entry, since that entry changes the position.
+fn add_learners(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> MoveStep {
     if !leading.has_slot {
         return MoveStep::Wait(Reason::SourceIsBusy);
     }

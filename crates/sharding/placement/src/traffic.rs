@@ -1,12 +1,17 @@
-//! The request rates that placement follows, and the leaders that move because of them.
+//! Balances the leaders of ranges (shards) by request rate, and decides which measured rates to
+//! trust.
 //!
-//! Measurements are noisy, so no decision rests on them directly. The planner records one in range
-//! 0, and replaces it only after it has been far off for a while ([`Drift`]). Measurements within
-//! 20 % of a steady load are never that far apart, wherever the leaders are. The record is then a
-//! constant: the wanted leaders are a function of it and of the replicas, and moves of replicas
-//! lower a measure that does not depend on leaders. So first moves stop, and then transfers.
+//! Each range runs on one *reactor*, a thread of its node. A leader moves if its reactor and node
+//! are much busier than those of another replica.
 //!
-//! Load is counted in requests because those of a range are the same on any node. Its CPU time
+//! Measurements are noisy, so no decision uses them directly. The planner records one in the
+//! cluster's metadata, and replaces it only after it has been far off for a while ([`Drift`]).
+//! Measurements within 20 % of a steady load are never that far apart, wherever the leaders are.
+//! The record is then constant. The target leaders are a function of it and of the replicas, and
+//! replica moves lower a measure that does not depend on leaders. So first the moves stop, and then
+//! the leader transfers.
+//!
+//! Load is counted in requests, because those of a range are the same on any node. Its CPU time
 //! depends on its neighbors, so each move would change the figures that it was based on.
 
 use std::cmp::Reverse;
@@ -53,7 +58,7 @@ pub fn reactor_of(range: RangeId, count: usize) -> usize {
 }
 
 impl Traffic {
-    /// Changes `leaders` until no range would be under a seventh less pressure on another `healthy`
+    /// Changes `leaders` until no range would have a seventh less pressure on another `healthy`
     /// node of its `placement`. The result is the same on every machine.
     ///
     /// The pressure on a range is the mean of two rates: that of its reactor, and that of its node
@@ -97,8 +102,9 @@ impl Traffic {
 }
 
 impl Drift {
-    /// Notes a measurement, and returns whether it should replace the record. A record is outdated
-    /// while it is off by more than a factor of 1.5 for any reactor, given the current `leaders`.
+    /// Records a measurement, and returns whether it should replace the record. A record is
+    /// outdated while it is off by more than a factor of 1.5 for any reactor, given the current
+    /// `leaders`.
     pub fn observe(
         &mut self,
         recorded: &Traffic,

@@ -1,4 +1,9 @@
-//! The view on which the planner decides: one copy of range 0, and what it hears of the nodes.
+//! The input of the *planner*, which decides where the replicas of ranges (shards) live.
+//!
+//! It combines one copy of range 0, which stores the cluster's metadata, with what the planner has
+//! observed of the nodes. A node is *silent* while the planner cannot reach it, and *dead* once no
+//! node has reached it for the configured time. It is *stalled* if it responds, but its logs have
+//! not advanced for that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,46 +14,45 @@ use holdfast_model::{KeyspaceId, Margin, NodeId, RangeId, ReplicaId};
 use crate::vote::majority;
 use crate::{Membership, NodeState, RangeRecords, silence};
 
-/// The usual silence after which a node is replaced.
+/// The default time after which an unreachable node is replaced.
 pub const DEAD_AFTER_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The time for which nothing moves for balance after a change of a weight. An operator who changes
-/// those of all nodes does so one restart after the other, and each would send data back and forth.
+/// The time for which balancing pauses after a change of a weight. An operator who changes the
+/// weights of all nodes restarts them one by one, and each restart would move data back and forth.
 pub const WEIGHTS_PAUSE: Duration = Duration::from_secs(300);
 
 /// The system range.
 pub(crate) const SYSTEM_RANGE: RangeId = RangeId(0);
 
-/// A node, as recorded and as heard of.
+/// A node, as recorded and as observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// Its state, from its record.
     pub state: NodeState,
-    /// Whether it has come after the bootstrap of the cluster.
+    /// Whether it has joined after the bootstrap of the cluster.
     pub has_joined: bool,
     /// Its failure zone; nodes without one are one zone, and never replaced together.
     pub zone: String,
-    /// Its share in thousandths (1000 = weight 1.0; 0 = it gives its replicas away).
+    /// Its weight in thousandths (1000 = weight 1.0; 0 = it is drained).
     pub weight_milli: u32,
-    /// The time at which its weight last became another one, since the Unix epoch; `None` if it
-    /// never did. Its load has to follow.
+    /// The time at which its weight last changed, since the Unix epoch; `None` if it never did.
     pub weight_changed_at: Option<Duration>,
     /// The end of its maintenance, since the Unix epoch.
     pub maintained_until: Option<Duration>,
-    /// The time since the planner heard of it; zero while it is connected.
+    /// The time since the planner last reached it; zero while it is connected.
     pub silent_for: Duration,
-    /// Whether another node has heard of it lately.
+    /// Whether another node has reached it recently.
     pub is_heard_by_others: bool,
     /// The time for which its logs have not advanced because its journal is full.
     pub stalled_for: Duration,
-    /// The bytes that it has for more ranges.
+    /// Its free disk space for more ranges, bytes.
     pub room_bytes: u64,
     /// A member at whose address it has started with an empty directory, until that is removed.
     pub predecessor: Option<NodeId>,
 }
 
 impl Node {
-    /// Whether it gives its replicas away.
+    /// Whether its replicas are to be moved to other nodes.
     pub(crate) fn is_leaving(&self) -> bool {
         self.state == NodeState::Draining
             || self.state == NodeState::Removed
@@ -84,7 +88,7 @@ impl Node {
     }
 }
 
-/// A range, as published and as heard of.
+/// A range, as published and as observed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Range {
     /// The keyspace with whose other ranges it is spread; `None` while that is being created.
@@ -106,20 +110,21 @@ pub struct Range {
     pub bytes: Option<u64>,
     /// Replicas to be replaced: they reported damage or a bad sector, or differ from the others.
     pub retired: BTreeSet<ReplicaId>,
-    /// Members whose content differs from that of a majority. They go first, after lost ones.
+    /// Members whose content differs from that of a majority. They are removed first, after lost
+    /// ones.
     pub wrong: BTreeSet<ReplicaId>,
-    /// Members with a bad sector. They go next.
+    /// Members with a bad sector. They are removed next.
     pub unreadable: BTreeSet<ReplicaId>,
-    /// Whether members differ without proof of which are wrong. Then none is given up without need,
+    /// Whether members differ without proof of which are wrong. Then none is removed without need,
     /// until all of those in `wrong` are lost.
     pub is_doubtful: bool,
-    /// Learners that have caught up, as its leader says. The others hold a slot for a snapshot.
+    /// Learners that have caught up, according to the leader. The others use a snapshot slot.
     pub caught_up: BTreeSet<ReplicaId>,
     /// Whether a split is planned. A change of members would make it void.
     pub is_splitting: bool,
     /// Whether it is a half of an earlier split.
     pub has_split: bool,
-    /// Members that still have tables with records of the other half.
+    /// Members that still have tables with records of the other half of a split.
     pub foreign: BTreeSet<ReplicaId>,
     /// The longest time for which a member has had more of these tables than
     /// [`FOREIGN_BYTES_IGNORED`](crate::split::FOREIGN_BYTES_IGNORED); `None` if none has now.
@@ -151,7 +156,7 @@ impl Range {
     }
 
     /// Whether nothing is left of earlier moves, as far as this copy shows.
-    pub(crate) fn is_tidy(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         let mut records = self.records.replicas.iter();
         let is_stray = |id| !self.copy.is_voter(id);
         self.copy.learners().next().is_none()
@@ -216,10 +221,10 @@ impl ClusterView {
 
     /// Whether range 0, whose members `range` shows, has nodes for five voters.
     ///
-    /// One lost voter counts: the other four can spare one more. Of five voters, two lost ones
-    /// leave none to spare, so both are given up. Range 0 grows only once five nodes answer: a node
-    /// that has just begun to lead it does not know yet which are lost, and would add a replica to
-    /// remove it again.
+    /// One lost voter still counts, because the other four can spare one more. Of five voters, two
+    /// lost ones leave none to spare, so both are removed. Range 0 grows only once five nodes
+    /// respond: a node that has just become its leader does not know yet which are lost, and would
+    /// add a replica only to remove it again.
     fn has_five_nodes(&self, range: &Range) -> bool {
         let hosts = range.nodes_without(&[]);
         let staying = || self.nodes.iter().filter(|(_, node)| node.stays());
@@ -228,12 +233,13 @@ impl ClusterView {
         let is_there = |node: &Node| node.silent_for.is_zero() || (has_grown && !is_lost(node));
         let there = staying().filter(|(_, node)| is_there(node)).count();
         let spared = staying().any(|(id, node)| hosts.contains(id) && is_lost(node));
-        let may_be_cut_off = || has_grown && staying().count() >= 5 && !silence::most_answer(self);
+        let may_be_cut_off =
+            || has_grown && staying().count() >= 5 && !silence::most_reachable(self);
         there + usize::from(spared) >= 5 || may_be_cut_off()
     }
 
-    /// Returns the time for which the weights of more nodes may still change, since one has lately.
-    /// A change that is far in the future was written by a wrong clock, and counts for nothing.
+    /// Returns the time for which the weights of more nodes may still change, since one has
+    /// recently. A change that is far in the future was written by a wrong clock, and is ignored.
     pub(crate) fn weights_pause(&self) -> Option<Duration> {
         let changes = self.nodes.values().filter_map(|node| node.weight_changed_at);
         let recent = changes.filter(|at| self.now.abs_diff(*at) < WEIGHTS_PAUSE);

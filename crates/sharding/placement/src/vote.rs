@@ -1,4 +1,8 @@
-//! The conditions under which a range's leader changes the voters.
+//! Decides when the leader of a range (one shard) may change its voters in a replica move.
+//!
+//! The *newcomers*, the replicas that the move adds, must have caught up as learners. Enough of the
+//! remaining voters must respond to form a majority of the new set. A leader that is itself being
+//! removed transfers its leadership first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,20 +10,20 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_model::ReplicaId;
 
-use crate::rule::{Rule, holds};
+use crate::rule::{Rule, is_enforced};
 use crate::{Leading, MoveStep, PlannedMove, Reason};
 
-/// The connection that newcomers of a single voter must have had before they vote. Two of them are
-/// a majority at once, and the old voter alone could not go back.
+/// The time for which the newcomers of a single voter must have been connected before they vote.
+/// Two of them are a majority at once, and the old voter alone could not undo the change.
 const CONNECTED_MIN: Duration = Duration::from_secs(60);
 
-/// Returns the number of votes that decide among `voters`.
+/// Returns the size of a majority of `voters`.
 pub(crate) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Replaces the voters as planned, as soon as nothing speaks against it. Its newcomers are
-/// learners, and those it removes vote.
+/// Replaces the voters as planned, as soon as that is safe. The move's newcomers must be learners,
+/// and the replicas that it removes voters.
 pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
     let old = leading.membership.last_voters();
     let staying: BTreeSet<ReplicaId> = old.difference(&planned_move.remove).copied().collect();
@@ -31,7 +35,7 @@ pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveS
         return MoveStep::Wait(obstacle);
     }
     if planned_move.remove.contains(&leading.replica) && !staying.is_empty() {
-        return hand_over(leading, &staying);
+        return transfer_leadership(leading, &staying);
     }
     MoveStep::ChangeVoters(new)
 }
@@ -49,10 +53,10 @@ fn obstacle(
     }
     let answering = staying.iter().filter(|id| lag(leading, **id).is_none()).count();
     let needed = majority(new.len());
-    // Without a newcomer, two voters are left that both have to answer.
-    let is_asked = new.len() > 2 || planned_move.add.is_empty();
-    let is_asked = is_asked && old.len() > 1 && holds(Rule::SilentVoters);
-    if is_asked && answering < needed {
+    // Without a newcomer, two voters are left that both have to respond.
+    let needs_majority = new.len() > 2 || planned_move.add.is_empty();
+    let needs_majority = needs_majority && old.len() > 1 && is_enforced(Rule::SilentVoters);
+    if needs_majority && answering < needed {
         return Some(Reason::VotersAreSilent { answering, needed });
     }
     if old.len() > 1 {
@@ -79,8 +83,8 @@ fn lag(leading: &Leading<'_>, replica: ReplicaId) -> Option<Reason> {
     }
 }
 
-/// Hands leadership to the member of `set` that has applied most.
-pub(crate) fn hand_over(leading: &Leading<'_>, set: &BTreeSet<ReplicaId>) -> MoveStep {
+/// Transfers leadership to the member of `set` that has applied most.
+pub(crate) fn transfer_leadership(leading: &Leading<'_>, set: &BTreeSet<ReplicaId>) -> MoveStep {
     let able = set.iter().copied().filter(|id| lag(leading, *id).is_none());
     let applied = |id: &ReplicaId| leading.peers.get(id).map(|peer| peer.applied);
     let successor = able.filter(|id| *id != leading.replica).max_by_key(applied);

@@ -1,9 +1,12 @@
-//! An explorer of one range: it enumerates every interleaving of a range's leaders, the planner,
-//! the nodes, late messages, old copies of range 0, elections and deaths.
+//! A model checker for the replica moves of one range (shard).
 //!
-//! All decisions come from this crate; [`successors`] only carries them out. Raft is reduced to
-//! committed memberships and one uncommitted entry. A scenario fails with the shortest schedule
-//! that breaks a rule of safety, or after which the range never becomes calm again.
+//! It enumerates every interleaving of the range's leaders, the planner, the nodes, delayed
+//! messages, outdated copies of the metadata in range 0, elections and crashes. All decisions come
+//! from this crate; [`successors`] only executes them. Raft is reduced to committed memberships and
+//! one uncommitted entry.
+//!
+//! A scenario fails with the shortest schedule that breaks a safety rule, or after which the range
+//! never becomes *calm* again, that is, has nothing left to do.
 
 mod rename;
 mod scenarios;

@@ -1,5 +1,8 @@
-//! Renaming of ids and positions by rank, so that schedules which go round and round end in a state
-//! that was seen before.
+//! Canonicalizes a state of the model checker: replica IDs and log positions are renumbered by
+//! rank.
+//!
+//! Both grow forever. Without this, a schedule that cycles would never reach a state that was seen
+//! before.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +34,7 @@ impl World {
         self.caught_up = self.caught_up.iter().map(|id| names.replica(*id)).collect();
         self.retired = self.retired.iter().map(|id| names.replica(*id)).collect();
         names.keys(&mut self.disks);
-        names.keys(&mut self.flying);
+        names.keys(&mut self.in_flight);
         self.noted.values_mut().for_each(|id| *id = names.replica(*id));
         names.keys(&mut self.records.replicas);
         self.records.replicas.values_mut().for_each(|record| names.record(record));

@@ -1,6 +1,7 @@
-//! The scenarios: what people ask for, what fails, and which nodes have old copies.
+//! The scenarios of the model checker: what operators request, what fails, and which nodes have
+//! outdated copies of the metadata in range 0.
 
-/// The settings of a cluster for a while; its operators change their minds.
+/// The desired configuration of the cluster, until the operators change it in the next phase.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Phase {
     pub replicas: usize,
@@ -25,11 +26,11 @@ pub(super) struct Scenario {
     pub returns: bool,
     /// Nodes whose copies of range 0 may be old.
     pub lagging: &'static [u64],
-    /// Whether a leader that was replaced may go on, and reach range 0.
+    /// Whether a deposed leader may continue to act, and reach range 0.
     pub is_cut_off: bool,
     /// A node whose replica may be found damaged; 0 for none.
     pub damaged: u64,
-    /// Whether drained nodes are removed for good.
+    /// Whether drained nodes are removed permanently.
     pub removes_nodes: bool,
 }
 

@@ -1,4 +1,8 @@
-//! The search through all states, breadth first, so that the first schedule found is a shortest.
+//! The search of the model checker. It is breadth first, so the first failing schedule is a
+//! shortest one.
+//!
+//! Besides safety, it checks that the range can always become *calm*, with nothing left to do, and
+//! then stays so.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -72,7 +76,7 @@ fn judge(states: &[Visited], scenario: &Scenario) -> Exploration {
         }
     }
     let restless = (0..states.len())
-        .find(|index| !can_rest[*index] && states[*index].world.can_go_on())
+        .find(|index| !can_rest[*index] && states[*index].world.can_continue())
         .map(|index| format!("never calm again{}", schedule(states, scenario, index)));
     let disturbed = (0..states.len())
         .find(|index| calm[*index] && states[*index].next.iter().any(|next| !calm[*next]))

@@ -1,4 +1,5 @@
-//! The successors of a state: everything that can happen next.
+//! The transitions of the model checker: everything that can happen next to one range (shard), its
+//! nodes, and its records in the metadata range 0.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -17,7 +18,7 @@ use crate::{
 pub(super) struct Successor {
     pub label: String,
     pub world: World,
-    /// Whether it is a fault or a whim, which need not happen.
+    /// Whether it is a fault or an operator's request, which need not happen.
     pub is_fault: bool,
 }
 
@@ -164,12 +165,12 @@ impl Successors<'_> {
 
     fn messages(&mut self) {
         let world = self.world;
-        for (replica, node) in world.flying.clone() {
+        for (replica, node) in world.in_flight.clone() {
             let present = world.disks.iter().find(|(_, host)| **host == node).map(|(id, _)| *id);
             let answer = may_create(replica, present, world.noted.get(&node).copied());
             let is_created = world.is_up(node) && answer.is_ok();
             self.add(format_args!("the request for {replica} arrives: {is_created}"), |next| {
-                next.flying.remove(&replica);
+                next.in_flight.remove(&replica);
                 if is_created {
                     next.disks.insert(replica, node);
                 }
@@ -267,7 +268,8 @@ impl Successors<'_> {
                 self.add(format_args!("{label}"), |next| next.leader = Some(successor));
             }
             MoveStep::Create(replicas) => self.add(format_args!("{label}"), |next| {
-                next.flying.extend(replicas.iter().filter(|(id, _)| !world.disks.contains_key(id)));
+                next.in_flight
+                    .extend(replicas.iter().filter(|(id, _)| !world.disks.contains_key(id)));
             }),
             MoveStep::Condemn(replica) => self.add(format_args!("{label}"), |next| {
                 let record = next.records.replicas.get_mut(&replica);

@@ -1,4 +1,5 @@
-//! The state of one range and everything around it.
+//! One state of the model checker: a range (one shard), its nodes, and its records in the metadata
+//! range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,11 +25,11 @@ pub(super) struct World {
     pub disks: BTreeMap<ReplicaId, NodeId>,
     /// The highest removed replica that each node has noted.
     pub noted: BTreeMap<NodeId, ReplicaId>,
-    /// Requests to create a replica that are under way.
-    pub flying: BTreeMap<ReplicaId, NodeId>,
+    /// Requests to create a replica that are in flight.
+    pub in_flight: BTreeMap<ReplicaId, NodeId>,
     pub records: RangeRecords,
     pub copy: Membership,
-    /// The planned move as nodes see it whose copy of range 0 is old.
+    /// The planned move as seen by the nodes whose copy of range 0 is outdated.
     pub old_copies: BTreeMap<NodeId, Option<PlannedMove>>,
     pub phase: usize,
     pub dead: BTreeSet<NodeId>,
@@ -72,7 +73,7 @@ impl World {
         })
     }
 
-    pub fn can_go_on(&self) -> bool {
+    pub fn can_continue(&self) -> bool {
         self.has_quorum(&self.committed) && self.has_quorum(self.last())
     }
 
@@ -92,7 +93,8 @@ impl World {
         let planned = self
             .planned_moves()
             .flat_map(|planned_move| planned_move.add.keys().chain(&planned_move.remove));
-        let known = self.disks.keys().chain(self.flying.keys()).chain(self.records.replicas.keys());
+        let known =
+            self.disks.keys().chain(self.in_flight.keys()).chain(self.records.replicas.keys());
         members.chain(planned).chain(known).chain(self.noted.values()).copied().collect()
     }
 
@@ -166,7 +168,7 @@ impl World {
         };
         let is_quiet = self.tail.is_none()
             && !self.committed.is_joint()
-            && self.flying.is_empty()
+            && self.in_flight.is_empty()
             && self.copy == self.committed
             && on_living(&self.disks) == on_living(members)
             && !records.into_iter().any(is_leftover);
@@ -235,8 +237,8 @@ impl World {
         {
             return Some(format!("proposed by {leader}, which is no voter of it: {tail:?}"));
         }
-        let is_stuck = self.committed.is_joint() && !self.can_go_on();
-        let could_go_on = self.has_quorum(&self.copy) && !self.has_quorum(&self.committed);
-        (is_stuck && could_go_on).then(|| format!("no quorum: {:?}", self.committed))
+        let is_stuck = self.committed.is_joint() && !self.can_continue();
+        let could_continue = self.has_quorum(&self.copy) && !self.has_quorum(&self.committed);
+        (is_stuck && could_continue).then(|| format!("no quorum: {:?}", self.committed))
     }
 }

@@ -1,4 +1,13 @@
-//! The fate of one range, judged by the replicas that remain of it.
+//! Decides what a recovery does with one range (shard) after nodes were permanently lost. That is
+//! the range's *fate*.
+//!
+//! A range whose remaining replicas can still elect a leader is left alone. Otherwise, the usable
+//! replica with the newest log becomes the *survivor*, and is *forced*: made the only member,
+//! outside Raft. During a recovery, nodes *hold* such a range, which means that they drop its Raft
+//! messages.
+//!
+//! For example, if one of three voters remains, it is the survivor. Writes may be lost, because the
+//! other two were a majority and could commit without it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,7 +32,7 @@ pub struct EntryId {
 /// Whether a remaining replica can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It runs, and nothing speaks against its data.
+    /// It runs, and its data is not known to be wrong.
     Sound,
     /// It runs and votes, but its data differs from that of the other replicas.
     Distrusted,
@@ -38,7 +47,6 @@ pub enum Condition {
 pub struct Remnant {
     /// The node that hosts it.
     pub node: NodeId,
-    /// Its ID.
     pub replica: ReplicaId,
     /// Whether it can be used.
     pub condition: Condition,
@@ -50,7 +58,7 @@ pub struct Remnant {
     pub committed: Membership,
 }
 
-/// Everything that remains of a range.
+/// The remaining replicas of a range, and its state in the recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeRemains {
     /// The replicas on all remaining nodes.
@@ -67,7 +75,6 @@ pub struct RangeRemains {
 pub struct Survivor {
     /// The node that hosts it.
     pub node: NodeId,
-    /// Its ID.
     pub replica: ReplicaId,
     /// The last entry of its log.
     pub last: EntryId,

@@ -1,8 +1,12 @@
-//! The records that range 0 must have before the nodes are released.
+//! Repairs the cluster's metadata at the end of a recovery from a lost majority.
+//!
+//! Range 0 stores a record for each replica of each range (shard). A recovery *forces* a range by
+//! making one replica, the *survivor*, its only member. Afterwards, range 0 must be *mended* to
+//! agree with the remaining replicas, before the nodes resume normal operation.
 //!
 //! Range 0 can be behind the ranges, if it was forced itself. It can also be ahead of a forced
-//! range: it may have evidence against the survivor, and positions that the survivor's log has yet
-//! to reach.
+//! range. It may record that the survivor was removed (*evidence* against it), and refer to log
+//! positions that the survivor has yet to reach.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +51,7 @@ pub fn mended_records(
     mended
 }
 
-/// Returns the next ID that range 0 may hand out, given its `counter` and the `highest` ID that any
+/// Returns the next ID that range 0 may allocate, given its `counter` and the `highest` ID that any
 /// remaining node has stored.
 pub fn next_unused(counter: u64, highest: u64) -> u64 {
     if defect!(IDS_NOT_RAISED) { counter } else { counter.max(highest.saturating_add(1)) }

@@ -1,9 +1,12 @@
-//! The division of the ring among the ranges of a keyspace that has split.
+//! Reconstructs, in a recovery, how a keyspace is divided into ranges (shards).
 //!
-//! The remaining nodes can disagree about it: a replica may lack a split that range 0 shows, and
-//! range 0 may have forgotten one that replicas have applied. A range keeps the start of its span
-//! through all splits, and every span is a half of a wider one. So the ring is halved again
-//! wherever a split is known to have happened.
+//! Each range owns a *span* of the hash ring. A split halves that span, and increases the range's
+//! *epoch*. After a lost majority, the remaining nodes can disagree about splits. A range's
+//! *survivor*, the replica from which it is rebuilt, may lack a split that the metadata in range 0
+//! shows. And range 0 may have forgotten a split that replicas have applied.
+//!
+//! A range keeps the start of its span through all splits, and every span is a half of a wider one.
+//! So the ring is halved again wherever a split is known to have happened.
 //!
 //! Invariants:
 //! * The spans cover the ring exactly once.
@@ -27,7 +30,6 @@ pub enum Holding {
 /// A range in the newest state that any remaining node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownRange {
-    /// Its ID.
     pub id: RangeId,
     /// Its span at `epoch`.
     pub span: Span,
@@ -42,9 +44,8 @@ pub struct KnownRange {
 /// A span of the keyspace after the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Portion {
-    /// The span.
     pub span: Span,
-    /// Its range; `None` if no remaining node has heard of that.
+    /// Its range; `None` if no remaining node knows that range.
     pub range: Option<RangeId>,
     /// The epoch of the range.
     pub epoch: RangeEpoch,
@@ -54,7 +55,7 @@ pub struct Portion {
 
 /// Returns the spans of a keyspace by position; `None` if no series of splits explains `ranges`.
 pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<Portion>> {
-    // Of several children with one span, all but the last were void.
+    // Of several children with one span, all but the last belong to cancelled splits.
     ranges.sort_by_key(|one| (one.span.start, one.has_data(), !one.is_planned, one.id));
     let mut portions = Vec::new();
     divide(Span::ALL, &ranges, &mut portions)?;

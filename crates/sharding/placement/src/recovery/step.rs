@@ -1,6 +1,13 @@
-//! The next step of a recovery's coordinator.
+//! Chooses the next step of the coordinator of a recovery from a lost majority.
 //!
-//! The coordinator surveys all remaining nodes before each step, and takes the first row that fits:
+//! Each run of a coordinator is a numbered *attempt*. A node's *fence* stores the latest attempt,
+//! and the ranges (shards) that the node *holds*, which means that it drops their Raft messages. A
+//! range *in need* cannot continue by itself. Its *survivor* is the usable replica with the newest
+//! log, and to *force* it is to make it the only member. To *mend* range 0 is to update the
+//! cluster's metadata.
+//!
+//! Before each step, the coordinator *surveys* all remaining nodes for the state of their replicas.
+//! It then takes the first row that fits:
 //!
 //! |   | the surveys show | step |
 //! |---|---|---|
@@ -52,7 +59,6 @@ pub enum RecoveryStep {
     Fence {
         /// The attempt, which is this coordinator's from now on.
         attempt: u64,
-        /// The nodes.
         nodes: BTreeSet<NodeId>,
         /// The ranges to hold.
         held: BTreeSet<RangeId>,

@@ -1,4 +1,7 @@
-//! The ranges that split by themselves.
+//! Decides which ranges (shards) split automatically.
+//!
+//! There are three causes. A *reactor* is one of the threads on which a node runs its replicas. A
+//! split must also be even enough, as judged from a sample:
 //!
 //! | cause | condition | each half gets a quarter of |
 //! |---|---|---|
@@ -6,7 +9,7 @@
 //! | nodes | a node lacks it, and it exceeds a quarter of a node's share of all bytes | the keys |
 //! | load | it keeps a reactor busy while another one is idle | the requests |
 //!
-//! That may also be true only of a later split, to which this one leads.
+//! It is enough if a later split, to which this one leads, is that even.
 
 use std::ops::RangeInclusive;
 
@@ -17,21 +20,21 @@ use crate::{ClusterView, Range};
 
 /// The size up to which no range splits for other nodes, unless the range size is very small.
 const FOR_NODES_BYTES_MIN: u64 = 256 << 20;
-/// The number of ranges that a node's share of all bytes consists of at least.
+/// The minimum number of ranges that a node's share of all bytes should consist of.
 const RANGES_PER_SHARE: u64 = 4;
 /// The share of one half at which a split is worth its cost, in thousandths.
 const EVEN_MILLI: RangeInclusive<u32> = 250..=750;
-/// The busy share from which a reactor is overloaded, in thousandths.
+/// The utilization from which a reactor is overloaded, in thousandths.
 const BUSY_MILLI: u32 = 800;
 /// The share of that reactor's requests from which a range is a main reason. Up to four equal
 /// ranges reach it. Each split lowers the shares, which bounds those that bring no relief.
 const DOMINANT_MILLI: u32 = 200;
-/// The busy share below which a reactor can take a half.
+/// The utilization below which a reactor can take a half.
 const IDLE_MILLI: u32 = 400;
 
 /// The facts about the whole cluster on which automatic splits depend.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Surroundings {
+pub(super) struct ClusterStats {
     /// The nodes that take replicas.
     nodes: usize,
     /// The bytes of all replicas, per node.
@@ -39,7 +42,7 @@ pub(super) struct Surroundings {
     has_idle_reactor: bool,
 }
 
-impl Surroundings {
+impl ClusterStats {
     pub fn new(view: &ClusterView, idlest_busy_milli: Option<u32>) -> Self {
         let nodes = view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)).count();
         let stored = |range: &Range| {
@@ -53,7 +56,7 @@ impl Surroundings {
         }
     }
 
-    /// Returns why a range splits by itself, if it does.
+    /// Returns why a range splits automatically, if it does.
     ///
     /// # Errors
     /// It exceeds the range size, but a split would not help.

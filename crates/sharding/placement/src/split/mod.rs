@@ -1,15 +1,23 @@
-//! Decisions about ranges that split: which ones do so now, and the steps of their leaders.
+//! Decides which ranges (shards) split, and which step the leader of a splitting range takes next.
 //!
-//! The leader of range 0 plans a split ([`plan_splits`]) and thereby gives the child its IDs. The
-//! leader of the parent has the empty children created and proposes the split, or finds it void
-//! ([`parent_step`]). The leader of the child publishes both halves ([`may_publish`]). As with
-//! moves, no progress is stored, so any leader can continue.
+//! In a split, the *parent* gives the upper half of its *span* of key hashes to a new range, the
+//! *child*, on the same nodes. Both get the next *epoch*. To split range 7:
+//!
+//! 1. The leader of range 0, which stores the cluster's metadata, plans the split
+//!    ([`plan_splits`]), and allocates the child's IDs, such as range 12.
+//! 2. The leader of range 7 has an empty replica of range 12 created on each node, and then
+//!    proposes the split ([`parent_step`]).
+//! 3. The leader of range 12 publishes both halves in the cluster map ([`may_publish`]).
+//!
+//! If the membership of range 7 changes first, the split is *void*, that is, cancelled. No progress
+//! is stored, so any leader can continue. After a split, each half has *foreign* tables, which
+//! still contain keys of the other half, until it has *rewritten* them.
 //!
 //! Invariants:
 //! * A split is proposed only when the node of every voter has an empty child.
-//! * A split is void only on the evidence of an applied membership: then it can never be applied.
+//! * A split is void only once a newer membership is applied: then it can never be applied.
 //! * No keyspace gets more than [`RANGES_AFTER_SPLITS_MAX`] ranges.
-//! * Each beginning of a plan is a plan: the caller may carry out as much as fits.
+//! * Every prefix of a plan is valid: the caller may execute only its first splits.
 //!
 //! [`RANGES_AFTER_SPLITS_MAX`]: holdfast_model::limits::RANGES_AFTER_SPLITS_MAX
 
@@ -38,7 +46,7 @@ pub const FOREIGN_BYTES_IGNORED: u64 = 1 << 20;
 /// Reasons to split a range, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SplitCause {
-    /// An operator has asked for it.
+    /// An operator has requested it.
     Manual,
     /// Its keyspace has fewer ranges than were requested.
     Ranges,
@@ -46,7 +54,7 @@ pub enum SplitCause {
     Size,
     /// It is too large to spread evenly over the nodes.
     Nodes,
-    /// It keeps a reactor busy while another one is idle.
+    /// It keeps a reactor (a thread of a node) busy while another one is idle.
     Load,
 }
 
@@ -79,7 +87,7 @@ pub struct Keyspace {
 pub struct Candidate {
     /// Its published span.
     pub span: Span,
-    /// Whether an operator has asked for its split.
+    /// Whether an operator has requested its split.
     pub is_requested: bool,
     /// Whether a recovery has created it again, and it has not been filled since.
     pub is_unfilled: bool,
@@ -109,7 +117,7 @@ pub struct Report {
     pub stored_bytes: u64,
     /// The nodes of members that are disconnected or behind.
     pub behind: Vec<NodeId>,
-    /// The keys and locks that the split could part from their leases.
+    /// The keys and locks that the split could separate from their leases.
     pub loose_attachments: u64,
     /// A node whose replica has yet to count the halves for the quota of the keyspace.
     pub counting: Option<NodeId>,
@@ -119,7 +127,7 @@ pub struct Report {
     pub parted_keys_milli: Option<u32>,
     /// The same for a sample of requests.
     pub parted_requests_milli: Option<u32>,
-    /// The busy share of the leader's reactor in the last minute.
+    /// The utilization of the leader's reactor in the last minute.
     pub reactor_busy_milli: u32,
     /// The share of the range in the requests to that reactor.
     pub reactor_share_milli: u32,

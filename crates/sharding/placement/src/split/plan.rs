@@ -1,4 +1,10 @@
-//! The splits that begin now, most urgent first, and the reasons why others wait.
+//! Selects the ranges (shards) that begin to split now, most urgent first, and reports why others
+//! have to wait.
+//!
+//! A range splits on request, to reach a requested number of ranges, or automatically. A split
+//! halves its *span* of key hashes. Both halves first share the same files, the *foreign* tables,
+//! and then *rewrite* them to drop each other's keys. That needs disk space, and neither half
+//! splits again until it is done.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -6,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 use holdfast_model::{NodeId, RangeId, Span, Splits};
 
-use super::automatic::Surroundings;
+use super::automatic::ClusterStats;
 use super::{Candidate, Keyspace, SplitCause, SplitWait};
 use crate::{ClusterView, Range};
 
@@ -21,24 +27,24 @@ const RANGES_PER_SPLIT: usize = 8;
 /// The splits to plan, and the reasons why other ranges that should split have to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitPlan {
-    /// The ranges to split. The caller may plan the first few and ask again.
+    /// The ranges to split. The caller may plan the first few and call again.
     pub splits: Vec<(RangeId, SplitCause)>,
     /// The ranges that should split and cannot now.
     pub waiting: BTreeMap<RangeId, SplitWait>,
 }
 
-/// Returns the splits that begin now in `keyspaces`. `idlest_busy_milli` is the busy share of the
-/// least busy reactor of the cluster. Cost: a sort of all ranges.
+/// Returns the splits that begin now in `keyspaces`. `idlest_busy_milli` is the utilization of the
+/// least busy reactor thread of the cluster. Cost: a sort of all ranges.
 pub fn plan_splits(
     view: &ClusterView,
     keyspaces: &[Keyspace],
     idlest_busy_milli: Option<u32>,
 ) -> SplitPlan {
-    let surroundings = Surroundings::new(view, idlest_busy_milli);
+    let stats = ClusterStats::new(view, idlest_busy_milli);
     let mut plan = SplitPlan::default();
     let mut due = Vec::new();
     for (index, keyspace) in keyspaces.iter().enumerate().filter(|(_, k)| k.splits.may_split()) {
-        let causes = causes(view, &surroundings, keyspace, &mut plan.waiting);
+        let causes = causes(view, &stats, keyspace, &mut plan.waiting);
         due.extend(causes.into_iter().map(|(id, cause)| {
             let Candidate { span, failures, .. } = &keyspace.ranges[&id];
             // Those that keep failing come last: there may be enough of them to fill all slots.
@@ -51,8 +57,8 @@ pub fn plan_splits(
     };
     let mut counts: Vec<usize> = keyspaces.iter().map(count).collect();
     let rewriting: Vec<_> = keyspaces.iter().map(|keyspace| rewriting(view, keyspace)).collect();
-    let mut space = Space::new(view);
-    // Those without a leader make no progress, and must not hold up the others.
+    let mut space = DiskBudget::new(view);
+    // Those without a leader make no progress, and must not block the others.
     let is_active = |range: &Range| range.is_splitting && range.leader.is_some();
     let active = view.ranges.values().filter(|range| is_active(range)).count();
     let candidates = keyspaces.iter().flat_map(|keyspace| &keyspace.ranges);
@@ -121,10 +127,10 @@ fn is_planned(view: &ClusterView, id: &RangeId) -> bool {
 }
 
 /// Returns the ranges of a keyspace that should split and have no planned split, each with its most
-/// urgent cause. Those that must not split by themselves are added to `waiting`.
+/// urgent cause. Those that must not split automatically are added to `waiting`.
 fn causes(
     view: &ClusterView,
-    surroundings: &Surroundings,
+    stats: &ClusterStats,
     keyspace: &Keyspace,
     waiting: &mut BTreeMap<RangeId, SplitWait>,
 ) -> BTreeMap<RangeId, SplitCause> {
@@ -141,7 +147,7 @@ fn causes(
         if !is_automatic || causes.contains_key(id) {
             continue;
         }
-        match surroundings.cause(keyspace.range_bytes, range, report) {
+        match stats.cause(keyspace.range_bytes, range, report) {
             Ok(Some(_)) if report.has_loose_transactions => {
                 waiting.insert(*id, SplitWait::LooseTransactions);
             }
@@ -155,8 +161,8 @@ fn causes(
 
 /// Returns the ranges that have to split for the keyspace to get its requested number.
 ///
-/// The splits are played through to the end, with the halves that do not exist yet. So a narrow
-/// range that is ready does not take the turn of a wide one that is not.
+/// The splits are simulated to the end, with the halves that do not exist yet. So a narrow range
+/// that is ready does not split instead of a wide one that is not.
 fn widest(view: &ClusterView, keyspace: &Keyspace) -> Vec<RangeId> {
     let requested = keyspace.ranges_requested.min(RANGES_AFTER_SPLITS_MAX) as usize;
     if requested <= keyspace.ranges.len() {
@@ -167,9 +173,10 @@ fn widest(view: &ClusterView, keyspace: &Keyspace) -> Vec<RangeId> {
     let mut spans = BinaryHeap::new();
     for (id, candidate) in &keyspace.ranges {
         let width = candidate.span.width();
-        match candidate.is_requested || is_planned(view, id) {
-            true => spans.extend(halves(width)),
-            false => spans.push((width, Some((check(view, keyspace, *id).is_ok(), Reverse(*id))))),
+        if candidate.is_requested || is_planned(view, id) {
+            spans.extend(halves(width))
+        } else {
+            spans.push((width, Some((check(view, keyspace, *id).is_ok(), Reverse(*id)))))
         }
     }
     let mut due = Vec::new();
@@ -198,7 +205,7 @@ fn check<'a>(
     let grows_to_two = range.voters().len() == 1
         && planned_move.is_some_and(|planned| planned.add.len() == 1 && planned.remove.is_empty());
     unless(grows_to_two, SplitWait::ThirdNodeIsMissing)?;
-    let is_uniform = !range.copy.is_joint() && range.is_tidy() && range.retired.is_empty();
+    let is_uniform = !range.copy.is_joint() && range.is_clean() && range.retired.is_empty();
     unless(planned_move.is_some() || !is_uniform, SplitWait::Moving)?;
     for host in range.copy.members.values() {
         let is_there = |node: &crate::Node| node.silent_for.is_zero() && node.stalled_for.is_zero();
@@ -221,9 +228,9 @@ fn check<'a>(
 /// Both halves rewrite their part of the shared tables, which are deleted only afterwards. So a
 /// range needs its own size once from the plan until its last foreign table is gone, however often
 /// it splits meanwhile.
-struct Space(BTreeMap<NodeId, u64>);
+struct DiskBudget(BTreeMap<NodeId, u64>);
 
-impl Space {
+impl DiskBudget {
     fn new(view: &ClusterView) -> Self {
         let mut needed: BTreeMap<NodeId, u64> = BTreeMap::new();
         for range in view.ranges.values() {

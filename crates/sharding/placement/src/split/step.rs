@@ -1,4 +1,9 @@
-//! The next step of a planned split.
+//! Chooses the next step of the planned split of a range (one shard), the *parent*, which gives
+//! half of its keys to a new range, the *child*.
+//!
+//! A split is planned for one *epoch* of the parent, which each split increases, and for one
+//! membership, identified by its *position* (log index). It is *void*, or cancelled, once the
+//! membership has changed. A *fence* causes that on purpose, by proposing the same voters again.
 //!
 //! The leader of the parent takes the first row that fits:
 //!
@@ -66,9 +71,10 @@ pub fn parent_step(parent: &Parent) -> ParentStep {
         return ParentStep::Rest;
     }
     let planned_on = Some(parent.planned_on);
-    let evidence = match defect!(VOID_BY_UNCOMMITTED) {
-        true => parent.last_membership,
-        false => parent.applied_membership,
+    let evidence = if defect!(VOID_BY_UNCOMMITTED) {
+        parent.last_membership
+    } else {
+        parent.applied_membership
     };
     if evidence > planned_on {
         return ParentStep::Void;

@@ -1,22 +1,23 @@
-//! The reasons why a range that should split has to wait, as data with a sentence each.
+//! The reasons why a range (one shard) that should split has to wait, each with its message for
+//! operators.
 
 use std::fmt;
 
 use holdfast_model::NodeId;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 
-/// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
+/// A reason to wait. Its text is for operators, and includes the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitWait {
     /// The keyspace is being created, or is suspended or being replaced.
     KeyspaceIsUnsettled,
     /// The keyspace has as many ranges as it may.
     TooManyRanges,
-    /// The halves would be narrower than a span may be.
+    /// The halves would have fewer key hashes than the minimum.
     TooNarrow,
     /// One half would get less than a quarter of the keys, in the next few splits as well.
     Uneven,
-    /// A recovery has created the range again, and it is not filled yet.
+    /// A recovery has created the range again, and its data is not restored yet.
     Unfilled,
     /// Its replicas differ.
     ReplicasDiffer,
@@ -24,22 +25,21 @@ pub enum SplitWait {
     ThirdNodeIsMissing,
     /// It gets or loses replicas, or is about to.
     Moving,
-    /// Its leader has not reported on the published epoch.
+    /// Its leader has not reported its state since the last split.
     NoReport,
     /// The replica on this node is disconnected or behind.
     Behind(NodeId),
     /// The replica on this node has yet to count the halves for the quota of the keyspace.
     Counting(NodeId),
-    /// This many keys and locks could be parted from their leases.
+    /// This many keys and locks could be separated from their leases.
     LooseAttachments(u64),
     /// Transactions have used keys that could be separated, so it splits only on request. Only
-    /// ranges below apply behaviour 4 record this, and later ones keep it.
+    /// ranges below apply version 4 record this, and later ones keep it.
     LooseTransactions,
     /// It or the other half of its last split still has to rewrite the tables that they share.
     Rewriting,
     /// The node lacks the disk space to rewrite the halves.
     NoSpace {
-        /// The node.
         node: NodeId,
         /// The bytes that this split and the unfinished ones need there.
         needed_bytes: u64,
@@ -48,7 +48,7 @@ pub enum SplitWait {
     },
     /// This many planned splits in a row have not happened, and the next one waits for a pause.
     Failed(u32),
-    /// As many splits are in progress as may be.
+    /// The maximum number of splits is in progress.
     Queued,
 }
 
