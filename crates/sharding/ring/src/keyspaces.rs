@@ -1,8 +1,11 @@
-//! Leaders that are even within each keyspace, and then over all keyspaces.
+//! Balances the leaders of ranges (shards) over the nodes: first within each keyspace, and then
+//! over all keyspaces.
 //!
-//! Each keyspace is evened out by itself. A *trade* then takes one of its leaderships from a node
-//! to another that has exactly one less, which leaves the keyspace as even as it was. Chains of
-//! trades even out the totals. Each chain lowers the sum of their squares, so the search stops.
+//! Each keyspace is balanced by itself. A *trade* then moves one of its leaderships from a node to
+//! another that has exactly one less, which leaves the keyspace as balanced as it was. For example,
+//! if two keyspaces each have 2 leaders on node a and 1 on node b, one trade turns the totals 4 and
+//! 2 into 3 and 3. Chains of trades balance the totals. Each chain lowers the sum of their squares,
+//! so the search terminates.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,17 +33,18 @@ pub fn leaders_by_keyspace(
     keyspaces: &Keyspaces,
     healthy: &BTreeSet<NodeId>,
 ) -> BTreeMap<RangeId, NodeId> {
-    let mut parts: BTreeMap<Option<&KeyspaceId>, Placement> = BTreeMap::new();
+    let mut by_keyspace: BTreeMap<Option<&KeyspaceId>, Placement> = BTreeMap::new();
     for (range, leader) in leaders(placement, healthy) {
         let mut nodes = placement[&range].clone();
         nodes.sort_by_key(|node| *node != leader);
-        parts.entry(keyspaces.get(&range)).or_default().insert(range, nodes);
+        by_keyspace.entry(keyspaces.get(&range)).or_default().insert(range, nodes);
     }
-    let mut layouts = Vec::from_iter(parts.values().map(|part| Layout::preferred(part, healthy)));
+    let mut layouts =
+        Vec::from_iter(by_keyspace.values().map(|ranges| Layout::preferred(ranges, healthy)));
     layouts.iter_mut().for_each(Layout::even_out);
     while let Some(chain) = next_chain(&layouts, healthy.len()) {
         for trade in chain {
-            trade.transfers.into_iter().for_each(|step| layouts[trade.keyspace].take(step));
+            trade.transfers.into_iter().for_each(|step| layouts[trade.keyspace].apply(step));
         }
     }
     layouts.iter().flat_map(Layout::leaders).collect()
@@ -54,19 +58,20 @@ fn next_chain(layouts: &[Layout], nodes: usize) -> Option<Vec<Trade>> {
     let least = totals.iter().min()?;
     let mut starts: Vec<usize> = (0..nodes).filter(|node| totals[*node] >= least + 2).collect();
     starts.sort_by_key(|node| Reverse(totals[*node]));
-    // The nodes that a busier one has reached in vain are of no use to the next.
+    // A node that the search from a busier node has visited without success is of no use to the
+    // next search either.
     let mut seen = BTreeSet::new();
     for start in starts {
         let mut reached: Vec<Option<Trade>> = vec![None; nodes];
-        let mut open = VecDeque::from_iter(seen.insert(start).then_some(start));
-        while let Some(from) = open.pop_front() {
+        let mut queue = VecDeque::from_iter(seen.insert(start).then_some(start));
+        while let Some(from) = queue.pop_front() {
             for (to, trade) in trades(layouts, from).filter(|(to, _)| seen.insert(*to)) {
                 if totals[to] + 2 <= totals[start] {
                     let before = |trade: &Trade| reached[trade.from].take();
                     return Some(std::iter::successors(Some(trade), before).collect());
                 }
                 reached[to] = Some(trade);
-                open.push_back(to);
+                queue.push_back(to);
             }
         }
     }
@@ -76,7 +81,7 @@ fn next_chain(layouts: &[Layout], nodes: usize) -> Option<Vec<Trade>> {
 /// Returns the trades of the node `from`, each with the node that gains a leadership.
 fn trades(layouts: &[Layout], from: usize) -> impl Iterator<Item = (usize, Trade)> {
     layouts.iter().enumerate().flat_map(move |(keyspace, layout)| {
-        let paths = layout.paths_to_idlers(from, 1, usize::MAX).into_iter();
+        let paths = layout.paths_to_less_loaded(from, 1, usize::MAX).into_iter();
         paths.map(move |(to, transfers)| (to, Trade { from, keyspace, transfers }))
     })
 }

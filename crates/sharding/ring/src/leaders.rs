@@ -1,10 +1,10 @@
-//! The choice of the replica that should lead each range.
+//! Chooses the replica that should lead each range (shard).
 //!
 //! Two goals, in order of priority: no node leads more than one range more than another, and each
 //! range is led by its most preferred healthy replica. Assigning each range in turn to its least
 //! loaded replica gets stuck above the optimum, so this is solved as a graph problem. Nodes are
-//! vertices; an arc runs from `a` to `b` if `a` leads a range that `b` could lead. Moving one
-//! leadership along each arc of a path takes one from its start and gives one to its end:
+//! vertices; an edge runs from `a` to `b` if `a` leads a range that `b` could lead. Moving one
+//! leadership along each edge of a path takes one from its start and gives one to its end:
 //! * While some path ends at a node that leads at least two ranges less than its start, follow it.
 //!   When none is left, the loads are as even as possible (Harvey et al., theorem 3.1).
 //! * Then follow cycles that let more ranges be led by their preferred replica; no load changes.
@@ -89,7 +89,7 @@ impl Layout {
         self.ranges[range].candidates[self.leader[range]]
     }
 
-    pub fn take(&mut self, step: Transfer) {
+    pub fn apply(&mut self, step: Transfer) {
         let from = self.leader_of(step.range);
         self.led[from].remove(&step.range);
         self.leader[step.range] = step.candidate;
@@ -111,41 +111,41 @@ impl Layout {
         loop {
             let mut by_load: Vec<usize> = (0..self.nodes.len()).collect();
             by_load.sort_by_key(|node| std::cmp::Reverse(self.led[*node].len()));
-            let path_from = |node| self.paths_to_idlers(node, 2, 1).pop();
+            let path_from = |node| self.paths_to_less_loaded(node, 2, 1).pop();
             let Some((_, path)) = by_load.into_iter().find_map(path_from) else { return };
-            path.into_iter().for_each(|step| self.take(step));
+            path.into_iter().for_each(|step| self.apply(step));
         }
     }
 
-    /// Returns the nearest `count` nodes that lead at least `less` ranges less than `busy`, each
+    /// Returns the nearest `count` nodes that lead at least `less` ranges fewer than `busy`, each
     /// with a shortest path to it.
-    pub fn paths_to_idlers(
+    pub fn paths_to_less_loaded(
         &self,
         busy: usize,
         less: usize,
         count: usize,
     ) -> Vec<(usize, Vec<Transfer>)> {
         let mut paths = Vec::new();
-        let is_idler = |node| self.load(node) + less <= self.load(busy);
-        if self.load(busy) < less || !(0..self.nodes.len()).any(is_idler) {
+        let is_less_loaded = |node| self.load(node) + less <= self.load(busy);
+        if self.load(busy) < less || !(0..self.nodes.len()).any(is_less_loaded) {
             return paths;
         }
         let mut reached: Vec<Option<Transfer>> = vec![None; self.nodes.len()];
-        let mut open = VecDeque::from([busy]);
-        while let Some(node) = open.pop_front() {
+        let mut queue = VecDeque::from([busy]);
+        while let Some(node) = queue.pop_front() {
             for step in self.steps_from(node) {
                 let next = self.node_of(step);
                 if next == busy || reached[next].is_some() {
                     continue;
                 }
                 reached[next] = Some(step);
-                if is_idler(next) {
+                if is_less_loaded(next) {
                     paths.push((next, self.path_back(&reached, busy, next)));
                 }
                 if paths.len() == count {
                     return paths;
                 }
-                open.push_back(next);
+                queue.push_back(next);
             }
         }
         paths
@@ -171,7 +171,7 @@ impl Layout {
     fn prefer(&mut self) {
         for _ in 0..CYCLES_MAX {
             match self.improving_cycle() {
-                Some(cycle) => cycle.into_iter().for_each(|step| self.take(step)),
+                Some(cycle) => cycle.into_iter().for_each(|step| self.apply(step)),
                 None => return,
             }
         }
@@ -179,75 +179,77 @@ impl Layout {
 
     /// Finds a cycle of negative cost with the Bellman–Ford algorithm.
     fn improving_cycle(&self) -> Option<Vec<Transfer>> {
-        let arcs = self.arcs();
-        let points = arcs.iter().map(|arc| arc.to + 1).max().unwrap_or(0).max(self.nodes.len());
-        let mut distance = vec![0i64; points];
-        let mut parent: Vec<Option<Arc>> = vec![None; points];
-        for _ in 0..=points {
+        let edges = self.edges();
+        let vertices =
+            edges.iter().map(|edge| edge.to + 1).max().unwrap_or(0).max(self.nodes.len());
+        let mut distance = vec![0i64; vertices];
+        let mut parent: Vec<Option<Edge>> = vec![None; vertices];
+        for _ in 0..=vertices {
             let mut is_settled = true;
-            for arc in &arcs {
-                if distance[arc.from] + arc.cost < distance[arc.to] {
-                    distance[arc.to] = distance[arc.from] + arc.cost;
-                    parent[arc.to] = Some(*arc);
+            for edge in &edges {
+                if distance[edge.from] + edge.cost < distance[edge.to] {
+                    distance[edge.to] = distance[edge.from] + edge.cost;
+                    parent[edge.to] = Some(*edge);
                     is_settled = false;
                 }
             }
             if is_settled {
                 return None;
             }
-            if let Some(point) = point_on_cycle(&parent) {
-                return Some(cycle_through(&parent, point));
+            if let Some(vertex) = vertex_on_cycle(&parent) {
+                return Some(cycle_through(&parent, vertex));
             }
         }
         None
     }
 
-    /// Returns the cheapest arc between any two nodes, and arcs through one vertex per load.
+    /// Returns the cheapest edge between any two nodes, and edges through one vertex per load.
     ///
     /// A path from a node to one that leads one range less is as good as a cycle: the two loads are
-    /// swapped. Two arcs that move nothing close the cycle, through the vertex of the smaller load.
-    fn arcs(&self) -> Vec<Arc> {
-        let mut arcs: BTreeMap<(usize, usize), Arc> = BTreeMap::new();
+    /// swapped. Two edges that move nothing close the cycle, through the vertex of the smaller
+    /// load.
+    fn edges(&self) -> Vec<Edge> {
+        let mut edges: BTreeMap<(usize, usize), Edge> = BTreeMap::new();
         for from in 0..self.nodes.len() {
             for step in self.steps_from(from) {
-                let arc =
-                    Arc { from, to: self.node_of(step), cost: self.cost(step), step: Some(step) };
-                let known = arcs.entry((from, arc.to)).or_insert(arc);
-                if arc.cost < known.cost {
-                    *known = arc;
+                let edge =
+                    Edge { from, to: self.node_of(step), cost: self.cost(step), step: Some(step) };
+                let known = edges.entry((from, edge.to)).or_insert(edge);
+                if edge.cost < known.cost {
+                    *known = edge;
                 }
             }
         }
-        let mut arcs: Vec<Arc> = arcs.into_values().collect();
+        let mut edges: Vec<Edge> = edges.into_values().collect();
         for (node, led) in self.led.iter().enumerate() {
-            let point_of = |load: usize| self.nodes.len() + load;
-            arcs.push(Arc { from: node, to: point_of(led.len()), cost: 0, step: None });
+            let vertex_of = |load: usize| self.nodes.len() + load;
+            edges.push(Edge { from: node, to: vertex_of(led.len()), cost: 0, step: None });
             if let Some(smaller) = led.len().checked_sub(1) {
-                arcs.push(Arc { from: point_of(smaller), to: node, cost: 0, step: None });
+                edges.push(Edge { from: vertex_of(smaller), to: node, cost: 0, step: None });
             }
         }
-        arcs
+        edges
     }
 }
 
 #[derive(Clone, Copy)]
-struct Arc {
+struct Edge {
     from: usize,
     to: usize,
     cost: i64,
-    /// `None` if the arc moves nothing.
+    /// `None` if the edge moves nothing.
     step: Option<Transfer>,
 }
 
 /// Returns a vertex whose chain of parents leads back to it, if there is one.
-fn point_on_cycle(parent: &[Option<Arc>]) -> Option<usize> {
+fn vertex_on_cycle(parent: &[Option<Edge>]) -> Option<usize> {
     let mut visited_from = vec![usize::MAX; parent.len()];
     for start in 0..parent.len() {
         let mut at = start;
         while visited_from[at] == usize::MAX {
             visited_from[at] = start;
             match &parent[at] {
-                Some(arc) => at = arc.from,
+                Some(edge) => at = edge.from,
                 None => break,
             }
         }
@@ -258,13 +260,13 @@ fn point_on_cycle(parent: &[Option<Arc>]) -> Option<usize> {
     None
 }
 
-/// The steps of the cycle formed by the parents of `point`.
-fn cycle_through(parent: &[Option<Arc>], point: usize) -> Vec<Transfer> {
-    let (mut steps, mut at) = (Vec::new(), point);
-    while let Some(arc) = &parent[at] {
-        steps.extend(arc.step);
-        at = arc.from;
-        if at == point {
+/// The steps of the cycle formed by the parents of `vertex`.
+fn cycle_through(parent: &[Option<Edge>], vertex: usize) -> Vec<Transfer> {
+    let (mut steps, mut at) = (Vec::new(), vertex);
+    while let Some(edge) = &parent[at] {
+        steps.extend(edge.step);
+        at = edge.from;
+        if at == vertex {
             break;
         }
     }

@@ -1,12 +1,14 @@
-//! Placement: pure arithmetic from nodes and ranges to replicas, leaders and moves.
+//! Consistent hashing: computes which nodes should hold and lead each range (shard). All functions
+//! are pure.
 //!
-//! Every node places 256 tokens per unit of weight on a ring of 2^64 points, and every range one. A
-//! range prefers the nodes whose tokens follow its own clockwise. So a joining node takes its share
-//! evenly from all others, and nothing else moves. Plain consistent hashing loads some nodes far
-//! above the average and ignores zones; skipping nodes on the walk corrects both.
+//! Every node places 256 tokens per unit of weight on a ring of 2^64 points, and every range has
+//! one point. A range prefers the nodes whose tokens follow its own clockwise. So a joining node
+//! takes its share evenly from all others, and nothing else moves. Plain consistent hashing loads
+//! some nodes far above the average, and ignores failure zones. The clockwise walk therefore skips
+//! nodes that are full, or whose zone has more of the range's replicas than another.
 //!
-//! Owns: tokens ([`Ring`]), preferred replicas ([`Ring::place`]), what each zone should hold
-//! ([`zone_shares`]), leader targets ([`leaders_by_keyspace`]), the moves between two placements
+//! Owns: tokens ([`Ring`]), preferred replicas ([`Ring::place`]), the target share of each zone
+//! ([`zone_shares`]), target leaders ([`leaders_by_keyspace`]), the moves between two placements
 //! ([`moves`]).
 //! Must never know: clocks, sockets, current leaders.
 //! Invariants:

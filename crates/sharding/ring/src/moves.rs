@@ -1,4 +1,5 @@
-//! The moves that turn one placement into another.
+//! Computes the replica moves that turn one placement (the nodes of each range, or shard) into
+//! another.
 
 use holdfast_model::{NodeId, RangeId};
 
@@ -7,7 +8,6 @@ use crate::Placement;
 /// The move of one replica of a range; without `from` the range grows, without `to` it shrinks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// The range.
     pub range: RangeId,
     /// The node that loses its replica.
     pub from: Option<NodeId>,

@@ -1,4 +1,9 @@
-//! The ring of tokens and the clockwise walk along it.
+//! The consistent-hashing ring, which chooses the nodes for the replicas of each range (shard).
+//!
+//! Each node has *tokens*, points on the ring, in proportion to its weight. A range walks clockwise
+//! from its own point, and takes the nodes whose tokens it meets. It skips a node that would spread
+//! its replicas unevenly over the failure zones, or that already holds 125 % of its *share*, its
+//! fair number of replicas.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +12,7 @@ use holdfast_model::{NodeId, RangeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Placement;
-use crate::shares::{Claimant, REPLICA, Zone, shares, zone_shares};
+use crate::shares::{REPLICA, Recipient, Zone, shares, zone_shares};
 
 /// Tokens of a node of weight 1.0.
 pub const TOKENS_PER_WEIGHT: u64 = 256;
@@ -21,7 +26,6 @@ const LOAD_MAX_PERCENT: u64 = 125;
 /// A node, as input to the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingNode {
-    /// Its id.
     pub id: NodeId,
     /// Failure zone; nodes without one are one zone.
     pub zone: String,
@@ -92,8 +96,9 @@ impl Ring {
         chosen.into_iter().map(|member| self.members[member].id).collect()
     }
 
-    /// Returns the first member on the walk from `point` that has room and is in a zone with the
-    /// fewest replicas so far; if none has room, the least loaded of them.
+    /// Returns the first member on the walk from `point` that is below its load limit, and is in a
+    /// zone with the fewest replicas so far. If all of those are at their limits, returns the least
+    /// loaded one.
     fn next_replica(&self, point: u64, chosen: &[usize], loads: &Loads) -> Option<usize> {
         let zone = |member: &usize| self.members[*member].zone;
         let neighbours =
@@ -101,8 +106,8 @@ impl Ring {
         let free = (0..self.members.len()).filter(|member| !chosen.contains(member));
         let fewest = free.map(|member| neighbours(&member)).min()?;
         let is_eligible = |member: &usize| neighbours(member) == fewest && !chosen.contains(member);
-        let with_room = |member: &usize| loads.has_room(*member) && is_eligible(member);
-        self.walk(point).find(with_room).or_else(|| {
+        let with_capacity = |member: &usize| loads.has_capacity(*member) && is_eligible(member);
+        self.walk(point).find(with_capacity).or_else(|| {
             let members = (0..self.members.len()).filter(is_eligible);
             members.min_by_key(|member| loads.overload(*member))
         })
@@ -164,13 +169,13 @@ impl Loads {
         let wanted: Vec<u64> = ranges.values().map(|wanted| u64::from(*wanted)).collect();
         for (zone, zone_share) in zone_shares(&zones, &wanted).into_iter().enumerate() {
             let members: Vec<usize> = members_of(ring, zone).collect();
-            let part = |member: &usize| Claimant {
+            let recipient = |member: &usize| Recipient {
                 weight: ring.members[*member].weight,
                 min: 0,
                 max: ranges.len() as u64 * REPLICA,
             };
-            let parts: Vec<Claimant> = members.iter().map(part).collect();
-            for (member, amount) in members.into_iter().zip(shares(zone_share, &parts)) {
+            let recipients: Vec<Recipient> = members.iter().map(recipient).collect();
+            for (member, amount) in members.into_iter().zip(shares(zone_share, &recipients)) {
                 share[member] = amount;
             }
         }
@@ -178,7 +183,7 @@ impl Loads {
     }
 
     /// Whether the member may hold one more replica. The bound is rounded up to whole replicas.
-    fn has_room(&self, member: usize) -> bool {
+    fn has_capacity(&self, member: usize) -> bool {
         let bound = (self.share[member] * LOAD_MAX_PERCENT).div_ceil(100 * REPLICA);
         self.held[member] < bound
     }
