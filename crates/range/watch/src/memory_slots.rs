@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::request::contain;
-use holdfast_runtime::{sleep, spawn, timeout};
+use holdfast_runtime::{Backoff, sleep, spawn, timeout};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Number of slots.
@@ -20,10 +20,10 @@ const SLOTS_MAX: usize = 2;
 /// Longest time for which work holds a slot, and longest time for which its result is kept. Both
 /// normally take some milliseconds. A slow disk thus delays only the watch that reads from it.
 const HOLD_MAX: Duration = Duration::from_secs(1);
-/// Time after which a watch looks for a free slot although it was not woken: the last one that was
-/// released may have woken a watch that is not polled. It doubles each time, up to [`HOLD_MAX`],
-/// because thousands of watches may wait.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The delays after which a watch checks for a free slot although it was not woken. The last slot
+/// that was released may have woken a watch that is not polled. The delays grow because thousands
+/// of watches may wait.
+const RECHECK: Backoff = Backoff::new(Duration::from_millis(50), HOLD_MAX);
 
 /// The slots that watches share.
 pub struct MemorySlots {
@@ -86,13 +86,12 @@ impl MemorySlots {
 
     /// Waits for a slot. Cancel safe.
     async fn take(&self) -> MemorySlot {
-        let mut pause = LOOK_AGAIN;
+        let mut backoff = RECHECK;
         loop {
             if let Ok(permit) = self.free.clone().try_acquire_owned() {
                 return MemorySlot { permit: Some(permit), released: self.released.clone() };
             }
-            let _ = timeout(pause, self.released.notified()).await;
-            pause = HOLD_MAX.min(2 * pause);
+            let _ = timeout(backoff.advance(), self.released.notified()).await;
         }
     }
 }
@@ -179,7 +178,7 @@ mod tests {
         begin(uncollected.as_mut());
         drop(taken.pop());
         // The release of that slot wakes the one that waits no longer.
-        assert!(timeout(2 * LOOK_AGAIN, slots.take()).await.is_ok(), "a slot is free");
+        assert!(timeout(2 * RECHECK.peek(), slots.take()).await.is_ok(), "a slot is free");
     }
 
     #[tokio::test(start_paused = true)]
