@@ -5,8 +5,8 @@
 //! *part* is the prepared work of another range. A step is reported whenever a replica applies it,
 //! so an observer sees each step several times.
 //!
-//! Invariant: outside a simulation, a report does nothing. Only the commands of two-phase commit
-//! pay for the check.
+//! Invariant: outside a simulation, a report does nothing. It costs one thread-local read, as does
+//! the check whether the stricter assertions of apply are enabled.
 
 use std::cell::RefCell;
 
@@ -62,7 +62,11 @@ pub(crate) fn report(applied: impl FnOnce() -> Applied) {
     REPORTED.with_borrow_mut(|reported| reported.as_mut().map(|all| all.push(applied())));
 }
 
-/// Whether this thread collects the steps.
-pub(crate) fn is_collecting() -> bool {
-    REPORTED.with_borrow(Option::is_some)
+/// Whether to check the invariants that are expensive, or that depend on stored data. That is the
+/// case in debug builds, and on a thread that collects the steps, as in a simulation.
+///
+/// In production, a failed assertion in apply would stop every replica at the same entry, also
+/// after a restart.
+pub(crate) fn checks_invariants() -> bool {
+    cfg!(debug_assertions) || REPORTED.with_borrow(Option::is_some)
 }

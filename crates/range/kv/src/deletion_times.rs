@@ -102,6 +102,9 @@ impl DeletionTimes {
         marks.retain(|mark| mark.after_ms <= bound_ms);
         let before_ms = self.latest_ms.min(bound_ms);
         marks.push(TimeMark { revision: revision.0 - 1, before_ms, after_ms });
+        if crate::audit::checks_invariants() {
+            assert!(marks.is_sorted_by_key(|mark| mark.revision), "marks ascend by revision");
+        }
         if marks.len() > MARKS_MAX {
             marks.remove(least_useful(&marks, after_ms));
         }

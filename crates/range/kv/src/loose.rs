@@ -77,6 +77,7 @@ impl Loose {
     /// Returns the state of one half, after a split of `whole` that had no attachment
     /// [at risk](Loose::at_risk).
     pub fn of_half(mut self, whole: Span, half: Span) -> Self {
+        assert_eq!(self.at_risk(whole), 0, "a split separates no attachment from its lease");
         if let Some(number) = divided_eighth(whole) {
             self.transactions &= !(1 << number);
         }

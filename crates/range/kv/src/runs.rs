@@ -79,6 +79,9 @@ impl Runs {
                 runs.push(Run::at(previous));
             }
             runs.push(Run::at(position));
+            if crate::audit::checks_invariants() {
+                assert!(runs.is_sorted_by(|a, b| a.first_index < b.first_index), "runs ascend");
+            }
             runs.drain(..runs.len().saturating_sub(RUNS_MAX));
         }
         if let (Some(run), Some((stamp_ms, lag_ms))) = (runs.last_mut(), stamp) {

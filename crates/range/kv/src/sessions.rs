@@ -338,11 +338,18 @@ impl Sessions {
     pub fn store_result(&mut self, client: ClientId, index: u64, record: ResultRecord) {
         let Some(session) = self.table.get_mut(&client) else { return };
         let ResultRecord { seq, payload, result, .. } = record;
+        assert!(!session.record.ended, "an ended session accepts no operation");
+        assert!(seq >= session.record.watermark, "no operation below the watermark is executed");
         let cached = CachedResult { payload, index, result, votes: record.votes.clone() };
         self.votes += cached.vote_count();
-        session.results.insert(seq, cached);
+        let earlier = session.results.insert(seq, cached);
+        assert!(
+            earlier.is_none() || defect!(RETRY_APPLIED_AGAIN),
+            "an operation runs at most once"
+        );
         *session.chunks.entry(index).or_default() += 1;
         self.results += 1;
+        assert!(self.bytes() <= self.scaled(SESSION_TABLE_BYTES_MAX), "results fit into the table");
         self.unstored.push(((client, index), record));
     }
 

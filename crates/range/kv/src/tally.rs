@@ -84,6 +84,7 @@ pub(crate) struct Arcs(Vec<Sum>);
 
 impl Arcs {
     pub fn new(count: usize) -> Self {
+        assert!(count.is_power_of_two(), "splits can halve the arcs");
         Self(vec![Sum::default(); count])
     }
 

@@ -582,6 +582,10 @@ impl<'a> Working<'a> {
 
     #[inline]
     fn push(&mut self, write: Event, info: WriteInfo) {
+        if crate::audit::checks_invariants() {
+            let is_own = is_owned(self.span, Family::Data, &write.entry.key);
+            assert!(is_own, "no key outside the span is written");
+        }
         if write.kind == EventKind::Put {
             self.swept.fill(&write.entry.key);
         }

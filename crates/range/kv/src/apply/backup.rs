@@ -17,6 +17,7 @@ use holdfast_lsm::Family;
 use holdfast_model::Revision;
 
 use super::{Applier, OrStop};
+use crate::audit;
 use crate::backup_state::{BackupState, KeptMark};
 use crate::command::{
     Advance, KEPT_MARKS_MAX, MARK_KEEP_MS_MAX, Mark, Operation, REVISION_MAX, ReleaseMarks, Resume,
@@ -69,6 +70,11 @@ impl Applier<'_> {
             return Ok(marked);
         }
         let revision = self.work.revision.0;
+        if audit::checks_invariants() {
+            let newest_kept = self.backup.kept.last().map_or(0, |kept| kept.revision);
+            let is_newest = revision >= newest_kept.max(self.compacted.0);
+            assert!(is_newest, "the oldest revision that must stay readable never decreases");
+        }
         let kept = &mut self.backup_mut().kept;
         match kept.iter_mut().find(|kept| is_same(kept)) {
             // This is a retry. The caller may have received the outcome of either command, so the

@@ -129,6 +129,10 @@ impl Applier<'_> {
         LiveState::new(self).clear(&part.share.txn.failure)?;
         let (record, base) = (encode_record(&part), self.span_point());
         let transactions = self.transactions.to_mut();
+        if audit::checks_invariants() {
+            let is_free = transactions.parts.conflicting(&part.claims).next().is_none();
+            assert!(is_free, "the claims of two stored parts do not conflict");
+        }
         transactions.note_base(base);
         // A copy, which does not keep the log entry in memory.
         Arc::make_mut(&mut transactions.parts)
@@ -300,8 +304,7 @@ impl Applier<'_> {
             Err(Stop::Refused(_)) => self.without_results(succeeded),
             Err(Stop::Failed(error)) => return Err(error),
         };
-        // In production, a failure would stop every replica at this entry, also after a restart.
-        if cfg!(debug_assertions) || audit::is_collecting() {
+        if audit::checks_invariants() {
             let hash = Some(hash_of(&outcome.results)).filter(|_| !outcome.results_lost);
             let tried = part.tried.get(usize::from(succeeded)).copied();
             assert_eq!(hash, tried, "Finish gets the results that Prepare tried");

@@ -189,6 +189,7 @@ impl Applier<'_> {
     }
 
     fn grant(&mut self, name: &Bytes, lock: &mut LockRecord, mut contender: Contender) {
+        assert!(lock.holder.is_none(), "a lock has at most one holder");
         let token = self.next_revision();
         contender.token = token.0;
         if contender.lease == 0 {
@@ -284,6 +285,7 @@ impl Applier<'_> {
 
     /// Stores a lock that was `old`, and updates the expiry index and the attachments to leases.
     fn set_lock(&mut self, name: &Bytes, old: &LockRecord, mut lock: LockRecord) -> Result<()> {
+        assert!(lock.holder.is_some() || lock.waiters.is_empty(), "a free lock has no waiters");
         let by_ttl = lock.holder.as_ref().filter(|holder| holder.lease == 0);
         let due_ms = by_ttl.map_or(0, |holder| holder.expires_at_ms);
         let keeps_index_entry = due_ms != 0 && old.indexed_ms != 0 && old.indexed_ms <= due_ms;

@@ -12,7 +12,8 @@
 //! Owns: the meaning of every operation.
 //! Must never know: how the engine stores records, where entries come from.
 //! Invariants:
-//! * An item that is refused, or whose condition fails, changes nothing.
+//! * An item that is refused, or whose condition fails, changes nothing. Only an operation on a
+//!   lock may first have removed expired contenders, and granted the lock to the next waiter.
 //! * An expired key counts as missing. A write that replaces it first removes it under a
 //!   revision of its own.
 //! * A key, lease or lock outside the span is never touched; nor does any result depend on whether
@@ -499,7 +500,8 @@ impl<'a> Applier<'a> {
         if !self.transactions.parts.is_empty() {
             self.check_claims(operation)?;
         }
-        match operation {
+        let before = self.work.revision;
+        let result = match operation {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.delete(delete),
             Operation::DeleteRange(delete) => self.delete_range(delete),
@@ -512,7 +514,13 @@ impl<'a> Applier<'a> {
             Operation::LockKeepAlive(keep) => self.lock_keep_alive(keep),
             Operation::LockRelease(release) => self.lock_release(release),
             _ => Err(Refusal::Malformed { what: "this operation cannot run in a session" }.into()),
+        };
+        if matches!(result, Ok(Outcome::ConditionFailed { .. }) | Err(Stop::Refused(_)))
+            && !matches!(operation, Operation::LockAcquire(_) | Operation::LockKeepAlive(_))
+        {
+            assert_eq!(self.work.revision, before, "a refused operation makes no revision");
         }
+        result
     }
 
     /// Returns the range's configuration; a range that was never configured serves nothing.

@@ -121,6 +121,8 @@ impl Applier<'_> {
 
     /// Raises the compacted revision.
     pub(super) fn compact_to(&mut self, revision: Revision) {
+        assert!(revision > self.compacted, "the compacted revision only increases");
+        assert!(revision <= self.work.revision, "the newest revision stays readable");
         self.compacted = revision;
         self.compacted_changed = true;
         let record = CompactedRecord { revision: revision.0 };

@@ -53,6 +53,8 @@ impl AuthStore {
         touched: &mut BTreeSet<AuthRecordId>,
     ) -> Checked<AuthAnswer> {
         let before = self.revision;
+        // Stored data may already break these two invariants, but no change does.
+        let (was_locked_out, bytes_max) = (self.is_locked_out(), self.bytes.max(AUTH_BYTES_MAX));
         match change {
             EtcdAuthChange::Enable(enable) => self.enable(&enable.token_key, touched)?,
             EtcdAuthChange::Disable(()) => self.disable(),
@@ -71,10 +73,17 @@ impl AuthStore {
             | EtcdAuthChange::RoleGet(_)
             | EtcdAuthChange::RoleList(()) => return self.response(change),
         }
+        assert!(was_locked_out || !self.is_locked_out(), "there is always an administrator");
+        assert!(self.bytes <= bytes_max, "users and roles stay within their size limit");
         if self.revision > before {
             touched.insert(AuthRecordId::State);
         }
         Ok(AuthAnswer::Done)
+    }
+
+    /// Whether authentication is enabled, although no user `root` has the role `root`.
+    fn is_locked_out(&self) -> bool {
+        self.is_enabled() && !self.user(ROOT).is_some_and(|root| root.has_role(ROOT))
     }
 
     pub(super) fn enable(

@@ -27,6 +27,8 @@ pub struct World {
 impl World {
     /// Returns a range that was never configured.
     pub fn bare() -> Self {
+        // Enables the assertions that apply checks only in simulations.
+        holdfast_kv::audit::take();
         let disk = SimDisk::new();
         let machine = open(&disk);
         Self { disk, machine, log: Vec::new(), clock_ms: 1_000 }
