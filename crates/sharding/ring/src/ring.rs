@@ -93,7 +93,17 @@ impl Ring {
             loads.held[next] += 1;
             chosen.push(next);
         }
+        assert!(self.is_spread(&chosen), "replicas are spread evenly over the zones");
         chosen.into_iter().map(|member| self.members[member].id).collect()
+    }
+
+    /// Whether no replica of `chosen` could move to a zone that has at least two fewer.
+    fn is_spread(&self, chosen: &[usize]) -> bool {
+        let zone = |member: usize| self.members[member].zone;
+        let in_zone_of = |one| chosen.iter().filter(|other| zone(**other) == zone(one)).count();
+        let most = chosen.iter().copied().map(in_zone_of).max().unwrap_or(0);
+        let mut free = (0..self.members.len()).filter(|member| !chosen.contains(member));
+        free.all(|member| in_zone_of(member) + 1 >= most)
     }
 
     /// Returns the first member on the walk from `point` that is below its load limit, and is in a

@@ -66,6 +66,7 @@ impl Feed {
     /// every feed that is not empty, and each of those watches would read the revision again.
     pub(super) fn offer(&self, share: Share, bytes_max: usize) -> bool {
         let mut buffer = self.buffer.lock();
+        assert!(buffer.complete_to.is_none(), "no revision follows a gap in a feed");
         let is_full = buffer.bytes > bytes_max
             || buffer.items.len() >= ITEMS_MAX
             || self.items_total.load(Ordering::Relaxed) >= ITEMS_TOTAL_MAX;

@@ -59,6 +59,10 @@ pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<Portion>> {
     ranges.sort_by_key(|one| (one.span.start, one.has_data(), !one.is_planned, one.id));
     let mut portions = Vec::new();
     divide(Span::ALL, &ranges, &mut portions)?;
+    let starts = portions.iter().map(|portion| portion.span.start);
+    let ends = portions.iter().map(|portion| portion.span.end);
+    // The top of the ring is 0.
+    assert!(starts.chain([0]).eq([0].into_iter().chain(ends)), "the spans cover the ring once");
     Some(portions)
 }
 
