@@ -5,6 +5,7 @@ mod dependencies;
 mod documents;
 mod features;
 mod layers;
+mod modules;
 mod profiles;
 mod scripts;
 mod style;
