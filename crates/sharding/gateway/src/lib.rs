@@ -63,6 +63,7 @@ mod turns;
 mod validation;
 mod watch;
 mod watch_budget;
+mod wire_form;
 
 use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 

@@ -9,6 +9,12 @@ use holdfast_kv as kv;
 use holdfast_model::{LeaseId, RangeEpoch, RangeId};
 use holdfast_wire::v1::ErrorCode;
 
+// These queries have the same form on this node and between nodes; `peer.proto` defines them.
+pub(crate) use holdfast_wire::peer::v1::{
+    ForwardLeases as LeasesQuery, ForwardLocks as LocksQuery, ForwardScan as ScanQuery,
+    ForwardVersions as VersionsQuery,
+};
+
 use crate::api::{
     ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
 };
@@ -108,22 +114,12 @@ pub(crate) enum Query {
         keys: bool,
     },
     /// Leases after one, by id.
-    Leases {
-        after: LeaseId,
-        limit: usize,
-    },
+    Leases(LeasesQuery),
     Lock(Bytes),
     /// Held locks after one, by name.
-    Locks {
-        prefix: Bytes,
-        after: Bytes,
-        limit: usize,
-    },
+    Locks(LocksQuery),
     /// The versions of a key.
-    Versions {
-        key: Bytes,
-        limit: usize,
-    },
+    Versions(VersionsQuery),
     /// The size of a part of the live data, from a key on.
     Size(Bytes),
     /// A transaction that only reads.
@@ -145,9 +141,9 @@ impl Query {
         match self {
             Self::Scan(_)
             | Self::Unchanged(_)
-            | Self::Leases { .. }
-            | Self::Locks { .. }
-            | Self::Versions { .. }
+            | Self::Leases(_)
+            | Self::Locks(_)
+            | Self::Versions(_)
             | Self::Etcd(_) => Effort::Walk,
             // Counts share one thread, and leave the others to the reads of clients.
             Self::Size(_) => Effort::Everything,
@@ -166,18 +162,9 @@ impl Query {
     }
 }
 
-/// Part of a scan.
-#[derive(Clone, Debug)]
-pub(crate) struct ScanQuery {
-    pub start: Bytes,
-    /// Empty = to the last key.
-    pub end: Bytes,
-    pub limit: usize,
-    pub bytes_max: usize,
-    /// Whether a first entry that is longer than `bytes_max` by itself is left out.
-    pub spares_long: bool,
-    pub keys_only: bool,
-    pub reverse: bool,
+/// Converts a number of items to the `limit` of a query.
+pub(crate) fn query_limit(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Asks whether `keys` are still as they were at the point `since`.

@@ -2,18 +2,21 @@
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Import, KeyVersion, SavedAuthRecord, SavedLease};
+use holdfast_kv::command::{
+    AuthPermission, AuthSet, AuthSetRole, AuthSetUser, AuthVerb, Import, KeyVersion,
+    SavedAuthRecord, SavedLease,
+};
 use holdfast_model::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{KeyspaceId, NodeId, Revision, Span};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::etcd_auth;
 use super::fill::REVISION_MAX;
 use crate::api::{ApiError, Header};
 use crate::convert;
 use crate::limits::at_most;
 use crate::topology::Locator;
+use crate::wire_form::{WireForm, structs};
 
 /// Longest cursor of a page: a key, a revision and the part.
 const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
@@ -92,29 +95,19 @@ impl PageQuery {
 /// Converts a page that was read from the replica with `header`.
 pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadResponse {
     let header = Header { revision: page.point.revision, clock_ms: page.point.clock_ms, ..header };
-    let version = |one: KeyVersion| v1::KeyVersion {
-        key: one.key,
-        value: one.value,
-        revision: one.revision,
-        create_revision: one.create_revision,
-        version: one.version,
-        lease_id: one.lease_id,
-        expires_at_ms: one.expires_at_ms,
-        // Backups store these messages, and their format has no ordinals.
-        ordinal: 0,
-    };
-    let lease = |SavedLease { id, ttl_ms, owner }| v1::SavedLease { id, ttl_ms, owner };
-    let record = |SavedAuthRecord { name, content }| v1::SavedAuthRecord { name, content };
+    let mut versions: Vec<v1::KeyVersion> = page.versions.into_wire();
+    // Backups store these messages, and their format has no ordinals.
+    versions.iter_mut().for_each(|version| version.ordinal = 0);
     v1::BackupReadResponse {
         header: Some(convert::header(&header)),
-        versions: page.versions.into_iter().map(version).collect(),
-        leases: page.leases.into_iter().map(lease).collect(),
-        auth: page.auth.into_iter().map(record).collect(),
+        versions,
+        leases: page.leases.into_wire(),
+        auth: page.auth.into_wire(),
         next: page.next,
         since: page.since.0,
         upto: page.upto.0,
         end: page.span.end,
-        etcd_auth: page.auth_set.map(etcd_auth::message),
+        etcd_auth: page.auth_set.into_wire(),
         timeline: None,
     }
 }
@@ -135,31 +128,51 @@ pub(super) fn import(
     if let Some(given) = highest.filter(|highest| *highest >= REVISION_MAX) {
         return Err(ApiError::TooLarge { what: "revision".into(), limit: REVISION_MAX - 1, given });
     }
-    let version = |one: v1::KeyVersion| KeyVersion {
-        key: one.key,
-        value: one.value,
-        revision: one.revision,
-        create_revision: one.create_revision,
-        version: one.version,
-        lease_id: one.lease_id,
-        expires_at_ms: one.expires_at_ms,
-        ordinal: one.ordinal,
-    };
-    let lease = |v1::SavedLease { id, ttl_ms, owner }| SavedLease { id, ttl_ms, owner };
-    let record = |v1::SavedAuthRecord { name, content }| SavedAuthRecord { name, content };
     let has_users = !request.auth.is_empty() || request.etcd_auth.is_some();
     Ok(Import {
         after: request.after,
         cursor: request.cursor,
         token_key: if has_users { token_key() } else { Bytes::new() },
-        leases: request.leases.into_iter().map(lease).collect(),
-        versions: request.versions.into_iter().map(version).collect(),
-        auth: request.auth.into_iter().map(record).collect(),
-        auth_set: request.etcd_auth.map(etcd_auth::set).transpose()?,
+        leases: WireForm::from_wire(request.leases)?,
+        versions: WireForm::from_wire(request.versions)?,
+        auth: WireForm::from_wire(request.auth)?,
+        auth_set: WireForm::from_wire(request.etcd_auth)?,
         removed_leases: request.removed_lease_ids,
         revision: request.revision,
         compact_revision: request.compact_revision,
     })
+}
+
+structs! {
+    KeyVersion = v1::KeyVersion {
+        key, value, revision, create_revision, version, lease_id, expires_at_ms, ordinal,
+    }
+    SavedLease = v1::SavedLease { id, ttl_ms, owner }
+    SavedAuthRecord = v1::SavedAuthRecord { name, content }
+    AuthSet = v1::EtcdAuth { enabled as is_enabled, revision, users, roles }
+    AuthSetUser = v1::EtcdUser { name, password_hash, no_password, roles }
+    AuthSetRole = v1::EtcdRole { name, permissions }
+}
+
+impl WireForm<v1::EtcdPermission> for AuthPermission {
+    fn into_wire(self) -> v1::EtcdPermission {
+        let (read, write) = (self.verb() != AuthVerb::Write, self.verb() != AuthVerb::Read);
+        v1::EtcdPermission { read, write, key: self.key, range_end: self.range_end }
+    }
+
+    fn from_wire(permission: v1::EtcdPermission) -> Result<Self, ApiError> {
+        let v1::EtcdPermission { key, range_end, read, write } = permission;
+        let verb = match (read, write) {
+            (true, true) => AuthVerb::ReadWrite,
+            (true, false) => AuthVerb::Read,
+            (false, true) => AuthVerb::Write,
+            (false, false) => {
+                let text = "a permission to import must allow reading, writing or both";
+                return Err(ApiError::Invalid(text.into()));
+            }
+        };
+        Ok(Self { verb: verb.into(), key, range_end })
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::memory::AnswerRoom;
-use crate::query::{Query, ReadSpec, Reply};
+use crate::query::{LeasesQuery, Query, ReadSpec, Reply, query_limit};
 use crate::topology::{Locator, keyspace_of};
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
@@ -239,7 +239,7 @@ impl CoordinationService {
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         limits::at_most("number of leases to list", ceiling::LEASES_LISTED_MAX, limit)?;
         let place = self.topology.only_range(keyspace)?;
-        let query = Query::Leases { after, limit };
+        let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
         let served = self.router.read(call, place, &ReadSpec::default(), &query).await?;
         match served.reply {
             Reply::Leases(value) => Ok(Answer { header: served.header, value }),

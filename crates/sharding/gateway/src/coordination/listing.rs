@@ -17,7 +17,9 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
-use crate::query::{Query, ReadAnswer, Reply, of_later_release};
+use crate::query::{
+    LeasesQuery, LocksQuery, Query, ReadAnswer, Reply, of_later_release, query_limit,
+};
 use crate::router::fan_out;
 
 /// Minimum number of locks that each range is asked for.
@@ -47,7 +49,7 @@ impl CoordinationService {
         let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
         let part = (2 * limit / ranges.len().max(1)).clamp(PART_LOCKS_MIN, LOCKS_LISTED_MAX);
 
-        let query = Query::Locks { prefix, after, limit: part };
+        let query = Query::Locks(LocksQuery { prefix, after, limit: query_limit(part) });
         let reads = ranges.iter().map(|range| self.router.read_in(call, &keyspace, *range, &query));
         let reads: Vec<_> = reads.collect();
         let mut parts = Vec::with_capacity(ranges.len());
@@ -76,7 +78,7 @@ impl CoordinationService {
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let ranges = self.topology.ranges_of_prefix(keyspace, &[])?;
 
-        let query = Query::Leases { after, limit };
+        let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
         let (mut leases, mut more) = (Vec::new(), false);
         // Ids are in the order of the ring, so the first ranges have the first leases.
         for ranges in ranges.chunks(RANGES_AT_ONCE) {

@@ -28,7 +28,7 @@ use holdfast_runtime::Deadline;
 
 use super::folding::{Folding, beyond};
 use crate::api::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
-use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery};
+use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit};
 use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
@@ -455,8 +455,8 @@ impl Merge {
             let query = Query::Scan(ScanQuery {
                 start: rest.start,
                 end: rest.end,
-                limit,
-                bytes_max,
+                limit: query_limit(limit),
+                bytes_max: bytes_max as u64,
                 // With a single range, only one long entry is in memory at a time. One that may be
                 // in a folder may not be needed.
                 spares_long: (count > 1 || self.was_folded) && cursor.long != Long::Wanted,

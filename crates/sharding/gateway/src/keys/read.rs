@@ -12,7 +12,9 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{AnswerRoom, Room};
-use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release};
+use crate::query::{
+    Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
+};
 use crate::topology::Locator;
 use crate::validation::check_options;
 
@@ -172,7 +174,8 @@ impl KvService {
         self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
         let place = Locator::Position { keyspace: &keyspace, position: position(&key) };
         let spec = self.topology.spec(place, &read, None);
-        let served = self.router.read(call, place, &spec, &Query::Versions { key, limit }).await;
+        let query = Query::Versions(VersionsQuery { key, limit: query_limit(limit) });
+        let served = self.router.read(call, place, &spec, &query).await;
         let served =
             served.map_err(|error| of_later_release("reading the history of a key", error))?;
         match served.reply {

@@ -19,7 +19,9 @@ use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{Room, too_large};
 use crate::permissions::key_of;
-use crate::query::{ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, with_revision};
+use crate::query::{
+    ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit, with_revision,
+};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
 
@@ -32,7 +34,7 @@ const RETURNING_RANGES_MAX: usize = 8;
 /// the same time.
 const FEW_KEYS: usize = 1_000;
 /// Maximum number of bytes of these keys that are read to find that out.
-const FEW_KEYS_BYTES: usize = 1 << 20;
+const FEW_KEYS_BYTES: u64 = 1 << 20;
 /// Time limit for finding that out.
 const FEW_KEYS_WAIT: Duration = Duration::from_secs(1);
 
@@ -136,7 +138,7 @@ impl KvService {
         let query = Query::Scan(ScanQuery {
             start: interval.start.clone(),
             end: interval.end.clone(),
-            limit: FEW_KEYS,
+            limit: query_limit(FEW_KEYS),
             bytes_max: FEW_KEYS_BYTES,
             spares_long: false,
             keys_only: true,

@@ -11,7 +11,7 @@ use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
 use crate::api::{ApiError, ReadLevel, TxnEvent};
-use crate::query::{Query, ReadSpec};
+use crate::query::{Query, ReadSpec, VersionsQuery};
 
 impl Executor {
     /// Waits for the claims on the keys of a confirmed query, and returns the point to read at.
@@ -23,7 +23,7 @@ impl Executor {
         deadline: Deadline,
     ) -> Result<ReadPoint, ApiError> {
         let claims = match query {
-            Query::Get(key) | Query::Versions { key, .. } => {
+            Query::Get(key) | Query::Versions(VersionsQuery { key, .. }) => {
                 Claims::reading(slice::from_ref(key), &[])
             }
             Query::GetMany(keys) => Claims::reading(keys, &[]),
@@ -56,14 +56,14 @@ pub(super) fn respects_claims(spec: &ReadSpec, query: &Query) -> bool {
         Query::Get(_)
         | Query::GetMany(_)
         | Query::Scan(_)
-        | Query::Versions { .. }
+        | Query::Versions(_)
         | Query::Unchanged(_) => true,
         Query::Lease { keys, .. } => *keys,
         // An etcd keyspace has one range.
         Query::Etcd(_)
-        | Query::Leases { .. }
+        | Query::Leases(_)
         | Query::Lock(_)
-        | Query::Locks { .. }
+        | Query::Locks(_)
         | Query::Size(_)
         | Query::Role(_)
         | Query::Authenticate { .. } => false,

@@ -21,7 +21,7 @@ use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
 use crate::memory::too_large;
 use crate::permissions::is_outdated;
-use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, refused};
+use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, refused};
 use crate::topology::not_hosted;
 use crate::users::Caller;
 
@@ -389,8 +389,8 @@ fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
             let request = kv::ScanRequest {
                 start: scan.start.clone(),
                 end: scan.end.clone(),
-                limit: scan.limit,
-                bytes_max: scan.bytes_max,
+                limit: scan.limit as usize,
+                bytes_max: usize::try_from(scan.bytes_max).unwrap_or(usize::MAX),
                 spares_long: scan.spares_long,
                 keys_only: scan.keys_only,
                 reverse: scan.reverse,
@@ -401,22 +401,22 @@ fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
             Ok(Reply::Page(Page { entries, resume, next_is_long }))
         }
         Query::Lease { id, keys } => lease(reader, *id, *keys),
-        Query::Leases { after, limit } => {
+        Query::Leases(page) => {
             let listed = |lease: kv::LeaseInfo| ListedLease {
                 id: lease.id,
                 ttl_ms: lease.ttl_ms,
                 expires_at_ms: lease.expires_at_ms,
             };
-            let found = reader.leases(*after, *limit)?;
+            let found = reader.leases(LeaseId(page.after), page.limit as usize)?;
             Ok(Reply::Leases(found.into_iter().map(listed).collect()))
         }
         Query::Lock(name) => reader.lock(name).map(Reply::Lock),
-        Query::Locks { prefix, after, limit } => {
-            reader.locks(prefix, after, *limit).map(Reply::Locks)
+        Query::Locks(page) => {
+            reader.locks(&page.prefix, &page.after, page.limit as usize).map(Reply::Locks)
         }
         // With one more value of any length they still fit into a message between nodes.
-        Query::Versions { key, limit } => {
-            reader.versions(key, *limit, SCAN_PAGE_BYTES_MAX, at).map(Reply::Versions)
+        Query::Versions(VersionsQuery { key, limit }) => {
+            reader.versions(key, *limit as usize, SCAN_PAGE_BYTES_MAX, at).map(Reply::Versions)
         }
         Query::Size(start) => reader.size(start, at).map(Reply::Size),
         Query::Etcd(txn) => reader.etcd(txn, at).map(Reply::Etcd),

@@ -145,11 +145,11 @@ impl Authorizer {
                 query.keys.intervals.iter().try_for_each(|(start, end)| caller.reads(start, end))
             }
             Query::Lock(name) => caller.sees_locks(EtcdKeys::One(name.clone())),
-            Query::Locks { prefix, .. } => {
-                let Interval { start, end } = Interval::prefix(prefix);
+            Query::Locks(locks) => {
+                let Interval { start, end } = Interval::prefix(&locks.prefix);
                 caller.sees_locks(EtcdKeys::Interval(start, end))
             }
-            Query::Versions { key, .. } => caller.reads_one(key),
+            Query::Versions(versions) => caller.reads_one(&versions.key),
             // The reply names a key, so only nodes ask for it.
             Query::Size(_) => Err(ApiError::PermissionDenied),
             Query::Etcd(txn) => etcd_accesses(txn, &mut |access| caller.may(&access)),
@@ -158,8 +158,9 @@ impl Authorizer {
                 let leases = BTreeSet::from([*id]);
                 self.allow_leases(reader, &caller, AuthAccess::Read, leases, deadline).await
             }
-            Query::Leases { after, limit } => {
-                let (after, limit) = (*after, (*limit).min(LEASES_LISTED_MAX));
+            Query::Leases(page) => {
+                let after = LeaseId(page.after);
+                let limit = (page.limit as usize).min(LEASES_LISTED_MAX);
                 caller.is_somebody(Verb::Read)?;
                 let listed = move |reader: &kv::Reader| reader.leases(after, limit);
                 let listed = self.disk.read_disk(Effort::Walk, deadline, reader, listed).await?;

@@ -15,9 +15,9 @@ use crate::api::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRol
 use crate::convert;
 use crate::limits::at_most;
 use crate::query::{
-    ItemResult, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, UnchangedQuery,
-    refused,
+    ItemResult, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, UnchangedQuery, refused,
 };
+use crate::wire_form::{WireForm, structs};
 
 /// Encodes a read for another node.
 pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead {
@@ -26,31 +26,13 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
     let asked = match query {
         Query::Get(key) => Asked::Get(peer::ForwardGet { keys: vec![key.clone()] }),
         Query::GetMany(keys) => Asked::Get(peer::ForwardGet { keys: keys.clone() }),
-        Query::Scan(scan) => Asked::Scan(peer::ForwardScan {
-            start: scan.start.clone(),
-            end: scan.end.clone(),
-            limit: u32::try_from(scan.limit).unwrap_or(u32::MAX),
-            bytes_max: scan.bytes_max as u64,
-            keys_only: scan.keys_only,
-            reverse: scan.reverse,
-            spares_long: scan.spares_long,
-        }),
+        Query::Scan(scan) => Asked::Scan(scan.clone()),
         Query::Unchanged(query) => Asked::Unchanged(unchanged_message(query)),
         Query::Lease { id, .. } => Asked::Lease(id.0),
-        Query::Leases { after, limit } => Asked::Leases(peer::ForwardLeases {
-            after: after.0,
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
+        Query::Leases(leases) => Asked::Leases(*leases),
         Query::Lock(name) => Asked::Lock(name.clone()),
-        Query::Locks { prefix, after, limit } => Asked::Locks(peer::ForwardLocks {
-            prefix: prefix.clone(),
-            after: after.clone(),
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
-        Query::Versions { key, limit } => Asked::Versions(peer::ForwardVersions {
-            key: key.clone(),
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
+        Query::Locks(locks) => Asked::Locks(locks.clone()),
+        Query::Versions(versions) => Asked::Versions(versions.clone()),
         Query::Size(start) => Asked::SizeFrom(start.clone()),
         Query::Etcd(txn) => Asked::Etcd(txn.encode_to_vec().into()),
         Query::Role(RequiredRole::User) => Asked::Rank(peer::ForwardRank::User.into()),
@@ -99,29 +81,21 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
     };
     let query = match message.query {
         Some(Asked::Get(get)) => Query::GetMany(get.keys),
-        Some(Asked::Scan(scan)) => Query::Scan(ScanQuery {
-            start: scan.start,
-            end: scan.end,
-            limit: scan.limit as usize,
-            bytes_max: usize::try_from(scan.bytes_max).unwrap_or(usize::MAX),
-            spares_long: scan.spares_long,
-            keys_only: scan.keys_only,
-            reverse: scan.reverse,
-        }),
+        Some(Asked::Scan(scan)) => Query::Scan(scan),
         Some(Asked::Unchanged(asked)) => Query::Unchanged(Box::new(unchanged_from(asked))),
         Some(Asked::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
-        Some(Asked::Leases(peer::ForwardLeases { after, limit })) => {
-            at_most("number of leases to list", LEASES_LISTED_MAX, limit as usize)?;
-            Query::Leases { after: LeaseId(after), limit: limit as usize }
+        Some(Asked::Leases(leases)) => {
+            at_most("number of leases to list", LEASES_LISTED_MAX, leases.limit as usize)?;
+            Query::Leases(leases)
         }
         Some(Asked::Lock(name)) => Query::Lock(name),
-        Some(Asked::Locks(peer::ForwardLocks { prefix, after, limit })) => {
-            at_most("number of locks to list", LOCKS_LISTED_MAX, limit as usize)?;
-            Query::Locks { prefix, after, limit: limit as usize }
+        Some(Asked::Locks(locks)) => {
+            at_most("number of locks to list", LOCKS_LISTED_MAX, locks.limit as usize)?;
+            Query::Locks(locks)
         }
-        Some(Asked::Versions(peer::ForwardVersions { key, limit })) => {
-            at_most("number of versions to list", VERSIONS_LISTED_MAX, limit as usize)?;
-            Query::Versions { key, limit: limit as usize }
+        Some(Asked::Versions(versions)) => {
+            at_most("number of versions to list", VERSIONS_LISTED_MAX, versions.limit as usize)?;
+            Query::Versions(versions)
         }
         Some(Asked::SizeFrom(start)) => Query::Size(start),
         Some(Asked::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
@@ -151,12 +125,11 @@ pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
         staleness: served.staleness.map(convert::staleness),
         ..ForwardResponse::default()
     };
-    let found = |entry: Option<kv::Entry>| peer::ForwardFound { entry: entry.map(convert::entry) };
     match served.reply {
-        Reply::Get(entry) => answer.found = vec![found(entry)],
-        Reply::GetMany(entries) => answer.found = entries.into_iter().map(found).collect(),
+        Reply::Get(entry) => answer.found = vec![entry.into_wire()],
+        Reply::GetMany(entries) => answer.found = entries.into_wire(),
         Reply::Page(page) => {
-            answer.entries = page.entries.into_iter().map(convert::entry).collect();
+            answer.entries = page.entries.into_wire();
             answer.resume_key = page.resume;
             answer.next_is_long = page.next_is_long;
         }
@@ -169,22 +142,9 @@ pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
                 keys: lease.map(|lease| lease.keys).unwrap_or_default(),
             });
         }
-        Reply::Leases(leases) => {
-            let listed = |lease: ListedLease| peer::ForwardRenewal {
-                id: lease.id.0,
-                ttl_ms: lease.ttl_ms,
-                expires_at_ms: lease.expires_at_ms,
-            };
-            answer.leases = leases.into_iter().map(listed).collect();
-        }
-        Reply::Lock(state) => answer.lock = Some(outcome::lock_state_message(state)),
-        Reply::Locks(locks) => {
-            let named = |(name, state)| peer::ForwardNamedLock {
-                name,
-                state: Some(outcome::lock_state_message(state)),
-            };
-            answer.locks = locks.into_iter().map(named).collect();
-        }
+        Reply::Leases(leases) => answer.leases = leases.into_wire(),
+        Reply::Lock(state) => answer.lock = Some(state.into_wire()),
+        Reply::Locks(locks) => answer.locks = locks.into_wire(),
         Reply::Versions(found) => {
             answer.versions = found.events.into_iter().map(convert::event).collect();
             answer.versions_complete = found.is_complete;
@@ -194,7 +154,7 @@ pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
             answer.size = Some(peer::ForwardSize { keys, bytes, stored_bytes });
             answer.resume_key = resume;
         }
-        Reply::Etcd(Ok(etcd)) => answer.etcd = Some(outcome::etcd_message(etcd)),
+        Reply::Etcd(Ok(etcd)) => answer.etcd = Some(etcd.into_wire()),
         Reply::Etcd(Err(refusal)) => answer.error = Some(refused(&refusal).info()),
         Reply::Role => {}
         Reply::Token(token) => answer.token = token,
@@ -208,18 +168,14 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
     let header = header(&answer);
     let now_ms = answer.now_ms;
     let staleness = answer.staleness.map(convert::staleness_from);
-    let entry = |found: peer::ForwardFound| found.entry.map(convert::entry_from);
     let reply = match query {
-        Query::Get(_) => {
-            let found = answer.found.into_iter().next();
-            Reply::Get(entry(found.ok_or_else(|| short("a key"))?))
-        }
+        Query::Get(_) => Reply::Get(required(answer.found.into_iter().next(), "a key")?),
         Query::GetMany(keys) if keys.len() == answer.found.len() => {
-            Reply::GetMany(answer.found.into_iter().map(entry).collect())
+            Reply::GetMany(WireForm::from_wire(answer.found)?)
         }
         Query::GetMany(_) => return Err(short("a key")),
         Query::Scan(_) => Reply::Page(Page {
-            entries: answer.entries.into_iter().map(convert::entry_from).collect(),
+            entries: WireForm::from_wire(answer.entries)?,
             resume: answer.resume_key,
             next_is_long: answer.next_is_long,
         }),
@@ -230,25 +186,10 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
             let state = LeaseState { ttl_ms, expires_at_ms, keys, held: None };
             Reply::Lease(found.then_some(state))
         }
-        Query::Leases { .. } => {
-            let listed = |lease: peer::ForwardRenewal| ListedLease {
-                id: LeaseId(lease.id),
-                ttl_ms: lease.ttl_ms,
-                expires_at_ms: lease.expires_at_ms,
-            };
-            Reply::Leases(answer.leases.into_iter().map(listed).collect())
-        }
-        Query::Lock(_) => {
-            let lock = answer.lock.ok_or_else(|| short("the lock"))?;
-            Reply::Lock(outcome::lock_state_from(lock))
-        }
-        Query::Locks { .. } => {
-            let named = |lock: peer::ForwardNamedLock| {
-                (lock.name, lock.state.map(outcome::lock_state_from).unwrap_or_default())
-            };
-            Reply::Locks(answer.locks.into_iter().map(named).collect())
-        }
-        Query::Versions { .. } => {
+        Query::Leases(_) => Reply::Leases(WireForm::from_wire(answer.leases)?),
+        Query::Lock(_) => Reply::Lock(required(answer.lock, "the lock")?),
+        Query::Locks(_) => Reply::Locks(WireForm::from_wire(answer.locks)?),
+        Query::Versions(_) => {
             let events = answer.versions.into_iter().map(convert::event_from);
             let events = events.collect::<Option<_>>().ok_or_else(|| short("a version"))?;
             Reply::Versions(kv::Versions { events, is_complete: answer.versions_complete })
@@ -259,14 +200,25 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
             let live = kv::LiveData { keys, bytes };
             Reply::Size(kv::SizePage { live, stored_bytes, resume: answer.resume_key })
         }
-        Query::Etcd(_) => {
-            let etcd = answer.etcd.ok_or_else(|| short("the transaction"))?;
-            Reply::Etcd(Ok(outcome::etcd_from(etcd)?))
-        }
+        Query::Etcd(_) => Reply::Etcd(Ok(required(answer.etcd, "the transaction")?)),
         Query::Role(_) => Reply::Role,
         Query::Authenticate { .. } => Reply::Token(answer.token),
     };
     Ok(ReadAnswer { header, now_ms, staleness, reply })
+}
+
+structs! {
+    ListedLease = peer::ForwardRenewal { id, ttl_ms, expires_at_ms }
+}
+
+impl WireForm<peer::ForwardNamedLock> for (Bytes, kv::LockState) {
+    fn into_wire(self) -> peer::ForwardNamedLock {
+        peer::ForwardNamedLock { name: self.0, state: Some(self.1.into_wire()) }
+    }
+
+    fn from_wire(lock: peer::ForwardNamedLock) -> Result<Self, ApiError> {
+        Ok((lock.name, WireForm::from_wire(lock.state.unwrap_or_default())?))
+    }
 }
 
 fn unchanged_message(query: &UnchangedQuery) -> peer::ForwardUnchanged {
@@ -289,6 +241,11 @@ fn etcd_from(bytes: Bytes) -> Result<kv::command::EtcdTxn, ApiError> {
     })
 }
 
+/// Decodes a field that the response to the query must have.
+fn required<T: WireForm<M>, M>(field: Option<M>, what: &str) -> Result<T, ApiError> {
+    T::from_wire(field.ok_or_else(|| short(what))?)
+}
+
 fn short(what: &str) -> ApiError {
     ApiError::Internal(format!("the response to a forwarded read is missing {what}"))
 }
@@ -297,7 +254,7 @@ fn short(what: &str) -> ApiError {
 pub(super) fn proposed(mut answer: ForwardResponse) -> Result<Proposed, ApiError> {
     refusal(&mut answer)?;
     let header = header(&answer);
-    Ok(Proposed { header, items: outcomes(&mut answer) })
+    Ok(Proposed { header, items: answer.outcomes.into_iter().map(outcome::from_message).collect() })
 }
 
 pub(super) fn proposed_message(proposed: Proposed) -> ForwardResponse {
@@ -332,11 +289,6 @@ fn refusal(answer: &mut peer::ForwardResponse) -> Result<(), ApiError> {
     }
 }
 
-/// The outcomes another node answered with.
-fn outcomes(answer: &mut peer::ForwardResponse) -> Vec<ItemResult> {
-    std::mem::take(&mut answer.outcomes).into_iter().map(outcome::from_message).collect()
-}
-
 /// The header another node answered with.
 fn header(answer: &peer::ForwardResponse) -> crate::api::Header {
     answer.header.as_ref().map(convert::header_from).unwrap_or_default()
@@ -346,6 +298,7 @@ fn header(answer: &peer::ForwardResponse) -> crate::api::Header {
 mod tests {
     use super::*;
     use crate::api::{Header, ReadLevel};
+    use crate::query::{LeasesQuery, LocksQuery, ScanQuery, VersionsQuery};
 
     #[test]
     fn a_read_asks_the_same_on_the_other_side() {
@@ -371,7 +324,7 @@ mod tests {
         let range = kv::command::EtcdRange { key: "a".into(), limit: 3, ..Default::default() };
         let step = kv::command::EtcdOperation::Range(range).into();
         let txn = kv::command::EtcdTxn { success: vec![step], ..Default::default() };
-        let leases = Query::Leases { after: LeaseId(7), limit: 3 };
+        let leases = Query::Leases(LeasesQuery { after: 7, limit: 3 });
         let login = |address| {
             let (name, password) = ("anna".to_owned(), Password::new("secret"));
             Query::Authenticate { name, password, address }
@@ -379,8 +332,8 @@ mod tests {
         let logins = [None, Some("192.0.2.7"), Some("2001:db8::7")]
             .map(|address| login(address.map(|address| address.parse().unwrap())));
         let roles = [RequiredRole::User, RequiredRole::Administrator].map(Query::Role);
-        let locks = Query::Locks { prefix: "a".into(), after: "ab".into(), limit: 4 };
-        let versions = Query::Versions { key: "k".into(), limit: 5 };
+        let locks = Query::Locks(LocksQuery { prefix: "a".into(), after: "ab".into(), limit: 4 });
+        let versions = Query::Versions(VersionsQuery { key: "k".into(), limit: 5 });
         let others = [query, Query::Etcd(txn), leases, locks, versions, Query::Size("k".into())];
         let keys = kv::KeySet { keys: vec!["k".into()], intervals: vec![("a".into(), "b".into())] };
         let unchanged = Query::Unchanged(UnchangedQuery { since: spec.min.unwrap(), keys }.into());

@@ -1,8 +1,7 @@
-//! Conversions of outcomes to and from messages between nodes.
+//! The messages in which the outcomes of commands are sent between nodes.
 //!
-//! Each outcome has a message of its own, since `kv` has no encoding for outcomes: for a retry, it
-//! stores less and reads the values from history. Messages also have to stay as nodes of the
-//! neighbouring release know them, while outcomes may change.
+//! `kv` has no encoding for outcomes: for a retry, it stores less and reads the values from
+//! history. The lists below pair each type with its message; see [`crate::wire_form`].
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -15,6 +14,7 @@ use prost::Message;
 use crate::convert;
 use crate::errors::ApiError;
 use crate::query::{ItemResult, refused};
+use crate::wire_form::{WireForm, enums, functions, structs, unknown_type};
 
 /// Encodes an item's result for another node.
 pub(crate) fn to_message(result: ItemResult) -> peer::ForwardOutcome {
@@ -26,64 +26,49 @@ pub(crate) fn to_message(result: ItemResult) -> peer::ForwardOutcome {
 }
 
 fn kind_of(outcome: kv::Outcome) -> Kind {
+    use kv::Outcome as O;
     match outcome {
-        kv::Outcome::Applied(mutation) => Kind::Applied(mutation_message(mutation)),
-        kv::Outcome::ConditionFailed { current } => {
-            Kind::ConditionFailed(peer::ForwardFound { entry: current.map(convert::entry) })
-        }
-        kv::Outcome::Txn(txn) => Kind::Txn(txn_message(txn)),
-        kv::Outcome::Voted(vote) => Kind::Vote(vote.encode_to_vec().into()),
-        kv::Outcome::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
-        kv::Outcome::Noop => Kind::Noop(true),
-        kv::Outcome::Etcd(etcd) => Kind::Etcd(etcd_message(etcd)),
-        kv::Outcome::Lease(lease) => Kind::Lease(lease_message(lease)),
-        kv::Outcome::Renewed(renewals) => {
-            let renewals = renewals.into_iter().map(renewal_message).collect();
-            Kind::Renewed(peer::ForwardRenewed { renewals })
-        }
-        kv::Outcome::Lock(lock) => Kind::Lock(lock_message(lock)),
-        kv::Outcome::Session { idle_max_ms } => Kind::SessionIdleMaxMs(idle_max_ms),
-        kv::Outcome::Compacted { oldest } => Kind::Compacted(oldest.0),
-        kv::Outcome::Alarms(alarms) => {
-            let alarms = alarms.into_iter().map(alarm_message).collect();
-            Kind::Alarms(peer::ForwardAlarms { alarms })
-        }
-        kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
-        kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Marked { revision, clock_ms, span, parts, decisions, has_overdue_part } => {
-            let (revision, Span { start, end }) = (revision.0, span);
+        O::Applied(mutation) => Kind::Applied(mutation.into_wire()),
+        O::ConditionFailed { current } => Kind::ConditionFailed(current.into_wire()),
+        O::Txn(txn) => Kind::Txn(txn.into_wire()),
+        O::Voted(vote) => Kind::Vote(vote.into_wire()),
+        O::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
+        O::Noop => Kind::Noop(true),
+        O::Etcd(etcd) => Kind::Etcd(etcd.into_wire()),
+        O::Lease(lease) => Kind::Lease(lease.into_wire()),
+        O::Renewed(all) => Kind::Renewed(peer::ForwardRenewed { renewals: all.into_wire() }),
+        O::Lock(lock) => Kind::Lock(lock.into_wire()),
+        O::Session { idle_max_ms } => Kind::SessionIdleMaxMs(idle_max_ms),
+        O::Compacted { oldest } => Kind::Compacted(oldest.0),
+        O::Alarms(all) => Kind::Alarms(peer::ForwardAlarms { alarms: all.into_wire() }),
+        O::EtcdAuth(result) => Kind::Auth(result.into_wire()),
+        O::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
+        O::Marked { revision, clock_ms, span, parts, decisions, has_overdue_part } => {
             Kind::Marked(peer::ForwardMarked {
-                revision,
+                revision: revision.0,
                 clock_ms,
-                start,
-                end,
+                start: span.start,
+                end: span.end,
                 parts,
                 decisions,
                 has_overdue_part,
             })
         }
-        kv::Outcome::Filled {
-            suspended,
-            cursor,
-            revision,
-            clock_ms,
-            is_empty,
-            compacted,
-            parts,
-        } => {
-            let (revision, compacted) = (revision.0, compacted.0);
+        O::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted, parts } => {
             Kind::Filled(peer::ForwardFilled {
                 suspended,
                 cursor,
-                revision,
+                revision: revision.0,
                 clock_ms,
                 is_empty,
-                compacted,
+                compacted: compacted.0,
                 parts,
             })
         }
-        kv::Outcome::LeaseDigests(leases) => Kind::LeaseDigests(digests_message(leases)),
-        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Split { .. } => {
+        O::LeaseDigests(page) => {
+            Kind::LeaseDigests(peer::ForwardLeaseDigests { leases: page.into_wire() })
+        }
+        O::Expired { .. } | O::Configured(_) | O::Split { .. } => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
@@ -92,405 +77,155 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
 
 /// Decodes an item's result from another node.
 pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
-    let Some(kind) = message.kind else {
-        return Err(ApiError::BadResult("a forwarded result has an unknown type".into()));
-    };
-    Ok(match kind {
-        Kind::Applied(mutation) => kv::Outcome::Applied(mutation_from(mutation)),
-        Kind::ConditionFailed(found) => {
-            kv::Outcome::ConditionFailed { current: found.entry.map(convert::entry_from) }
-        }
-        Kind::Txn(txn) => kv::Outcome::Txn(txn_from(txn)?),
-        Kind::Vote(vote) => kv::Outcome::Voted(decoded(vote)?),
-        Kind::Resolved(resolved) => kv::Outcome::Resolved(resolved.branch),
-        Kind::Noop(_) => kv::Outcome::Noop,
-        Kind::Etcd(etcd) => kv::Outcome::Etcd(etcd_from(etcd)?),
-        Kind::Lease(lease) => kv::Outcome::Lease(lease_from(lease)),
-        Kind::Renewed(renewed) => {
-            kv::Outcome::Renewed(renewed.renewals.into_iter().map(renewal_from).collect())
-        }
-        Kind::Lock(lock) => kv::Outcome::Lock(lock_from(lock)),
-        Kind::SessionIdleMaxMs(idle_max_ms) => kv::Outcome::Session { idle_max_ms },
-        Kind::Compacted(oldest) => kv::Outcome::Compacted { oldest: Revision(oldest) },
-        Kind::Alarms(alarms) => kv::Outcome::Alarms(
-            alarms.alarms.into_iter().map(alarm_from).collect::<Result<_, _>>()?,
-        ),
-        Kind::Auth(answer) => kv::Outcome::EtcdAuth(auth_from(answer)?),
-        Kind::Marked(peer::ForwardMarked {
-            revision,
-            clock_ms,
-            start,
-            end,
-            parts,
-            decisions,
-            has_overdue_part,
-        }) => {
-            let span = Span { start, end };
-            kv::Outcome::Marked {
-                revision: Revision(revision),
-                clock_ms,
-                span,
-                parts,
-                decisions,
-                has_overdue_part,
-            }
-        }
-        Kind::Filled(filled) => {
-            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, parts, .. } = filled;
-            let (revision, compacted) = (Revision(filled.revision), Revision(filled.compacted));
-            kv::Outcome::Filled {
-                suspended,
-                cursor,
-                revision,
-                clock_ms,
-                is_empty,
-                compacted,
-                parts,
-            }
-        }
-        Kind::LeaseDigests(page) => kv::Outcome::LeaseDigests(digests_from(page)),
+    use kv::Outcome as O;
+    Ok(match message.kind.ok_or_else(|| unknown_type("result"))? {
+        Kind::Applied(mutation) => O::Applied(WireForm::from_wire(mutation)?),
+        Kind::ConditionFailed(found) => O::ConditionFailed { current: WireForm::from_wire(found)? },
+        Kind::Txn(txn) => O::Txn(WireForm::from_wire(txn)?),
+        Kind::Vote(vote) => O::Voted(WireForm::from_wire(vote)?),
+        Kind::Resolved(resolved) => O::Resolved(resolved.branch),
+        Kind::Noop(_) => O::Noop,
+        Kind::Etcd(etcd) => O::Etcd(WireForm::from_wire(etcd)?),
+        Kind::Lease(lease) => O::Lease(WireForm::from_wire(lease)?),
+        Kind::Renewed(all) => O::Renewed(WireForm::from_wire(all.renewals)?),
+        Kind::Lock(lock) => O::Lock(WireForm::from_wire(lock)?),
+        Kind::SessionIdleMaxMs(idle_max_ms) => O::Session { idle_max_ms },
+        Kind::Compacted(oldest) => O::Compacted { oldest: Revision(oldest) },
+        Kind::Alarms(all) => O::Alarms(WireForm::from_wire(all.alarms)?),
+        Kind::Auth(result) => O::EtcdAuth(WireForm::from_wire(result)?),
+        Kind::Marked(marked) => O::Marked {
+            revision: Revision(marked.revision),
+            clock_ms: marked.clock_ms,
+            span: Span { start: marked.start, end: marked.end },
+            parts: marked.parts,
+            decisions: marked.decisions,
+            has_overdue_part: marked.has_overdue_part,
+        },
+        Kind::Filled(filled) => O::Filled {
+            suspended: filled.suspended,
+            cursor: filled.cursor,
+            revision: Revision(filled.revision),
+            clock_ms: filled.clock_ms,
+            is_empty: filled.is_empty,
+            compacted: Revision(filled.compacted),
+            parts: filled.parts,
+        },
+        Kind::LeaseDigests(page) => O::LeaseDigests(WireForm::from_wire(page.leases)?),
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
 }
 
-fn mutation_message(mutation: kv::Mutation) -> peer::ForwardMutation {
-    peer::ForwardMutation {
-        revision: mutation.revision.0,
-        create_revision: mutation.create_revision.0,
-        version: mutation.version,
-        previous: mutation.previous.map(convert::entry),
-        count: mutation.count,
-        number: mutation.number,
-        more: mutation.more,
+structs! {
+    kv::Mutation = peer::ForwardMutation {
+        revision, create_revision, version, previous, count, number, more,
     }
-}
-
-fn mutation_from(mutation: peer::ForwardMutation) -> kv::Mutation {
-    kv::Mutation {
-        revision: Revision(mutation.revision),
-        create_revision: Revision(mutation.create_revision),
-        version: mutation.version,
-        previous: mutation.previous.map(convert::entry_from),
-        count: mutation.count,
-        number: mutation.number,
-        more: mutation.more,
+    kv::TxnOutcome = peer::ForwardTxn {
+        succeeded, revision, changed, results, results_lost, across,
     }
+    kv::EtcdOutcome = peer::ForwardEtcd { succeeded, revision, changed, results }
+    kv::LeaseOutcome = peer::ForwardLease { id, ttl_ms, expires_at_ms, keys_removed, revision }
+    kv::LeaseDigest = peer::ForwardLeaseDigest { id, attached, is_stale }
+    kv::LockState = peer::ForwardLockState { owner, token, value, expires_at_ms, lease, waiters }
+    kv::Alarm = peer::ForwardAlarm { kind, member_id as member }
 }
 
-fn lease_message(lease: kv::LeaseOutcome) -> peer::ForwardLease {
-    peer::ForwardLease {
-        id: lease.id.0,
-        ttl_ms: lease.ttl_ms,
-        expires_at_ms: lease.expires_at_ms,
-        keys_removed: lease.keys_removed,
-        revision: lease.revision.0,
-    }
+enums! {
+    kv::TxnResult = peer::ForwardTxnResult, peer::forward_txn_result::Kind {
+        Get { entries as 0 },
+        Range { entries, flag as more },
+        Put { entries as previous },
+        Delete { count, entries as previous },
+        Increment { number as 0 },
+        Txn { flag as succeeded, results },
+    } else "transaction step"
+
+    kv::EtcdResult = peer::ForwardEtcdResult, peer::forward_etcd_result::Kind {
+        Range { entries, flag as more, count, revision },
+        Put { entries as previous, revision },
+        DeleteRange { count, entries as previous, revision },
+        Txn { flag as succeeded, results },
+    } else "transaction step"
+
+    kv::AuthAnswer = peer::ForwardAuth, peer::forward_auth::Kind {
+        Done {},
+        Status { enabled, revision },
+        User { names as roles },
+        Role { permissions },
+        Names { names as 0 },
+    } else "response"
 }
 
-fn lease_from(lease: peer::ForwardLease) -> kv::LeaseOutcome {
-    kv::LeaseOutcome {
-        id: LeaseId(lease.id),
-        ttl_ms: lease.ttl_ms,
-        expires_at_ms: lease.expires_at_ms,
-        keys_removed: lease.keys_removed,
-        revision: Revision(lease.revision),
-    }
-}
-
-fn txn_message(txn: kv::TxnOutcome) -> peer::ForwardTxn {
-    peer::ForwardTxn {
-        succeeded: txn.succeeded,
-        revision: txn.revision.0,
-        changed: txn.changed,
-        results: txn.results.into_iter().map(step_message).collect(),
-        results_lost: txn.results_lost,
-        across: txn.across.map(|across| across.encode_to_vec().into()),
-    }
-}
-
-fn txn_from(message: peer::ForwardTxn) -> Result<kv::TxnOutcome, ApiError> {
-    Ok(kv::TxnOutcome {
-        succeeded: message.succeeded,
-        revision: Revision(message.revision),
-        changed: message.changed,
-        results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
-        results_lost: message.results_lost,
-        across: message.across.map(decoded).transpose()?,
-    })
-}
-
-/// Decodes a part of an outcome for which `kv` defines the encoding.
-fn decoded<M: Message + Default>(bytes: Bytes) -> Result<M, ApiError> {
-    M::decode(bytes)
-        .map_err(|error| ApiError::BadResult(format!("cannot decode a forwarded result: {error}")))
-}
-
-fn step_message(result: kv::TxnResult) -> peer::ForwardTxnResult {
-    use peer::forward_txn_result::Kind;
-    let entries = |entry: Option<kv::Entry>| entry.map(convert::entry).into_iter().collect();
-    let of = |kind: Kind| peer::ForwardTxnResult { kind: kind.into(), ..Default::default() };
-    match result {
-        kv::TxnResult::Get(entry) => {
-            peer::ForwardTxnResult { entries: entries(entry), ..of(Kind::Get) }
-        }
-        kv::TxnResult::Range { entries, more } => {
-            let entries = entries.into_iter().map(convert::entry).collect();
-            peer::ForwardTxnResult { entries, flag: more, ..of(Kind::Range) }
-        }
-        kv::TxnResult::Put { previous } => {
-            peer::ForwardTxnResult { entries: entries(previous), ..of(Kind::Put) }
-        }
-        kv::TxnResult::Delete { count, previous } => {
-            let entries = previous.into_iter().map(convert::entry).collect();
-            peer::ForwardTxnResult { entries, count, ..of(Kind::Delete) }
-        }
-        kv::TxnResult::Increment(number) => {
-            peer::ForwardTxnResult { number, ..of(Kind::Increment) }
-        }
-        kv::TxnResult::Txn { succeeded, results } => {
-            let results = results.into_iter().map(step_message).collect();
-            peer::ForwardTxnResult { flag: succeeded, results, ..of(Kind::Txn) }
-        }
-    }
-}
-
-fn step_from(message: peer::ForwardTxnResult) -> Result<kv::TxnResult, ApiError> {
-    use peer::forward_txn_result::Kind;
-    let kind = message.kind();
-    let mut entries = message.entries.into_iter().map(convert::entry_from);
-    Ok(match kind {
-        Kind::Get => kv::TxnResult::Get(entries.next()),
-        Kind::Range => kv::TxnResult::Range { entries: entries.collect(), more: message.flag },
-        Kind::Put => kv::TxnResult::Put { previous: entries.next() },
-        Kind::Delete => kv::TxnResult::Delete { count: message.count, previous: entries.collect() },
-        Kind::Increment => kv::TxnResult::Increment(message.number),
-        Kind::Txn => kv::TxnResult::Txn {
-            succeeded: message.flag,
-            results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
+functions! {
+    Option<kv::Entry> = peer::ForwardFound:
+        |entry| peer::ForwardFound { entry: entry.into_wire() },
+        |found| found.entry.map(convert::entry_from);
+    // The renewal of a lease of another range has become an error before it is sent.
+    kv::Renewal = peer::ForwardRenewal:
+        |kv::Renewal { id, ttl_ms, expires_at_ms, is_foreign: _ }| {
+            peer::ForwardRenewal { id: id.0, ttl_ms, expires_at_ms }
         },
-        Kind::Unspecified => {
-            return Err(ApiError::BadResult(
-                "a forwarded transaction step has an unknown type".into(),
-            ));
-        }
-    })
+        |peer::ForwardRenewal { id, ttl_ms, expires_at_ms }| {
+            kv::Renewal { id: LeaseId(id), ttl_ms, expires_at_ms, is_foreign: false }
+        };
 }
 
-/// Encodes the outcome of a transaction with etcd's semantics for another node.
-pub(super) fn etcd_message(etcd: kv::EtcdOutcome) -> peer::ForwardEtcd {
-    peer::ForwardEtcd {
-        succeeded: etcd.succeeded,
-        revision: etcd.revision.0,
-        changed: etcd.changed,
-        results: etcd.results.into_iter().map(etcd_step_message).collect(),
+/// A part of an outcome for which `kv` defines the encoding.
+impl<M: Message + Default> WireForm<Bytes> for Box<M> {
+    fn into_wire(self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    fn from_wire(bytes: Bytes) -> Result<Self, ApiError> {
+        Self::decode(bytes).map_err(|error| {
+            ApiError::BadResult(format!("cannot decode a forwarded result: {error}"))
+        })
     }
 }
 
-/// Decodes the outcome of a transaction with etcd's semantics from another node.
-pub(super) fn etcd_from(message: peer::ForwardEtcd) -> Result<kv::EtcdOutcome, ApiError> {
-    Ok(kv::EtcdOutcome {
-        succeeded: message.succeeded,
-        revision: Revision(message.revision),
-        changed: message.changed,
-        results: message.results.into_iter().map(etcd_step_from).collect::<Result<_, _>>()?,
-    })
-}
+impl WireForm<u32> for EtcdAlarmKind {
+    fn into_wire(self) -> u32 {
+        i32::from(self).unsigned_abs()
+    }
 
-fn etcd_step_message(result: kv::EtcdResult) -> peer::ForwardEtcdResult {
-    use peer::forward_etcd_result::Kind;
-    let of = |kind: Kind, revision: Revision| peer::ForwardEtcdResult {
-        kind: kind.into(),
-        revision: revision.0,
-        ..Default::default()
-    };
-    match result {
-        kv::EtcdResult::Range { entries, more, count, revision } => {
-            let entries = entries.into_iter().map(convert::entry).collect();
-            peer::ForwardEtcdResult { entries, flag: more, count, ..of(Kind::Range, revision) }
-        }
-        kv::EtcdResult::Put { previous, revision } => {
-            let entries = previous.map(convert::entry).into_iter().collect();
-            peer::ForwardEtcdResult { entries, ..of(Kind::Put, revision) }
-        }
-        kv::EtcdResult::DeleteRange { count, previous, revision } => {
-            let entries = previous.into_iter().map(convert::entry).collect();
-            peer::ForwardEtcdResult { entries, count, ..of(Kind::DeleteRange, revision) }
-        }
-        kv::EtcdResult::Txn { succeeded, results } => {
-            let results = results.into_iter().map(etcd_step_message).collect();
-            peer::ForwardEtcdResult { flag: succeeded, results, ..of(Kind::Txn, Revision(0)) }
-        }
+    fn from_wire(kind: u32) -> Result<Self, ApiError> {
+        let kind = i32::try_from(kind).ok().and_then(|kind| Self::try_from(kind).ok());
+        kind.ok_or_else(|| unknown_type("alarm"))
     }
 }
 
-fn etcd_step_from(message: peer::ForwardEtcdResult) -> Result<kv::EtcdResult, ApiError> {
-    use peer::forward_etcd_result::Kind;
-    let kind = message.kind();
-    let mut entries = message.entries.into_iter().map(convert::entry_from);
-    let count = message.count;
-    let revision = Revision(message.revision);
-    Ok(match kind {
-        Kind::Range => {
-            let entries = entries.collect();
-            kv::EtcdResult::Range { entries, more: message.flag, count, revision }
-        }
-        Kind::Put => kv::EtcdResult::Put { previous: entries.next(), revision },
-        Kind::DeleteRange => {
-            kv::EtcdResult::DeleteRange { count, previous: entries.collect(), revision }
-        }
-        Kind::Txn => kv::EtcdResult::Txn {
-            succeeded: message.flag,
-            results: message.results.into_iter().map(etcd_step_from).collect::<Result<_, _>>()?,
-        },
-        Kind::Unspecified => {
-            return Err(ApiError::BadResult(
-                "a forwarded transaction step has an unknown type".into(),
-            ));
-        }
-    })
-}
+impl WireForm<peer::ForwardPermission> for AuthPermission {
+    fn into_wire(self) -> peer::ForwardPermission {
+        let Self { verb, key, range_end } = self;
+        peer::ForwardPermission { verb: verb.unsigned_abs(), key, range_end }
+    }
 
-fn alarm_message(alarm: kv::Alarm) -> peer::ForwardAlarm {
-    let kind = i32::from(alarm.kind).unsigned_abs();
-    peer::ForwardAlarm { kind, member_id: alarm.member }
-}
-
-fn alarm_from(message: peer::ForwardAlarm) -> Result<kv::Alarm, ApiError> {
-    let unknown = || ApiError::BadResult("a forwarded alarm has an unknown type".into());
-    let kind = i32::try_from(message.kind).ok();
-    let kind = kind.and_then(|kind| EtcdAlarmKind::try_from(kind).ok()).ok_or_else(unknown)?;
-    Ok(kv::Alarm { kind, member: message.member_id })
-}
-
-fn auth_message(answer: kv::AuthAnswer) -> peer::ForwardAuth {
-    use peer::forward_auth::Kind;
-    let of = |kind: Kind| peer::ForwardAuth { kind: kind.into(), ..Default::default() };
-    match answer {
-        kv::AuthAnswer::Done => of(Kind::Done),
-        kv::AuthAnswer::Status { enabled, revision } => {
-            peer::ForwardAuth { enabled, revision, ..of(Kind::Status) }
-        }
-        kv::AuthAnswer::User { roles } => peer::ForwardAuth { names: roles, ..of(Kind::User) },
-        kv::AuthAnswer::Role { permissions } => {
-            let permissions = permissions.into_iter().map(permission_message).collect();
-            peer::ForwardAuth { permissions, ..of(Kind::Role) }
-        }
-        kv::AuthAnswer::Names(names) => peer::ForwardAuth { names, ..of(Kind::Names) },
+    fn from_wire(message: peer::ForwardPermission) -> Result<Self, ApiError> {
+        let verb = i32::try_from(message.verb).map_err(|_| unknown_type("permission"))?;
+        Ok(Self { verb, key: message.key, range_end: message.range_end })
     }
 }
 
-fn auth_from(message: peer::ForwardAuth) -> Result<kv::AuthAnswer, ApiError> {
-    use peer::forward_auth::Kind;
-    let kind = message.kind();
-    let peer::ForwardAuth { enabled, revision, names, permissions, .. } = message;
-    Ok(match kind {
-        Kind::Done => kv::AuthAnswer::Done,
-        Kind::Status => kv::AuthAnswer::Status { enabled, revision },
-        Kind::User => kv::AuthAnswer::User { roles: names },
-        Kind::Role => {
-            let permissions = permissions.into_iter().map(permission_from);
-            kv::AuthAnswer::Role { permissions: permissions.collect::<Result<_, _>>()? }
-        }
-        Kind::Names => kv::AuthAnswer::Names(names),
-        Kind::Unspecified => {
-            return Err(ApiError::BadResult("a forwarded response has an unknown type".into()));
-        }
-    })
-}
-
-fn permission_message(permission: AuthPermission) -> peer::ForwardPermission {
-    let AuthPermission { verb, key, range_end } = permission;
-    peer::ForwardPermission { verb: verb.unsigned_abs(), key, range_end }
-}
-
-fn permission_from(message: peer::ForwardPermission) -> Result<AuthPermission, ApiError> {
-    let peer::ForwardPermission { verb, key, range_end } = message;
-    let unknown = |_| ApiError::BadResult("a forwarded permission has an unknown type".into());
-    Ok(AuthPermission { verb: i32::try_from(verb).map_err(unknown)?, key, range_end })
-}
-
-fn digests_message(leases: Vec<kv::LeaseDigest>) -> peer::ForwardLeaseDigests {
-    let one = |kv::LeaseDigest { id, attached, is_stale }| peer::ForwardLeaseDigest {
-        id: id.0,
-        attached,
-        is_stale,
-    };
-    peer::ForwardLeaseDigests { leases: leases.into_iter().map(one).collect() }
-}
-
-fn digests_from(page: peer::ForwardLeaseDigests) -> Vec<kv::LeaseDigest> {
-    let one = |peer::ForwardLeaseDigest { id, attached, is_stale }| kv::LeaseDigest {
-        id: LeaseId(id),
-        attached,
-        is_stale,
-    };
-    page.leases.into_iter().map(one).collect()
-}
-
-fn renewal_message(renewal: kv::Renewal) -> peer::ForwardRenewal {
-    // A foreign lease has become a refusal before.
-    let kv::Renewal { id, ttl_ms, expires_at_ms, is_foreign: _ } = renewal;
-    peer::ForwardRenewal { id: id.0, ttl_ms, expires_at_ms }
-}
-
-fn renewal_from(message: peer::ForwardRenewal) -> kv::Renewal {
-    let peer::ForwardRenewal { id, ttl_ms, expires_at_ms } = message;
-    kv::Renewal { id: LeaseId(id), ttl_ms, expires_at_ms, is_foreign: false }
-}
-
-fn lock_message(lock: kv::LockOutcome) -> peer::ForwardLock {
-    let (token, waiting, ahead) = match lock.standing {
-        kv::LockStanding::Held { token } => (token.0, false, 0),
-        kv::LockStanding::Waiting { ahead } => (0, true, ahead),
-        kv::LockStanding::Absent => (0, false, 0),
-    };
-    peer::ForwardLock {
-        token,
-        waiting,
-        ahead,
-        expires_at_ms: lock.expires_at_ms,
-        changed: lock.changed,
-        state: Some(lock_state_message(lock.state)),
+impl WireForm<peer::ForwardLock> for kv::LockOutcome {
+    fn into_wire(self) -> peer::ForwardLock {
+        let Self { standing, expires_at_ms, changed, state } = self;
+        let (token, waiting, ahead) = match standing {
+            kv::LockStanding::Held { token } => (token.0, false, 0),
+            kv::LockStanding::Waiting { ahead } => (0, true, ahead),
+            kv::LockStanding::Absent => (0, false, 0),
+        };
+        let state = Some(state.into_wire());
+        peer::ForwardLock { token, waiting, ahead, expires_at_ms, changed, state }
     }
-}
 
-fn lock_from(message: peer::ForwardLock) -> kv::LockOutcome {
-    let standing = if message.token != 0 {
-        kv::LockStanding::Held { token: Revision(message.token) }
-    } else if message.waiting {
-        kv::LockStanding::Waiting { ahead: message.ahead }
-    } else {
-        kv::LockStanding::Absent
-    };
-    kv::LockOutcome {
-        standing,
-        expires_at_ms: message.expires_at_ms,
-        changed: message.changed,
-        state: message.state.map(lock_state_from).unwrap_or_default(),
-    }
-}
-
-/// Encodes a lock's state for another node.
-pub(super) fn lock_state_message(state: kv::LockState) -> peer::ForwardLockState {
-    peer::ForwardLockState {
-        owner: state.owner,
-        token: state.token.0,
-        value: state.value,
-        expires_at_ms: state.expires_at_ms,
-        lease: state.lease.0,
-        waiters: state.waiters,
-    }
-}
-
-/// Decodes a lock's state from another node.
-pub(super) fn lock_state_from(message: peer::ForwardLockState) -> kv::LockState {
-    kv::LockState {
-        owner: message.owner,
-        token: Revision(message.token),
-        value: message.value,
-        expires_at_ms: message.expires_at_ms,
-        lease: LeaseId(message.lease),
-        waiters: message.waiters,
+    fn from_wire(message: peer::ForwardLock) -> Result<Self, ApiError> {
+        let peer::ForwardLock { token, waiting, ahead, expires_at_ms, changed, state } = message;
+        let standing = match (token, waiting) {
+            (0, false) => kv::LockStanding::Absent,
+            (0, true) => kv::LockStanding::Waiting { ahead },
+            _ => kv::LockStanding::Held { token: Revision(token) },
+        };
+        let state = WireForm::from_wire(state.unwrap_or_default())?;
+        Ok(Self { standing, expires_at_ms, changed, state })
     }
 }
 
@@ -546,6 +281,33 @@ mod tests {
             kv::TxnResult::Delete { count: 1, previous: vec![entry()] },
             kv::TxnResult::Increment(-4),
             kv::TxnResult::Txn { succeeded: true, results: vec![kv::TxnResult::Increment(1)] },
+        ]
+    }
+
+    fn backup_outcomes() -> Vec<kv::Outcome> {
+        vec![
+            kv::Outcome::Marked {
+                revision: Revision(1),
+                clock_ms: 2,
+                span: Span { start: 3, end: 4 },
+                parts: vec![5],
+                decisions: vec![6],
+                has_overdue_part: true,
+            },
+            kv::Outcome::Filled {
+                suspended: true,
+                cursor: "c".into(),
+                revision: Revision(1),
+                clock_ms: 2,
+                is_empty: false,
+                compacted: Revision(3),
+                parts: 4,
+            },
+            kv::Outcome::LeaseDigests(vec![kv::LeaseDigest {
+                id: LeaseId(1),
+                attached: 2,
+                is_stale: true,
+            }]),
         ]
     }
 
@@ -609,6 +371,7 @@ mod tests {
             kv::Outcome::Alarms(vec![kv::Alarm { kind: EtcdAlarmKind::Corrupt, member: 9 }]),
         ]
         .into_iter()
+        .chain(backup_outcomes())
         .chain(auth_answers().map(kv::Outcome::EtcdAuth))
         .collect()
     }
@@ -617,6 +380,31 @@ mod tests {
     fn an_outcome_survives_the_way_between_nodes() {
         for outcome in outcomes() {
             assert_eq!(from_message(to_message(Ok(outcome.clone()))), Ok(outcome));
+        }
+    }
+
+    /// A round trip alone would not notice two fields that are swapped in both directions.
+    #[test]
+    fn outcomes_are_encoded_as_in_earlier_releases() {
+        let outcomes = outcomes().into_iter().map(|outcome| to_message(Ok(outcome))).collect();
+        let bytes = peer::ForwardResponse { outcomes, ..Default::default() }.encode_to_vec();
+        assert_eq!(bytes, include_bytes!("../../tests/golden/outcomes.bin"));
+    }
+
+    #[test]
+    fn unknown_kinds_from_later_releases_are_errors() {
+        let results = vec![peer::ForwardTxnResult { kind: 99, ..Default::default() }];
+        let alarms = vec![peer::ForwardAlarm { kind: 99, member_id: 1 }];
+        for (kind, what) in [
+            (None, "result"),
+            (
+                Some(Kind::Txn(peer::ForwardTxn { results, ..Default::default() })),
+                "transaction step",
+            ),
+            (Some(Kind::Alarms(peer::ForwardAlarms { alarms })), "alarm"),
+            (Some(Kind::Auth(peer::ForwardAuth { kind: 99, ..Default::default() })), "response"),
+        ] {
+            assert_eq!(from_message(peer::ForwardOutcome { kind }), Err(unknown_type(what)));
         }
     }
 

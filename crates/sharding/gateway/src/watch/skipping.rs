@@ -17,12 +17,12 @@ use super::arm::{Arm, ArmItem, Filter, PROGRESS_EVERY};
 use super::{Begin, WatchService, open_arms};
 use crate::api::{ApiError, Call, ReadLevel, Watch};
 use crate::auth::Identity;
-use crate::query::{Query, ReadSpec, Reply, ScanQuery};
+use crate::query::{Query, ReadSpec, Reply, ScanQuery, VersionsQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
 
 /// Size of the page that shows whether a range has a key of the watch.
-const FIRST_KEY_BYTES_MAX: usize = 4 << 10;
+const FIRST_KEY_BYTES_MAX: u64 = 4 << 10;
 /// Pause before a replica that is still catching up is asked for its progress again.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(20);
 
@@ -176,7 +176,7 @@ async fn is_of_one_key(
         return Ok(false);
     }
     let place = Locator::Position { keyspace: &request.keyspace, position: position(&request.key) };
-    let query = Query::Versions { key: request.key.clone(), limit: 1 };
+    let query = Query::Versions(VersionsQuery { key: request.key.clone(), limit: 1 });
     let served = service.router.read(call, place, &ReadSpec::default(), &query).await?;
     let is_key = matches!(&served.reply, Reply::Versions(versions) if !versions.events.is_empty());
     Ok(is_key && served.header.revision.0 + 1 >= request.from.0)
