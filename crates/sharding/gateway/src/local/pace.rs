@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, TokenBucket};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -30,8 +30,8 @@ pub(super) struct Pace {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
     turns: Semaphore,
-    /// The monotonic time at which all pages so far are paid for. Locked for one addition.
-    paid_at: Mutex<Duration>,
+    /// Shared by all reactors. It allows no burst.
+    bucket: Mutex<TokenBucket>,
 }
 
 /// The right to read one page.
@@ -43,8 +43,8 @@ pub(super) struct Turn<'a> {
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
-        let (turns, paid_at) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
-        Self { bytes_per_second: bytes_per_second.max(1), clock, turns, paid_at }
+        let (turns, bucket) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
+        Self { bytes_per_second: bytes_per_second.max(1), clock, turns, bucket }
     }
 
     /// Returns the size at which a page of `requested` bytes ends, at `percent` of the rate.
@@ -69,7 +69,7 @@ impl Pace {
         let _wait = stages::wait(Stage::Admission);
         let permit = deadline.limit(self.turns.acquire()).await.ok().and_then(Result::ok);
         let permit = permit.ok_or_else(|| limited(RETRY_AFTER))?;
-        let debt = self.paid_at.lock().saturating_sub(self.clock.monotonic());
+        let debt = self.bucket.lock().debt(self.clock.monotonic());
         if debt > deadline.remaining() {
             return Err(limited(debt));
         }
@@ -83,11 +83,8 @@ impl Pace {
 impl Turn<'_> {
     /// Ends the turn, in which `bytes` were read at `percent` of the rate.
     pub(super) fn pay(self, bytes: usize, percent: u64) {
-        let price_ns = bytes as u128 * 1_000_000_000 / u128::from(self.pace.bytes_per_second);
-        let price_ns = price_ns * 100 / u128::from(percent.max(1));
-        let price = Duration::from_nanos(u64::try_from(price_ns).unwrap_or(u64::MAX));
-        let mut paid_at = self.pace.paid_at.lock();
-        *paid_at = paid_at.max(self.began).saturating_add(price);
+        let rate = u128::from(self.pace.bytes_per_second) * u128::from(percent.max(1));
+        self.pace.bucket.lock().charge(self.began, TokenBucket::cost(bytes as u128 * 100, rate));
     }
 }
 

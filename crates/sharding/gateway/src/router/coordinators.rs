@@ -9,7 +9,7 @@ use holdfast_runtime::BoxFuture;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
-use super::{Backoff, Destination, Router, answer_by, messages, unsent};
+use super::{Destination, Retries, Router, answer_by, messages, unsent};
 use crate::api::{Answer, ApiError, Call};
 use crate::auth::Identity;
 use crate::query::Proposed;
@@ -33,7 +33,7 @@ impl Router {
         command: &kv::Command,
         here: Coordinate<'_>,
     ) -> Coordinated {
-        let (mut backoff, mut hint) = (Backoff::new(call.deadline), None);
+        let (mut retries, mut hint) = (Retries::new(call.deadline), None);
         loop {
             let attempt = async {
                 let target = self.topology.resolve(place)?;
@@ -57,7 +57,7 @@ impl Router {
             };
             match attempt.await {
                 Ok(response) => return response,
-                Err(error) => hint = self.again(call, &mut backoff, error).await?,
+                Err(error) => hint = self.again(call, &mut retries, error).await?,
             }
         }
     }

@@ -13,7 +13,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::v1::ErrorCode;
 
-use super::backoff::Backoff;
+use super::retries::Retries;
 use super::{Destination, Router, messages, unsent};
 use crate::api::{ApiError, Call, Header};
 use crate::local::{Leadership, leader_lost, step_of};
@@ -63,14 +63,14 @@ impl Router {
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
         let items = vec![kv::Item { seq: 0, operation: Some(acquire.into()) }];
         let mut command = self.validator.command(call, None, items)?;
-        let mut backoff = Backoff::new(step_of(call.deadline));
+        let mut retries = Retries::new(step_of(call.deadline));
         let (mut hint, mut leadership) = (None, None);
         loop {
             let waited = Deadline::after(WAITED_MIN);
             let answer = self.acquire_once(call, place, hint, &mut command, is_queued).await;
             if waited.has_passed() {
                 // The time to find a leader counts from the loss of the last one.
-                (backoff, leadership) = (Backoff::new(step_of(call.deadline)), None);
+                (retries, leadership) = (Retries::new(step_of(call.deadline)), None);
             }
             let error = match answer.and_then(Proposed::single).and_then(lock_outcome) {
                 // Nodes of version 0.1.0 end a wait at their maximum deadline.
@@ -91,7 +91,7 @@ impl Router {
             if error.is_elsewhere() {
                 self.still_led(place, &mut leadership)?;
             }
-            hint = self.again(call, &mut backoff, error).await?;
+            hint = self.again(call, &mut retries, error).await?;
         }
     }
 

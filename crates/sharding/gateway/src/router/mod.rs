@@ -9,7 +9,6 @@
 //!   shares of a transaction that this node coordinates.
 //! * The map only says where to ask; whether the range owns the key is checked in its own state.
 
-mod backoff;
 mod coordinators;
 mod failures;
 mod forwarded;
@@ -18,6 +17,7 @@ mod lock_wait;
 mod messages;
 mod outcome;
 mod pages;
+mod retries;
 mod seen_revisions;
 mod sessions;
 mod splits;
@@ -59,10 +59,10 @@ pub use seen_revisions::ShownRevisions;
 use sessions::lacks_session;
 use suspension::{MapRefresher, SUSPENDED_WAIT};
 
-pub(crate) use backoff::Backoff;
 pub(crate) use coordinators::Coordinated;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
+pub(crate) use retries::Retries;
 pub(crate) use splits::fan_out;
 
 /// Time reserved for sending the answer, so that the caller learns the reason before its own clock
@@ -161,7 +161,7 @@ impl Router {
             "limits unchecked"
         );
         let mut heir = None;
-        let mut backoff = Backoff::new(call.deadline);
+        let mut retries = Retries::new(call.deadline);
         let mut hint = None;
         loop {
             let error = match self.topology.resolve(place) {
@@ -192,7 +192,7 @@ impl Router {
                 Err(error) if error.is_split() => return Err(error),
                 Err(error) => error,
             };
-            hint = self.again(call, &mut backoff, error).await?;
+            hint = self.again(call, &mut retries, error).await?;
         }
     }
 
@@ -207,7 +207,7 @@ impl Router {
         spec: &ReadSpec,
         query: &Query,
     ) -> Result<ReadAnswer, ApiError> {
-        let mut backoff = Backoff::new(call.deadline);
+        let mut retries = Retries::new(call.deadline);
         let mut hint = None;
         let mut at_leader = spec.level == ReadLevel::Lease;
         let mut too_stale = None;
@@ -236,7 +236,7 @@ impl Router {
                 at_leader = true;
                 continue;
             }
-            hint = match self.again(call, &mut backoff, error).await {
+            hint = match self.again(call, &mut retries, error).await {
                 Ok(hint) => hint,
                 // That a replica is too stale says more than that another is unreachable.
                 Err(error) if error.is_elsewhere() => return Err(too_stale.unwrap_or(error)),
@@ -252,7 +252,7 @@ impl Router {
     pub(crate) async fn again(
         &self,
         call: &Call,
-        backoff: &mut Backoff,
+        retries: &mut Retries,
         error: ApiError,
     ) -> Result<Option<NodeId>, ApiError> {
         if call.direct || !error.is_elsewhere() {
@@ -264,7 +264,7 @@ impl Router {
         let _wait = stages::wait(if is_suspended { Stage::Admission } else { Stage::Forwarding });
         if is_suspended {
             // A refusal that reached the caller late would leave the outcome unknown to it.
-            if !backoff.is_within(SUSPENDED_WAIT.min(call.deadline.remaining() / 2)) {
+            if !retries.is_within(SUSPENDED_WAIT.min(call.deadline.remaining() / 2)) {
                 return Err(error);
             }
             Box::pin(self.refresher.refresh(call)).await;
@@ -273,7 +273,7 @@ impl Router {
             Box::pin(self.refresher.refresh(call)).await;
         }
         let hint = error.leader();
-        if backoff.pause(hint.is_some(), &*self.entropy).await { Ok(hint) } else { Err(error) }
+        if retries.pause(hint.is_some(), &*self.entropy).await { Ok(hint) } else { Err(error) }
     }
 
     async fn execute_once(

@@ -11,7 +11,7 @@ use holdfast_wire::peer::v1::{ForwardRead, ForwardRequest, ForwardResponse};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::{Backoff, Destination, Router, answer_by};
+use super::{Destination, Retries, Router, answer_by};
 use crate::api::{ApiError, Call, ReadLevel};
 use crate::auth::Identity;
 use crate::backup::messages::{self, PageQuery};
@@ -28,14 +28,14 @@ impl Router {
         if let Some(node) = query.salvaged_from() {
             return self.salvage(call, node, query).await;
         }
-        let mut backoff = Backoff::new(call.deadline);
+        let mut retries = Retries::new(call.deadline);
         let mut is_elsewhere = false;
         loop {
             let error = match self.page_once(call, query, is_elsewhere).await {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };
-            self.again(call, &mut backoff, error).await?;
+            self.again(call, &mut retries, error).await?;
             is_elsewhere = !is_elsewhere;
         }
     }

@@ -12,7 +12,7 @@ use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{RangeEpoch, RangeId, Span};
 use holdfast_runtime::few_at_once;
 
-use super::{Backoff, Router};
+use super::{Retries, Router};
 use crate::api::{ApiError, Call, Header, SessionTag};
 use crate::auth::Identity;
 use crate::query::{Proposed, Query, ReadAnswer, ReadSpec};
@@ -68,13 +68,13 @@ impl Router {
         call: &Call,
         place: Locator<'_>,
     ) -> Result<RangeId, ApiError> {
-        let mut backoff = Backoff::new(call.deadline);
+        let mut retries = Retries::new(call.deadline);
         loop {
             let range = self.topology.resolve(place)?.range;
             let Some(epoch) = self.topology.map.routes.missed_epoch(range) else {
                 return Ok(range);
             };
-            self.again(call, &mut backoff, ApiError::Split { epoch }).await?;
+            self.again(call, &mut retries, ApiError::Split { epoch }).await?;
         }
     }
 
@@ -122,7 +122,7 @@ impl Router {
     ) -> Result<(), ApiError> {
         let own = Call { identity: Identity::system(), ..call.clone() };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
-        let mut backoff = Backoff::new(call.deadline);
+        let mut retries = Retries::new(call.deadline);
         while let Some(range) = self.topology.range_across(keyspace, spans) {
             let place = Locator::Range { keyspace, range };
             let known = self.topology.resolve(place)?.epoch;
@@ -134,7 +134,7 @@ impl Router {
             if epoch <= known {
                 break;
             }
-            self.again(call, &mut backoff, ApiError::Split { epoch }).await?;
+            self.again(call, &mut retries, ApiError::Split { epoch }).await?;
         }
         Ok(())
     }
@@ -173,7 +173,7 @@ impl Router {
     ) -> Result<Option<(Header, kv::Outcome)>, ApiError> {
         let items = vec![kv::Item { seq: session.seq, operation: Some(operation) }];
         let mut command = self.validator.command(call, Some(session), items)?;
-        let (mut backoff, mut hint) = (Backoff::new(call.deadline), None);
+        let (mut retries, mut hint) = (Retries::new(call.deadline), None);
         loop {
             let target = self.topology.resolve(place)?;
             command = command.recall_at(target.epoch);
@@ -188,7 +188,7 @@ impl Router {
                 },
                 Err(error) => self.note_refusal(target.range, error),
             };
-            hint = self.again(call, &mut backoff, error).await?;
+            hint = self.again(call, &mut retries, error).await?;
         }
     }
 

@@ -9,7 +9,7 @@ use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
 use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
 use holdfast_runtime::stages::{self, Stage, during};
-use holdfast_runtime::{Deadline, sleep};
+use holdfast_runtime::{Backoff, Deadline, sleep};
 use tokio::sync::oneshot;
 
 use super::attempt::{Decided, Failure, Plan};
@@ -17,12 +17,12 @@ use super::shares::{PlacedShare, divide};
 use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::api::{ApiError, Call, SessionTag};
 use crate::local::compare_epochs;
-use crate::router::{Backoff, Coordinated, answer_by};
+use crate::router::{Coordinated, Retries, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
 
 /// Time in which a part that has not voted yet must show that it has a leader with a quorum. It
 /// doubles with each attempt that fails for that reason.
-const PROBE_WAIT: Duration = Duration::from_secs(1);
+const PROBE_WAIT: Backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
 /// Growth of the pause with each conflict of a request. It is small, because only the first
 /// request in the queue retries, and the others wait for it.
 const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
@@ -123,12 +123,12 @@ impl TxnService {
     ) -> Result<Decided, ApiError> {
         let deadline = request.call.deadline;
         let mut probe_wait = PROBE_WAIT;
-        let mut backoff = Backoff::new(deadline);
+        let mut retries = Retries::new(deadline);
         let mut may_provide = true;
         let (mut conflicts, mut contested) = (0_u32, None);
         let mut place = self.queue.place(request);
         while place.await_turn().await {
-            let plan = Plan { contested, ..self.plan(request, probe_wait)? };
+            let plan = Plan { contested, ..self.plan(request, probe_wait.peek())? };
             let began = self.clock.monotonic();
             let result = match place.is_queued() && is_behind_older(&request.replica, &plan) {
                 true => Err(Failure::GaveWay(contested)),
@@ -163,7 +163,7 @@ impl TxnService {
                 }
                 Err(Failure::NoVote(position, error)) => {
                     place.leave();
-                    probe_wait = probe_wait.saturating_mul(2);
+                    probe_wait.advance();
                     // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
                     if !deadline.has_passed() {
                         self.probe(request.at(position), deadline).await.map_err(not_committed)?;
@@ -171,7 +171,7 @@ impl TxnService {
                     not_committed(error)
                 }
             };
-            if !backoff.pause(false, &*self.entropy).await {
+            if !retries.pause(false, &*self.entropy).await {
                 return Err(cause);
             }
         }

@@ -14,7 +14,7 @@ use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeEpoch, RangeId, Revision};
 use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilter, WatchStream};
-use holdfast_runtime::{Deadline, Interval as Beat, interval};
+use holdfast_runtime::{Backoff, Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
 
 use super::forwarded::{self, Backlog, Remote};
@@ -24,7 +24,7 @@ use crate::api::{ApiError, Call, Header};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
-use crate::router::Backoff;
+use crate::router::Retries;
 use crate::topology::{Locator, Part, Target, not_hosted};
 use crate::watch_budget::WatchCharge;
 
@@ -43,10 +43,10 @@ const DISK_LOOK: Duration = Duration::from_millis(500);
 const DISK_STAY: Duration = Duration::from_secs(10);
 /// Pause before the next attempt to open a source that could not be opened for [`REOPEN_MAX`].
 const BROKEN_PAUSE: Duration = Duration::from_millis(200);
-/// Shortest pause before a source is opened again that delivered nothing since the last time.
-const FRUITLESS_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Longest such pause. With [`REOPEN_MAX`] it stays below [`UNLED_AGAIN_MAX`].
-const FRUITLESS_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Delays before a source is opened again that has delivered nothing since the last time. With
+/// [`REOPEN_MAX`], the longest stays below [`UNLED_AGAIN_MAX`].
+const FRUITLESS_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(4)).immediate_first();
 /// A range without a leader reports that again within this time.
 pub(super) const UNLED_AGAIN_MAX: Duration = Duration::from_secs(15);
 /// Interval of the progress reports that keep the token of a quiet watch ahead of compaction.
@@ -135,7 +135,7 @@ pub(super) struct Arm {
     left_behind: Option<Deadline>,
     /// The pause before the source is opened again; none after an item. Without it, a replica that
     /// can open a watch but not read its history would be asked without end.
-    pause: Option<Duration>,
+    backoff: Backoff,
     _charge: WatchCharge,
 }
 
@@ -188,7 +188,7 @@ impl Arm {
             is_reopened: true,
             is_unled: false,
             left_behind: None,
-            pause: None,
+            backoff: FRUITLESS_BACKOFF,
             _charge: service.budget.charge_anyway(ARM_BYTES),
         }
     }
@@ -324,7 +324,7 @@ impl Arm {
                     // Broken sources have their own pause, and a split needs none.
                     let is_open = matches!(self.source, Source::Local(_) | Source::Remote(_));
                     if is_open && self.halves(&error).is_none() {
-                        self.rest().await;
+                        self.backoff.sleep().await;
                     }
                     if let Err(error) = Box::pin(self.reopen()).await {
                         return self.not_reopened(error);
@@ -451,21 +451,12 @@ impl Arm {
         }
     }
 
-    /// Waits before the source is opened again, longer each time until it delivers something.
-    async fn rest(&mut self) {
-        if let Some(pause) = self.pause {
-            holdfast_runtime::sleep(pause).await;
-        }
-        let next = self.pause.map_or(FRUITLESS_PAUSE_MIN, |pause| pause * 2);
-        self.pause = Some(next.min(FRUITLESS_PAUSE_MAX));
-    }
-
     /// Records the revision that an item has brought the watch to. A watch can begin after the
     /// newest revision that its source has applied, because this node has already shown its clients
     /// a newer one. Until the source has caught up, progress is reported at the beginning of the
     /// watch, never before it.
     fn passed_on(&mut self, mut item: ArmItem) -> ArmItem {
-        self.pause = None;
+        self.backoff = FRUITLESS_BACKOFF;
         if let ArmItem::Events { header, .. } | ArmItem::Progress { header } = &mut item {
             if header.revision > self.delivered() {
                 self.left_behind = None;
@@ -537,7 +528,7 @@ async fn open_source(
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let mut backoff = Backoff::new(call.deadline);
+    let mut retries = Retries::new(call.deadline);
     loop {
         let error = match open_once(service, call, keyspace, part, from, filter).await {
             Ok(opened) if from.is_some() => return Ok(opened),
@@ -551,7 +542,7 @@ async fn open_source(
         if service.topology.divide(keyspace, part, &error).is_some() {
             return Err(error);
         }
-        service.router.again(call, &mut backoff, error).await?;
+        service.router.again(call, &mut retries, error).await?;
     }
 }
 

@@ -1,9 +1,9 @@
-//! Pauses between the attempts of a call.
+//! The delays between the attempts of one request.
 
 use std::time::Duration;
 
 use holdfast_env::Entropy;
-use holdfast_runtime::{Deadline, sleep};
+use holdfast_runtime::{Backoff, Deadline, sleep};
 
 /// First pause: a leader that just changed is often known a moment later.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -12,19 +12,24 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Growing pauses with jitter, until a deadline.
 #[derive(Debug)]
-pub(crate) struct Backoff {
-    next: Duration,
+pub(crate) struct Retries {
+    backoff: Backoff,
     deadline: Deadline,
     /// Whether the attempt that a leader hint earns was used since the last pause.
     hinted: bool,
-    /// The end of the time that [`Backoff::is_within`] has started.
+    /// The end of the time that [`Retries::is_within`] has started.
     patience: Option<Deadline>,
 }
 
-impl Backoff {
+impl Retries {
     /// Starts with the shortest pause.
     pub fn new(deadline: Deadline) -> Self {
-        Self { next: PAUSE_MIN, deadline, hinted: false, patience: None }
+        Self {
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            deadline,
+            hinted: false,
+            patience: None,
+        }
     }
 
     /// Whether less than `time` has passed since this was first asked.
@@ -42,12 +47,12 @@ impl Backoff {
             return true;
         }
         let jitter = entropy.u64() % 512;
-        let pause = self.next.mul_f64(0.75 + jitter as f64 / 1024.0);
+        let pause = self.backoff.peek().mul_f64(0.75 + jitter as f64 / 1024.0);
         if pause >= self.deadline.remaining() {
             return false;
         }
         sleep(pause).await;
-        self.next = (self.next * 2).min(PAUSE_MAX);
+        self.backoff.advance();
         self.hinted = false;
         true
     }
