@@ -92,7 +92,7 @@ impl Routes {
         for (range, epoch) in &state.reported {
             Arc::make_mut(&mut routes).anticipate_split(*range, *epoch);
         }
-        self.current.store(routes);
+        self.store(state, routes);
     }
 
     /// Records that a replica of `range` is at `epoch`, and follows its split if the map names the
@@ -107,8 +107,16 @@ impl Routes {
         *reported = epoch.max(*reported);
         if known.child.is_some() {
             Arc::make_mut(&mut routes).anticipate_split(range, epoch);
-            self.current.store(routes);
+            self.store(&state, routes);
         }
+    }
+
+    fn store(&self, state: &State, routes: Arc<ClusterMap>) {
+        assert!(
+            Arc::ptr_eq(&routes, &state.published) || !state.reported.is_empty(),
+            "the routes differ from the published map although no split was reported"
+        );
+        self.current.store(routes);
     }
 
     /// Returns the reported epoch of `range` if the routes need a newer map to follow it.

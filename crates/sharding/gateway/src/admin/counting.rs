@@ -157,6 +157,8 @@ impl Count {
             if part.resume.is_none() {
                 totals.data_bytes += part.stored_bytes;
             }
+            assert!(ranges_left > 0, "a count continues after it was reported as complete");
+            assert!(!is_last || part.resume.is_none(), "a range is counted only partly");
             ranges_left -= usize::from(is_last);
             totals.complete = ranges_left == 0;
             Ok(totals)

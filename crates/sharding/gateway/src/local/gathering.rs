@@ -139,7 +139,9 @@ impl<T> Gathering<T> {
         if !mem::take(&mut self.is_open) {
             return None;
         }
-        self.all.0.lock().remove(&self.kind)
+        let gathered = self.all.0.lock().remove(&self.kind);
+        assert!(gathered.is_some(), "the reads of an open gathering were taken by another one");
+        gathered
     }
 }
 

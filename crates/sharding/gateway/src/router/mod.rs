@@ -48,7 +48,7 @@ use crate::local::Executor;
 use crate::memory::{Room, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
-use crate::query::{Proposed, Query, ReadAnswer, ReadSpec, Reply};
+use crate::query::{ItemResult, Proposed, Query, ReadAnswer, ReadSpec, Reply};
 use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::validation::Validator;
@@ -171,11 +171,15 @@ impl Router {
                         apart(pin!(self.execute_once(call, &target, hint, &mut command))).await;
                     match attempt {
                         Ok(mut proposed) => match proposed.elsewhere() {
-                            Some(error) if !call.direct => error.clone(),
+                            Some(error) if !call.direct => {
+                                assert_not_executed(&proposed);
+                                error.clone()
+                            }
                             _ => {
                                 let Some(tag) = &command.session else { return Ok(proposed) };
                                 let (range, client) = (target.range, &tag.client);
                                 if lacks_session(&proposed) && heir.replace(range) != Some(range) {
+                                    assert_not_executed(&proposed);
                                     let provided = self.provide_session(call, range, client);
                                     // In a box, so that the state of a put stays small.
                                     if Box::pin(provided).await {
@@ -543,6 +547,12 @@ fn leader_of(replica: &Replica) -> Option<NodeId> {
 /// The deadline for the work on a call whose answer is due in `time`.
 pub fn answer_by(time: Duration) -> Deadline {
     Deadline::after(time - (time / 10).min(ANSWER_MARGIN_MAX))
+}
+
+/// Asserts that every item of a command that is about to be sent again was rejected.
+fn assert_not_executed(proposed: &Proposed) {
+    let is_rejected = |item: &ItemResult| item.as_ref().is_err_and(|error| !error.is_unknown());
+    assert!(proposed.items.iter().all(is_rejected), "a command that may have run is repeated");
 }
 
 /// Converts the error of a mutation that got no answer from another node.

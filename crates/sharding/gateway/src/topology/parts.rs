@@ -66,6 +66,7 @@ impl Topology {
         if !error.is_split() {
             return None;
         }
+        assert!(!error.is_unknown(), "a request that may have run is divided: {error}");
         let mut parts = self.parts_within(keyspace, part.span, part.subject).ok()?;
         parts.retain(|half| half.keyspace == part.keyspace);
         (!parts.is_empty() && parts != [part]).then_some(parts)

@@ -143,6 +143,8 @@ impl TxnService {
         plan: &Plan,
         asked: &mut Vec<Part>,
     ) -> Result<Vec<Vote>, (Failure, Option<RangeId>)> {
+        let is_running = self.running.is_running(plan.attempt.id);
+        assert!(is_running, "an attempt must be running before its first Prepare");
         let bytes: usize = plan.parts.iter().map(|part| part.share.encoded_len()).sum();
         let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
         let mut votes = Vec::new();
@@ -227,6 +229,8 @@ impl TxnService {
             return Err(crate::query::refused(&refusal).into());
         }
         let Request { call, session, payload, replica, .. } = request;
+        assert!(self.running.is_running(plan.attempt.id), "only a running attempt may decide");
+        assert_eq!(votes.len(), plan.parts.len(), "a decision needs the vote of every part");
         let share = plan.home.share.clone();
         let decide = Decide { attempt: plan.attempt, payload: *payload, share, votes };
         let Answer { header, value } = if defect!(DECIDE_FORWARDED) {
@@ -276,6 +280,7 @@ impl TxnService {
 
     /// Aborts the parts that may be stored.
     async fn abort(&self, request: &Request, attempt: u64, parts: &[Part]) {
+        assert!(!self.running.is_running(attempt), "an attempt that may still decide is aborted");
         let call = system_call(CLEANUP_WAIT);
         let mut aborts = Vec::new();
         for part in parts {
