@@ -13,7 +13,7 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::api::ApiError;
+use crate::errors::ApiError;
 use crate::turns::Turns;
 
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves

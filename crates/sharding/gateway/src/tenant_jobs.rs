@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::api::ApiError;
+use crate::errors::ApiError;
 use crate::turns::Turns;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterMap, KeyspaceId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::api::ApiError;
+use crate::errors::ApiError;
 use crate::turns::Turns;
 
 /// Time after which a client may request a refused watch again.

@@ -17,7 +17,7 @@ use crate::api::{ApiError, Call, ClusterAdmin, Observer};
 use crate::auditing::Auditor;
 use crate::disk::DiskReader;
 use crate::local::HotKeyCounter;
-use crate::monitoring::Meter;
+use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::Topology;

@@ -3,9 +3,9 @@
 use holdfast_wire::v1;
 
 use super::BackupService;
-use super::messages::PageQuery;
 use crate::api::{ApiError, Call, RequiredRole};
 use crate::auth::Identity;
+use crate::backup_messages::PageQuery;
 
 impl BackupService {
     /// Serves [`crate::api::Gateway::etcd_auth_set`].

@@ -8,15 +8,13 @@ use holdfast_kv::command::{Advance, Resume, Suspend};
 use holdfast_model::{KeyspaceKind, RangeId, millis, revision_floor};
 use holdfast_wire::v1;
 
-use super::{BackupService, messages, system_range};
+use super::{BackupService, system_range};
 use crate::api::{Answer, ApiError, Call, Fill, RangeRequest};
 use crate::auth::{Access, Keys, Verb};
+use crate::backup_messages::{self, REVISION_MAX};
 use crate::convert;
 use crate::topology::{Locator, unknown_range};
 
-/// The highest revision that can be imported or advanced to. JSON clients read higher numbers
-/// inexactly.
-pub(super) const REVISION_MAX: u64 = (1 << 53) - 1;
 /// The start of the cursor of a migration from etcd.
 const MIGRATION_CURSOR: &[u8] = b"etcd";
 
@@ -42,7 +40,7 @@ impl BackupService {
                 if !request.versions.is_empty() {
                     self.check_disk_space(range)?;
                 }
-                messages::import(request, || self.authorizer.draw_token_key())?.into()
+                backup_messages::import(request, || self.authorizer.draw_token_key())?.into()
             }
             Fill::Advance { above } => self.advance(call, range, above).await?.into(),
             Fill::Resume => Resume { order: 0 }.into(),

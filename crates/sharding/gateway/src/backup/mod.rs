@@ -4,7 +4,6 @@
 
 mod etcd_auth;
 mod fill;
-pub(crate) mod messages;
 
 use std::sync::Arc;
 
@@ -17,11 +16,11 @@ use tokio::sync::Semaphore;
 use crate::admission::Admission;
 use crate::api::{ApiError, BackupPage, Call, ClusterAdmin};
 use crate::auth::{Access, Keys, Verb};
+use crate::backup_messages::{self, PageQuery};
 use crate::memory::AnswerMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
-use messages::PageQuery;
 
 /// Maximum number of pages that a node has requested, and whose memory is not accounted for yet.
 pub(crate) const PAGES_MAX: usize = 16;
@@ -62,7 +61,7 @@ impl BackupService {
         let late = |_| ApiError::Deadline("other pages of backups are still being read".into());
         let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
         let page = self.router.read_page(call, &query).await?;
-        messages::check_sendable(&page)?;
+        backup_messages::check_sendable(&page)?;
         let held = self.memory.hold_answer("", page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }

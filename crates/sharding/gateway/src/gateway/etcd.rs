@@ -8,7 +8,7 @@ use super::Gateway;
 use crate::api::{Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
-use crate::monitoring::Measured;
+use crate::meter::Measured;
 
 impl Gateway {
     /// Reads with etcd's semantics; see [`crate::api::Kv::etcd_read`].

@@ -16,7 +16,7 @@ use crate::api::{
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
 use crate::keys::DistantLease;
-use crate::monitoring::Measured;
+use crate::meter::Measured;
 use crate::topology::Locator;
 
 impl Gateway {

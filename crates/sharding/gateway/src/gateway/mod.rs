@@ -49,7 +49,7 @@ use crate::keys::KvService;
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
 use crate::memory::{AnswerHeld, AnswerMemory, AnswerRoom, NoRoom};
-use crate::monitoring::Meter;
+use crate::meter::Meter;
 use crate::origin::name_of;
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;

@@ -2,15 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{KeyspaceDescriptor, KeyspaceId, KeyspaceKind, RangeId};
+use holdfast_model::{KeyspaceDescriptor, KeyspaceId, KeyspaceKind, RangeId, Span};
 use holdfast_runtime::BoxFuture;
 
 use super::Gateway;
 use crate::api::Call;
 use crate::auth::{Access, Identity};
 use crate::monitoring::{Activities, Attribution, DiskFigures, MemberFigures};
+use crate::router::ShownRevisions;
 
 impl Gateway {
+    /// Returns a view of the requests that the ranges with the given spans have served here in the
+    /// last minute: their number in a sample, and their [`holdfast_model::parted_milli`].
+    pub fn range_requests(
+        &self,
+    ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
+        let counter = self.shared.hot_keys.clone();
+        move |spans| counter.requests(spans)
+    }
+
+    /// Returns a view of each range's requests per second at this node in the last minute.
+    pub fn range_rates(&self) -> impl Fn() -> BTreeMap<RangeId, u32> + use<> {
+        let counter = self.shared.hot_keys.clone();
+        move || counter.rates()
+    }
+
+    /// Returns a view of the revisions that clients were shown, for the plan of a recovery.
+    pub fn shown_revisions(&self) -> ShownRevisions {
+        self.services.router.shown_revisions()
+    }
+
     /// Returns the counters for a request; `None` if this node does not know the keyspace. `caller`
     /// is evaluated only if the cluster has users.
     pub fn attribute(

@@ -13,8 +13,9 @@ use holdfast_model::{Span, position};
 use holdfast_runtime::stall_point;
 use holdfast_wire::v1::ErrorCode;
 
-use super::{KvService, read_interval};
+use super::KvService;
 use crate::api::{Answer, ApiError, Call, Header, Point};
+use crate::merge::read_interval;
 use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};

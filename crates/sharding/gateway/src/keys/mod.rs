@@ -2,9 +2,7 @@
 
 mod atomic_read;
 mod distant_leases;
-mod folding;
 mod guarded;
-mod merge;
 mod pinned;
 mod read;
 mod scan;
@@ -17,7 +15,7 @@ use std::sync::Arc;
 use crate::admission::Admission;
 use crate::api::{ClusterAdmin, Observer};
 use crate::memory::AnswerMemory;
-use crate::monitoring::Meter;
+use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::timing::RequestTimer;
@@ -26,7 +24,6 @@ use crate::transactions::TxnService;
 use crate::validation::Validator;
 
 pub(crate) use distant_leases::DistantLease;
-pub(crate) use merge::read_interval;
 
 /// Serves reads, writes and scans of keys.
 pub(crate) struct KvService {

@@ -15,13 +15,12 @@ use holdfast_runtime::stages;
 use tonic::Code;
 
 use super::KvService;
-use super::folding::{Folding, beyond};
-use super::merge::{Cursor, Filling, Merge, Source};
 use super::snapshot::check_level;
 use crate::api::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::monitoring::Measured;
+use crate::merge::{Cursor, Filling, Folding, Merge, Source, beyond};
+use crate::meter::Measured;
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
@@ -284,7 +283,7 @@ mod tests {
     use holdfast_model::{Span, position};
 
     use super::*;
-    use crate::keys::merge::PART_BYTES_MIN;
+    use crate::merge::PART_BYTES_MIN;
     use crate::testing::{Elsewhere, call, gateway_beside};
 
     /// Returns 30 folders with 20 keys each.

@@ -14,8 +14,8 @@ use holdfast_model::{KeyspaceId, Revision, Span};
 use holdfast_runtime::stall_point;
 
 use super::KvService;
-use super::merge::{Cursor, Filling, Merge, replaced};
 use crate::api::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
+use crate::merge::{Cursor, Filling, Merge, replaced};
 use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};

@@ -12,7 +12,7 @@ use super::Executor;
 use super::epochs::{await_epoch, check_epoch};
 use crate::api::{ApiError, Header, ReadLevel};
 use crate::auth::Identity;
-use crate::backup::messages::{self, PageQuery};
+use crate::backup_messages::{self, PageQuery};
 use crate::disk::{Effort, engine_error};
 use crate::permissions::PageAccess;
 use crate::query::{Proposed, ReadSpec};
@@ -64,7 +64,7 @@ impl Executor {
             self.rates.charge_page(budget, page.bytes);
         }
         let header = Header { epoch, ..self.topology.header_of(replica) };
-        Ok(v1::BackupReadResponse { timeline, ..messages::page(header, page) })
+        Ok(v1::BackupReadResponse { timeline, ..backup_messages::page(header, page) })
     }
 
     fn timeline(&self, replica: &Replica, access: PageAccess) -> v1::DeletionTimeline {

@@ -107,6 +107,19 @@ impl HotKeyCounter {
         }
     }
 
+    /// Serves [`crate::api::Gateway::range_requests`].
+    pub(crate) fn requests(
+        &self,
+        spans: &BTreeMap<RangeId, Span>,
+    ) -> BTreeMap<RangeId, (u64, Option<u32>)> {
+        self.counts.lock().requests(self.clock.monotonic(), spans)
+    }
+
+    /// Serves [`crate::api::Gateway::range_rates`].
+    pub(crate) fn rates(&self) -> BTreeMap<RangeId, u32> {
+        self.counts.lock().rates(self.clock.monotonic())
+    }
+
     /// Returns the counts of keys and ranges, and with `with_history` those of the last hour.
     pub(crate) fn report(&self, with_history: bool) -> v1::HotKeysResponse {
         let now = self.clock.monotonic();
@@ -114,23 +127,6 @@ impl HotKeyCounter {
         let (keys, ranges) = hot_keys.report(now);
         let minutes = if with_history { hot_keys.minutes(now) } else { Vec::new() };
         v1::HotKeysResponse { keys, ranges, minutes, ..v1::HotKeysResponse::default() }
-    }
-}
-
-impl crate::api::Gateway {
-    /// Returns a view of the requests that the ranges with the given spans have served here in the
-    /// last minute: their number in a sample, and their [`holdfast_model::parted_milli`].
-    pub fn range_requests(
-        &self,
-    ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
-        let counter = self.shared.hot_keys.clone();
-        move |spans| counter.counts.lock().requests(counter.clock.monotonic(), spans)
-    }
-
-    /// Returns a view of each range's requests per second at this node in the last minute.
-    pub fn range_rates(&self) -> impl Fn() -> BTreeMap<RangeId, u32> + use<> {
-        let counter = self.shared.hot_keys.clone();
-        move || counter.counts.lock().rates(counter.clock.monotonic())
     }
 }
 

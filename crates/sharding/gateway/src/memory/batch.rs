@@ -12,7 +12,7 @@ use holdfast_model::limits::REQUEST_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{AnswerHeld, AnswerRoom, SMALL_BYTES_MAX};
-use crate::api::ApiError;
+use crate::errors::ApiError;
 
 /// The bytes left of one answer. Clones share them.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::tls::Tenants;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::api::ApiError;
+use crate::errors::ApiError;
 use pool::Pool;
 
 pub(crate) use batch::{Room, too_large};

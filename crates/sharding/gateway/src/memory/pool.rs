@@ -8,7 +8,7 @@ use holdfast_runtime::tls::Tenants;
 use tokio::sync::Semaphore;
 
 use super::AnswerRoom;
-use crate::api::ApiError;
+use crate::errors::ApiError;
 use crate::turns::Turns;
 
 /// A permit for each byte. An answer that is larger than what it may take, takes all of that.

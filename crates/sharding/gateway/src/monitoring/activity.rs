@@ -10,7 +10,7 @@ use holdfast_model::KeyspaceId;
 use holdfast_wire::names::{METHODS, Method};
 
 use super::{Histogram, REQUEST_BOUNDS};
-use crate::MapCache;
+use crate::map::MapCache;
 
 /// The number of gRPC status codes.
 pub const CODES: usize = tonic::Code::Unauthenticated as usize + 1;
@@ -58,6 +58,16 @@ pub struct Activity {
     methods: Box<[OnceLock<Box<MethodCounts>>]>,
 }
 
+/// The counters that a request may move.
+#[derive(Clone, Debug)]
+pub struct Attribution {
+    /// Those of its keyspace.
+    pub activity: Arc<Activity>,
+    /// Whether the caller is known to have access. If not, the request counts only if it succeeds:
+    /// a node without a replica does not know the users of a keyspace.
+    pub is_authorized: bool,
+}
+
 /// The finished requests of one kind.
 #[derive(Debug)]
 pub struct RequestCounts {
@@ -85,7 +95,7 @@ impl Activities {
     }
 
     /// Adds the counters of a keyspace, and removes those of the keyspaces that `map` lacks.
-    pub(super) fn add(&self, keyspace: KeyspaceId, map: &MapCache) -> Option<Arc<Activity>> {
+    pub(crate) fn add(&self, keyspace: KeyspaceId, map: &MapCache) -> Option<Arc<Activity>> {
         self.0.rcu(|known| {
             let map = map.load();
             let mut next = BTreeMap::clone(known);

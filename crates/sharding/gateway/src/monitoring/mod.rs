@@ -8,11 +8,8 @@
 mod activity;
 mod figures;
 mod histogram;
-mod meter;
 
-pub use activity::{Activities, Activity, CODES, MethodCounts, RequestCounts};
+pub use activity::{Activities, Activity, Attribution, CODES, MethodCounts, RequestCounts};
 pub use figures::{DiskFigures, HostFigures, LinkFigures, MemberFigures};
 pub use histogram::{Distribution, Histogram, REQUEST_BOUNDS};
 pub use holdfast_replica::LogTraffic;
-pub use meter::Attribution;
-pub(crate) use meter::{Measured, Meter};

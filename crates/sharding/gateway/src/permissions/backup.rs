@@ -12,7 +12,7 @@ use holdfast_replica::Replica;
 use super::Authorizer;
 use crate::api::{ApiError, RequiredRole};
 use crate::auth::{Access, Identity, Keys, Verb};
-use crate::backup::messages::PageQuery;
+use crate::backup_messages::PageQuery;
 use crate::disk::engine_error;
 
 const OWN_USERS: &str = "this etcd keyspace has its own users; present a token of its root user or \

@@ -14,7 +14,7 @@ use prost::Message;
 use super::{Destination, Retries, Router, answer_by};
 use crate::api::{ApiError, Call, ReadLevel};
 use crate::auth::Identity;
-use crate::backup::messages::{self, PageQuery};
+use crate::backup_messages::{self, PageQuery};
 use crate::convert;
 use crate::topology::Target;
 
@@ -126,7 +126,7 @@ impl Router {
         let who = Identity::of_peer(&request.user, request.token.as_deref());
         let page =
             self.page_here(RangeId(request.range_id), planned, &who, &query, deadline).await?;
-        messages::check_sendable(&page)?;
+        backup_messages::check_sendable(&page)?;
         Ok(ForwardResponse { backup: page.encode_to_vec().into(), ..ForwardResponse::default() })
     }
 

@@ -41,13 +41,6 @@ impl ShownRevisions {
     }
 }
 
-impl crate::api::Gateway {
-    /// Returns a view of the revisions that clients were shown, for the plan of a recovery.
-    pub fn shown_revisions(&self) -> ShownRevisions {
-        ShownRevisions(self.services.router.seen.clone())
-    }
-}
-
 impl SeenRevisions {
     /// Forgets a point that was reached or cannot be reached, unless a newer one has replaced it.
     fn forget(&self, range: RangeId, point: Point) {
@@ -77,6 +70,10 @@ fn add(
 }
 
 impl Router {
+    pub(crate) fn shown_revisions(&self) -> ShownRevisions {
+        ShownRevisions(self.seen.clone())
+    }
+
     /// Records the point of another node's answer.
     pub(super) fn note_seen(&self, header: &Header) {
         let point = Point { revision: header.revision, clock_ms: header.clock_ms };

@@ -16,7 +16,7 @@ use super::TxnService;
 use super::coordinator::Request;
 use crate::api::{ApiError, Point};
 use crate::auth::{Keys, Verb};
-use crate::keys::read_interval;
+use crate::merge::read_interval;
 use crate::permissions::access_of;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::router::fan_out;

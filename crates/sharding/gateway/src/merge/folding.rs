@@ -8,7 +8,7 @@ use holdfast_access::Interval;
 
 /// The rule by which a scan folds keys; without a delimiter it folds none.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Folding {
+pub(crate) struct Folding {
     /// Length of the listed prefix, which every key has.
     prefix_bytes: usize,
     delimiter: Bytes,
@@ -38,7 +38,7 @@ impl Folding {
 }
 
 /// Returns the part of `rest` that comes after all keys of `folder` in the order of the scan.
-pub(super) fn beyond(rest: &Interval, folder: &Bytes, reverse: bool) -> Interval {
+pub(crate) fn beyond(rest: &Interval, folder: &Bytes, reverse: bool) -> Interval {
     if reverse {
         let is_passed = !rest.end.is_empty() && rest.end <= *folder;
         let end = if is_passed { rest.end.clone() } else { folder.clone() };

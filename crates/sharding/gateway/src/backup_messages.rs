@@ -11,13 +11,15 @@ use holdfast_model::{KeyspaceId, NodeId, Revision, Span};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::fill::REVISION_MAX;
 use crate::api::{ApiError, Header};
 use crate::convert;
 use crate::limits::at_most;
 use crate::topology::Locator;
 use crate::wire_form::{WireForm, structs};
 
+/// The highest revision that can be imported or advanced to. JSON clients read higher numbers
+/// inexactly.
+pub(crate) const REVISION_MAX: u64 = (1 << 53) - 1;
 /// Longest cursor of a page: a key, a revision and the part.
 const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
 
@@ -119,7 +121,7 @@ pub(crate) fn check_sendable(page: &v1::BackupReadResponse) -> Result<(), ApiErr
 }
 
 /// Converts an import. `token_key` is called only if it has users.
-pub(super) fn import(
+pub(crate) fn import(
     request: v1::ImportRequest,
     token_key: impl FnOnce() -> Bytes,
 ) -> Result<Import, ApiError> {

@@ -14,6 +14,8 @@
 //! Memory: every range buffers one part. The more ranges there are, the smaller the parts, and a
 //! value that is longer than a part is read only when it is the next one of all ranges.
 
+mod folding;
+
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,13 +28,13 @@ use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
-use super::folding::{Folding, beyond};
 use crate::api::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
 use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit};
 use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
 use crate::topology::{Locator, Part, Topology, no_keyspace};
+pub(crate) use folding::{Folding, beyond};
 
 /// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.
 const PART_KEYS_MIN: usize = 16;
@@ -41,7 +43,7 @@ const READ_AHEAD_FACTOR: usize = 16;
 /// Maximum number of keys that are read ahead in all ranges together.
 const READ_AHEAD_KEYS_MAX: usize = 65_536;
 /// Minimum number of bytes of a part.
-pub(super) const PART_BYTES_MIN: usize = 64 * 1024;
+pub(crate) const PART_BYTES_MIN: usize = 64 * 1024;
 /// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
 const PARTS_BYTES_MAX: usize = 256 * PART_BYTES_MIN;
 /// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
@@ -94,13 +96,13 @@ pub(crate) async fn read_interval(
 }
 
 /// The error of a read whose keyspace has passed its name to another one.
-pub(super) fn replaced(keyspace: &str) -> ApiError {
+pub(crate) fn replaced(keyspace: &str) -> ApiError {
     ApiError::NotHere(format!("keyspace {keyspace:?} was replaced while it was being read"))
 }
 
 /// The services that a merge reads with.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(crate) struct Source<'a> {
     pub router: &'a Router,
     /// Needed only for [`Cursor::now_ms`].
     pub timer: Option<&'a RequestTimer>,
@@ -108,7 +110,7 @@ pub(super) struct Source<'a> {
 
 /// One range of a scan.
 #[derive(Clone)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     pub part: Part,
     /// Set by the first part, or by the token.
     pub pinned: Option<Point>,
@@ -134,20 +136,20 @@ enum Long {
 }
 
 impl Cursor {
-    pub(super) fn new(part: Part, pinned: Option<Point>, rest: &Interval) -> Self {
+    pub(crate) fn new(part: Part, pinned: Option<Point>, rest: &Interval) -> Self {
         let rest = (!rest.is_empty()).then(|| rest.clone());
         Self { part, pinned, clock: None, buffer: VecDeque::new(), rest, long: Long::No }
     }
 
     /// Returns a cursor for each of `ranges` that owns part of a span of the token.
-    pub(super) fn resumed(ranges: &[Part], rest: &Interval, token: &Token) -> Vec<Self> {
+    pub(crate) fn resumed(ranges: &[Part], rest: &Interval, token: &Token) -> Vec<Self> {
         let resumed =
             |part: &Part| Some(Self::new(*part, Some(token.point_at(part.span.start)?), rest));
         ranges.iter().filter_map(resumed).collect()
     }
 
     /// Returns a cursor for every range that owns part of a span in `points`.
-    pub(super) async fn at_points(
+    pub(crate) async fn at_points(
         router: &Router,
         call: &Call,
         keyspace: (&str, KeyspaceId),
@@ -198,12 +200,12 @@ impl Cursor {
         folding.folder(&place.slice(..key_bytes))
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.buffer.is_empty() && self.rest.is_none()
     }
 
     /// The range's time, milliseconds, at the monotonic time `now` of this node; 0 if unknown.
-    pub(super) fn now_ms(&self, now: Duration) -> u64 {
+    pub(crate) fn now_ms(&self, now: Duration) -> u64 {
         let Some((range_ms, at)) = self.clock else { return 0 };
         let since = millis(now.saturating_sub(at));
         range_ms.saturating_add(since)
@@ -224,7 +226,7 @@ impl Cursor {
 }
 
 /// The page that is being filled.
-pub(super) struct Filling {
+pub(crate) struct Filling {
     pub entries: Vec<kv::Entry>,
     pub prefixes: Vec<Bytes>,
     bytes: usize,
@@ -238,13 +240,13 @@ impl Filling {
     }
 
     /// The last key or folder of the page.
-    pub(super) fn last(&self) -> Option<Bytes> {
+    pub(crate) fn last(&self) -> Option<Bytes> {
         self.folder.clone().or_else(|| self.entries.last().map(|entry| entry.key.clone()))
     }
 }
 
 /// A merge in progress.
-pub(super) struct Merge {
+pub(crate) struct Merge {
     keyspace: String,
     read: ReadOptions,
     keys_only: bool,
@@ -270,7 +272,7 @@ pub(super) struct Merge {
 
 impl Merge {
     /// Begins the merge for `request`, whose `page_keys` must not be 0.
-    pub(super) fn new(request: &Scan, cursors: Vec<Cursor>, page_bytes: usize) -> Self {
+    pub(crate) fn new(request: &Scan, cursors: Vec<Cursor>, page_bytes: usize) -> Self {
         let folding = Folding::new(&request.prefix, request.delimiter.clone());
         Self {
             keyspace: request.keyspace.clone(),
@@ -290,12 +292,12 @@ impl Merge {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.left == 0 || self.cursors.iter().all(Cursor::is_done)
     }
 
     /// Reads the first part of every range that has no point yet.
-    pub(super) async fn pin(
+    pub(crate) async fn pin(
         &mut self,
         call: &Call,
         source: Source<'_>,
@@ -309,7 +311,7 @@ impl Merge {
 
     /// Returns the next page, with at least one entry unless nothing is left. A page with folders
     /// takes about half of the call's time at most, and ends where the keyspace's rate does.
-    pub(super) async fn fill(
+    pub(crate) async fn fill(
         &mut self,
         call: &Call,
         source: Source<'_>,

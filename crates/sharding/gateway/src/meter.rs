@@ -11,22 +11,12 @@ use holdfast_env::Clock;
 use holdfast_wire::v1::KeyspaceActivity;
 use tonic::Code;
 
-use super::{Activities, Activity};
 use crate::api::{ApiError, Call};
 use crate::auth::Identity;
+use crate::monitoring::{Activities, Attribution};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::{MapCache, WatchBudget};
-
-/// The counters that a request may move.
-#[derive(Clone, Debug)]
-pub struct Attribution {
-    /// Those of its keyspace.
-    pub activity: Arc<Activity>,
-    /// Whether the caller is known to have access. If not, the request counts only if it succeeds:
-    /// a node without a replica does not know the users of a keyspace.
-    pub is_authorized: bool,
-}
 
 /// Finds the counters for requests.
 pub(crate) struct Meter {
