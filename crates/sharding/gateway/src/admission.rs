@@ -11,13 +11,13 @@ use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
-use crate::api::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
 use crate::auth::{Access, Keys, Verb};
 use crate::limits::at_most;
 use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec};
 use crate::router::Router;
 use crate::topology::{Locator, Topology};
+use crate::types::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
 use crate::validation::keyspace_name;
 
 /// Minimum time in which replicas may tell whether they know a caller, however soon it gives up.

@@ -14,11 +14,11 @@ use holdfast_kv as kv;
 use holdfast_runtime::Deadline;
 use holdfast_runtime::request::RequestId;
 
-use crate::api::{Answer, ApiError, Call, ItemFound, ItemWritten, Items, Reply};
 use crate::audit::{Audit, AuditedCall, Class, Common, Ended, Records, Steps, Who};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
+use crate::types::{Answer, ApiError, Call, ItemFound, ItemWritten, Items, Reply};
 
 /// Writes the records of requests to the audit log.
 pub(crate) struct Auditor {

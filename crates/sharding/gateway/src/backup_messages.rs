@@ -11,10 +11,10 @@ use holdfast_model::{KeyspaceId, NodeId, Revision, Span};
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::api::{ApiError, Header};
 use crate::convert;
 use crate::limits::at_most;
 use crate::topology::Locator;
+use crate::types::{ApiError, Header};
 use crate::wire_form::{WireForm, structs};
 
 /// The highest revision that can be imported or advanced to. JSON clients read higher numbers

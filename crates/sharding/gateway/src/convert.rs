@@ -11,7 +11,7 @@ use holdfast_kv::command::{Compare, Grant};
 use holdfast_model::{ClusterId, LeaseId, NodeId, RangeEpoch, RangeId, Revision, Term, millis};
 use holdfast_wire::v1;
 
-use crate::api::{ApiError, Header, Point, ReadLevel, Staleness};
+use crate::types::{ApiError, Header, Point, ReadLevel, Staleness};
 
 /// Converts a guard to the first compare of a transaction.
 ///

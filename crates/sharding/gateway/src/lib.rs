@@ -10,25 +10,29 @@
 //! * The cluster map only says where to ask: nothing is refused because this node's copy lags.
 //! * A request about more than single keys is served only at the epoch that it was planned for.
 //!
-//! # Structure
-//!
-//! Each type holds only the state that it needs, and uses only types of later rows.
-//!
-//! | module | type | responsibility |
-//! |---|---|---|
-//! | `gateway` | `Gateway` | builds the others; describes each request for the audit log |
-//! | `keys`, `watch`, `coordination`, `etcd`, `admin` | `…Service` | one group of requests each |
-//! | `backup` | `BackupService` | pages of backups, and the commands that fill a range |
-//! | `transactions` | `TxnService` | the two-phase commit of transactions across ranges |
-//! | `admission` | `Admission` | whether a keyspace exists, and the caller may enter it |
-//! | `router` | `Router` | choosing a replica, forwarding, retries |
-//! | `local` | `Executor` | an operation on a replica of this node, with rates and hot keys |
-//! | `auditing` | `Auditor` | the records of requests |
-//! | `monitoring` | `Meter` | the counters of each keyspace |
-//! | `permissions` | `Authorizer` | who a caller is, and what it may do |
-//! | `topology` | `Topology` | lookups in the map and among the replicas of this node |
-//! | `routes` | `Routes` | the map with the splits that are not published yet |
-//! | `validation`, `disk`, `memory`, `timing` | one each | limits, disk reads, memory, latency |
+//! Modules, from the top down. Each uses only those that are listed after it.
+//! * `api`: everything that adapters import.
+//! * `gateway`: builds the services, and describes each request for the audit log.
+//! * `keys`, `watch`, `coordination`, `etcd`, `admin`, `backup`: one service for each group of
+//!   requests.
+//! * `transactions`: the two-phase commit of transactions across ranges.
+//! * `merge`: scans of several ranges, merged by key.
+//! * `admission`: whether a keyspace exists, and the caller may use it.
+//! * `router`: choosing a replica, forwarding to other nodes, retries.
+//! * `local`: an operation on a replica of this node, with rate limits and hot keys.
+//! * `auditing`, `meter`, `timing`: the audit records, counters and latency of requests.
+//! * `permissions`: who a caller is, and what it may do.
+//! * `backup_messages`, `validation`: checks of requests against the limits.
+//! * `topology`: lookups in the cluster map and among the replicas of this node.
+//! * `parts`, `forward`: the interfaces to the node and to its transport.
+//! * `query`, `token`: the reads that a replica serves, and the tokens that resume a stream.
+//! * `wire_form`, `convert`: conversions to and from protobuf messages.
+//! * `types`: requests, responses and service traits.
+//! * `monitoring`: the measurements from which metrics are rendered.
+//! * `map`, `map_feed`, `routes`: this node's copy of the cluster map, the stream of its changes,
+//!   and the map with the splits that are not published yet.
+//! * `disk`, `memory`, `watch_budget`, `tenant_jobs`: limits on disk reads, memory and long jobs.
+//! * `turns`: one semaphore for each keyspace, so that none takes all of such a resource.
 
 mod admin;
 mod admission;
@@ -63,6 +67,7 @@ mod token;
 mod topology;
 mod transactions;
 mod turns;
+mod types;
 mod validation;
 mod watch;
 mod watch_budget;

@@ -11,11 +11,11 @@ use holdfast_env::Clock;
 use holdfast_wire::v1::KeyspaceActivity;
 use tonic::Code;
 
-use crate::api::{ApiError, Call};
 use crate::auth::Identity;
 use crate::monitoring::{Activities, Attribution};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
+use crate::types::{ApiError, Call};
 use crate::{MapCache, WatchBudget};
 
 /// Finds the counters for requests.

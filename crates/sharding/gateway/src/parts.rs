@@ -11,7 +11,6 @@ use holdfast_runtime::{BoxFuture, Pool, Tasks};
 use holdfast_wire::peer::v1::KeyspacePort;
 use holdfast_wire::v1::Availability;
 
-use crate::api::{ApiError, ClusterAdmin, Observer, Point, Usage};
 use crate::audit::Audit;
 use crate::disk::DiskReader;
 use crate::forward::ForwardSender;
@@ -19,6 +18,7 @@ use crate::limits::Limits;
 use crate::map::MapCache;
 use crate::monitoring::DiskFigures;
 use crate::roles::Roles;
+use crate::types::{ApiError, ClusterAdmin, Observer, Point, Usage};
 use crate::users::Settings;
 use crate::watch_budget::WatchBudget;
 

@@ -15,11 +15,11 @@ pub(crate) use holdfast_wire::peer::v1::{
     ForwardVersions as VersionsQuery,
 };
 
-use crate::api::{
-    ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
-};
 use crate::disk::Effort;
 use crate::memory::Room;
+use crate::types::{
+    ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
+};
 
 /// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
 pub(crate) type ItemResult = Result<kv::Outcome, ApiError>;

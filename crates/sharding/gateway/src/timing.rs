@@ -21,8 +21,8 @@ use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{HeaderMap, HeaderName};
 
-use crate::api::{ApiError, Observer, Operation, ReadLevel};
 use crate::parts::GatewayParts;
+use crate::types::{ApiError, Observer, Operation, ReadLevel};
 
 /// The header of W3C Trace Context.
 static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");

@@ -6,9 +6,9 @@ use holdfast_kv as kv;
 use holdfast_kv::command::{SessionTag as KvSessionTag, User};
 use holdfast_model::limits;
 
-use crate::api::{ApiError, Call, ReadOptions, SessionTag};
 use crate::auth::Identity;
 use crate::limits::{Limits, MIN_POINTS_MAX, at_most};
+use crate::types::{ApiError, Call, ReadOptions, SessionTag};
 
 /// The limits of requests.
 pub(crate) struct Validator {

@@ -4,8 +4,8 @@ use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 
 use super::AdminService;
 use super::validation::{node_id, own_keyspace};
-use crate::api::{ApiError, Call, RequiredRole};
 use crate::auth::{Access, Keys, Verb};
+use crate::types::{ApiError, Call, RequiredRole};
 
 /// The subject of a change, which decides who may make it and what the audit log records.
 #[derive(Clone, Copy, Debug)]

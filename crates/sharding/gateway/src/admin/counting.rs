@@ -28,7 +28,6 @@ use tokio::sync::{Semaphore, watch};
 
 use super::inspection::until_error;
 use crate::admission::Admission;
-use crate::api::{ApiError, Call, Items, Point};
 use crate::auth::{Access, Identity};
 use crate::limits::at_most;
 use crate::permissions::Authorizer;
@@ -36,6 +35,7 @@ use crate::query::{Query, ReadSpec, Reply, of_later_release};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Locator, Part, Topology};
+use crate::types::{ApiError, Call, Items, Point};
 
 /// Maximum number of counts that a node serves at the same time.
 pub(crate) const COUNTS_MAX: usize = 16;

@@ -6,9 +6,9 @@ use holdfast_wire::v1;
 
 use super::AdminService;
 use super::validation::own_keyspace;
-use crate::api::{ApiError, Call};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::limits::at_most;
+use crate::types::{ApiError, Call};
 
 /// Maximum number of keyspaces that a request can name.
 const KEYSPACES_MAX: usize = 1_024;

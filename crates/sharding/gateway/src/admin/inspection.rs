@@ -9,11 +9,11 @@ use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1;
 
 use super::AdminService;
-use crate::api::{APPLIED_MEANWHILE, ApiError, Call, Items, RequiredRole};
 use crate::auth::{Access, Identity};
 use crate::disk::Effort;
 use crate::local::{Leadership, leader_lost};
 use crate::map_feed::MapUpdate;
+use crate::types::{APPLIED_MEANWHILE, ApiError, Call, Items, RequiredRole};
 
 impl AdminService {
     /// Serves [`crate::api::Gateway::map`].

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use holdfast_env::{Clock, Entropy};
 
 use crate::admission::Admission;
-use crate::api::{ApiError, Call, ClusterAdmin, Observer};
 use crate::auditing::Auditor;
 use crate::disk::DiskReader;
 use crate::local::HotKeyCounter;
@@ -21,6 +20,7 @@ use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::Topology;
+use crate::types::{ApiError, Call, ClusterAdmin, Observer};
 
 pub(crate) use changes::Scope;
 pub(crate) use counting::{COUNTS_MAX, KeyCounter};

@@ -5,9 +5,9 @@ use holdfast_wire::v1::{PutTenant, Tenant};
 
 use super::AdminService;
 use super::validation::own_keyspace;
-use crate::api::{ApiError, Call};
 use crate::origin::name_of;
 use crate::roles::{check_tenant_size, settings_of};
+use crate::types::{ApiError, Call};
 
 /// The first cluster version with tenants.
 const TENANTS_VERSION: u32 = 6;

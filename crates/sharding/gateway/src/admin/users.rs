@@ -10,7 +10,6 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, LoginResponse};
 
 use super::AdminService;
-use crate::api::{ApiError, Call, Password, Reply};
 use crate::audit::{Class, Steps};
 use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
 use crate::limits::at_most;
@@ -18,6 +17,7 @@ use crate::permissions::OWNERS_VERSION;
 use crate::roles::{
     Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, export, id_in, listed,
 };
+use crate::types::{ApiError, Call, Password, Reply};
 use crate::users::PASSWORD_BYTES;
 
 impl AdminService {

@@ -3,9 +3,9 @@
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, Span, limits};
 use holdfast_wire::v1;
 
-use crate::api::ApiError;
 use crate::limits::at_most;
 use crate::roles::ExportedUsers;
+use crate::types::ApiError;
 use crate::validation::keyspace_name;
 
 /// Maximum number of nodes a cluster is founded with.

@@ -3,9 +3,9 @@
 use holdfast_wire::v1;
 
 use super::BackupService;
-use crate::api::{ApiError, Call, RequiredRole};
 use crate::auth::Identity;
 use crate::backup_messages::PageQuery;
+use crate::types::{ApiError, Call, RequiredRole};
 
 impl BackupService {
     /// Serves [`crate::api::Gateway::etcd_auth_set`].

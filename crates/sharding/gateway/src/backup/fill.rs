@@ -9,11 +9,11 @@ use holdfast_model::{KeyspaceKind, RangeId, millis, revision_floor};
 use holdfast_wire::v1;
 
 use super::{BackupService, system_range};
-use crate::api::{Answer, ApiError, Call, Fill, RangeRequest};
 use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, REVISION_MAX};
 use crate::convert;
 use crate::topology::{Locator, unknown_range};
+use crate::types::{Answer, ApiError, Call, Fill, RangeRequest};
 
 /// The start of the cursor of a migration from etcd.
 const MIGRATION_CURSOR: &[u8] = b"etcd";

@@ -14,13 +14,13 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use crate::admission::Admission;
-use crate::api::{ApiError, BackupPage, Call, ClusterAdmin};
 use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, PageQuery};
 use crate::memory::AnswerMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
+use crate::types::{ApiError, BackupPage, Call, ClusterAdmin};
 
 /// Maximum number of pages that a node has requested, and whose memory is not accounted for yet.
 pub(crate) const PAGES_MAX: usize = 16;

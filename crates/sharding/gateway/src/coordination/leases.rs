@@ -7,14 +7,14 @@ use holdfast_model::{LeaseId, RangeId, Span, limits as ceiling, position};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CoordinationService;
-use crate::api::{
-    Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
-};
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::memory::AnswerRoom;
 use crate::query::{LeasesQuery, Query, ReadSpec, Reply, query_limit};
 use crate::topology::{Locator, keyspace_of};
+use crate::types::{
+    Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
+};
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
 const LEASE_DRAWS_MAX: usize = 8;

@@ -11,9 +11,6 @@ use holdfast_model::LeaseId;
 use holdfast_model::limits::{LEASES_LISTED_MAX, LOCKS_LISTED_MAX, NAME_BYTES_MAX};
 
 use super::CoordinationService;
-use crate::api::{
-    Answer, ApiError, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
-};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
@@ -21,6 +18,9 @@ use crate::query::{
     LeasesQuery, LocksQuery, Query, ReadAnswer, Reply, of_later_release, query_limit,
 };
 use crate::router::fan_out;
+use crate::types::{
+    Answer, ApiError, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
+};
 
 /// Minimum number of locks that each range is asked for.
 const PART_LOCKS_MIN: usize = 16;

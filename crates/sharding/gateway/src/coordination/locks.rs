@@ -9,16 +9,16 @@ use holdfast_model::{limits as ceiling, position};
 use holdfast_runtime::stages;
 
 use super::CoordinationService;
-use crate::api::{
-    Answer, ApiError, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
-    ReadOptions,
-};
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::local::step_of;
 use crate::lock_owners::{NOBODY, marked, shown};
 use crate::query::{Query, Reply, lock_outcome};
 use crate::topology::Locator;
+use crate::types::{
+    Answer, ApiError, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
+    ReadOptions,
+};
 
 /// The first cluster version in which owners have marks. Earlier nodes could not renew such a lock.
 const MARKS_VERSION: u32 = 5;

@@ -4,9 +4,9 @@ use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;
 
 use super::CoordinationService;
-use crate::api::{Answer, ApiError, Call, Header, SessionFor, SessionOf, SessionSubject};
 use crate::auth::{Keys, Verb};
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError, Call, Header, SessionFor, SessionOf, SessionSubject};
 
 impl CoordinationService {
     /// Opens, keeps or closes a session, as `operation` says.

@@ -7,8 +7,8 @@ use holdfast_model::ETCD_KEYSPACE;
 use holdfast_runtime::Deadline;
 
 use super::EtcdService;
-use crate::api::{Answer, ApiError, Call, Password, RequiredRole};
 use crate::query::{Query, ReadSpec, Reply};
+use crate::types::{Answer, ApiError, Call, Password, RequiredRole};
 
 /// Longest time for a question that is asked only because others take as long.
 const VAIN_QUESTION_MAX: Duration = Duration::from_millis(500);

@@ -10,7 +10,6 @@ use holdfast_model::Revision;
 use holdfast_replica::{DefragmentState, Replica};
 
 use crate::admission::Admission;
-use crate::api::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
 use crate::auth::{Keys, Verb};
 use crate::disk::{DiskReader, Effort};
 use crate::permissions::Authorizer;
@@ -18,6 +17,7 @@ use crate::query::{Query, Reply};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
+use crate::types::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
 use crate::validation::{Validator, check_options};
 
 /// Interval at which a request checks whether its defragmentation has finished.

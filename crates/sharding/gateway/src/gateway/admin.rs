@@ -8,9 +8,9 @@ use holdfast_wire::v1;
 
 use super::Gateway;
 use crate::admin::{Scope, steps_of, validation};
-use crate::api::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items, Password, Reply};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, logged_in};
+use crate::types::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items, Password, Reply};
 
 impl Gateway {
     /// Records a [`Change`] in the audit log, checks the caller's permission and the request's

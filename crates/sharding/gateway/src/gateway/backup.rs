@@ -5,9 +5,9 @@ use holdfast_model::{KeyspaceId, RangeId};
 use holdfast_wire::v1;
 
 use super::Gateway;
-use crate::api::{BackupPage, Call, Fill, Reply};
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Begun, Recorded};
+use crate::types::{BackupPage, Call, Fill, Reply};
 
 impl Gateway {
     /// Returns a page of the versions, leases or users of one span, as `Backup.Read` does.

@@ -10,21 +10,21 @@ use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_runtime::Deadline;
 
 use super::Gateway;
-use crate::api::{
-    self, Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
-    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
-    SessionFor, SessionOf, SessionTag,
-};
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Begun, Recorded, done_at, done_if};
 use crate::timing::Outcome;
 use crate::topology::Locator;
+use crate::types::{
+    self, Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
+    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
+    SessionFor, SessionOf, SessionTag,
+};
 
 /// Concurrent renewals of a batch that was refused because of its caller. Anyone can cause that,
 /// so they must take little memory.
 const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
-impl api::Session for Gateway {
+impl types::Session for Gateway {
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
         let noted = self.note_session(call, "open_session", &session);
         let client = session.client.to_bytes().to_vec().into();
@@ -62,7 +62,7 @@ impl api::Session for Gateway {
     }
 }
 
-impl api::Lease for Gateway {
+impl types::Lease for Gateway {
     fn grant<'a>(
         &'a self,
         call: &'a Call,
@@ -140,7 +140,7 @@ impl api::Lease for Gateway {
     }
 }
 
-impl api::Lock for Gateway {
+impl types::Lock for Gateway {
     fn acquire<'a>(
         &'a self,
         call: &'a Call,
@@ -243,7 +243,7 @@ impl Gateway {
         for ids in ids.chunks(at_once) {
             let call = Call { deadline: Deadline::after(time), ..call.clone() };
             let renewals: Vec<_> =
-                ids.iter().map(|id| api::Lease::renew(self, &call, keyspace, *id)).collect();
+                ids.iter().map(|id| types::Lease::renew(self, &call, keyspace, *id)).collect();
             results.extend(join_all(renewals).await);
         }
         results

@@ -3,9 +3,9 @@
 use holdfast_wire::v1;
 
 use super::Gateway;
-use crate::api::{Call, Reply};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done};
+use crate::types::{Call, Reply};
 
 impl Gateway {
     /// Returns one read point for each span of the keyspaces, as of one instant.

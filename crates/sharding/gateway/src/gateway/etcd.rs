@@ -5,10 +5,12 @@ use holdfast_kv as kv;
 use holdfast_model::Revision;
 
 use super::Gateway;
-use crate::api::{Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
 use crate::meter::Measured;
+use crate::types::{
+    Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole,
+};
 
 impl Gateway {
     /// Reads with etcd's semantics; see [`crate::api::Kv::etcd_read`].

@@ -8,16 +8,16 @@ use holdfast_kv as kv;
 use holdfast_model::{KeyspaceKind, RangeId, millis, position};
 
 use super::Gateway;
-use crate::api::{
-    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
-    GetResult, Header, History, ItemFound, ItemWritten, Items, RangeRequest, Reply, Scan, ScanPage,
-    Watch, WatchItem, Write,
-};
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
 use crate::keys::DistantLease;
 use crate::meter::Measured;
 use crate::topology::Locator;
+use crate::types::{
+    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
+    GetResult, Header, History, ItemFound, ItemWritten, Items, RangeRequest, Reply, Scan, ScanPage,
+    Watch, WatchItem, Write,
+};
 
 impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
@@ -235,7 +235,7 @@ impl Gateway {
     }
 }
 
-impl api::Kv for Gateway {
+impl types::Kv for Gateway {
     fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
         Gateway::get(self, call, request)
     }

@@ -35,7 +35,6 @@ use tonic::codegen::http::HeaderMap;
 
 use crate::admin::{AdminService, COUNTS_MAX, KeyCounter};
 use crate::admission::Admission;
-use crate::api::{ApiError, Call, Header, Observer, Operation, ReadLevel};
 use crate::arrivals::Arrivals;
 use crate::audit::Steps;
 use crate::auditing::Auditor;
@@ -59,6 +58,7 @@ use crate::tenant_jobs::TenantJobs;
 use crate::timing::{Arrived, Outcome, RequestName, RequestTimer, forwarded_trace_id, trace_id_in};
 use crate::topology::Topology;
 use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
+use crate::types::{ApiError, Call, Header, Observer, Operation, ReadLevel};
 use crate::validation::Validator;
 use crate::watch::{Sharing, WatchService, serve_forwarded};
 

@@ -6,10 +6,10 @@ use holdfast_model::{KeyspaceDescriptor, KeyspaceId, KeyspaceKind, RangeId, Span
 use holdfast_runtime::BoxFuture;
 
 use super::Gateway;
-use crate::api::Call;
 use crate::auth::{Access, Identity};
 use crate::monitoring::{Activities, Attribution, DiskFigures, MemberFigures};
 use crate::router::ShownRevisions;
+use crate::types::Call;
 
 impl Gateway {
     /// Returns a view of the requests that the ranges with the given spans have served here in the

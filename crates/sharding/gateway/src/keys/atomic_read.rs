@@ -14,11 +14,11 @@ use holdfast_runtime::stall_point;
 use holdfast_wire::v1::ErrorCode;
 
 use super::KvService;
-use crate::api::{Answer, ApiError, Call, Header, Point};
 use crate::merge::read_interval;
 use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
+use crate::types::{Answer, ApiError, Call, Header, Point};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;

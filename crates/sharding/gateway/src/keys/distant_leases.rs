@@ -14,11 +14,11 @@ use holdfast_model::{LeaseId, position};
 use holdfast_runtime::Deadline;
 
 use super::KvService;
-use crate::api::{Answer, ApiError, BatchWrite, Call, ItemWritten};
 use crate::auth::Identity;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::router::fan_out;
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError, BatchWrite, Call, ItemWritten};
 
 /// Time limit of the lookup. Without a result, the refusal stays as it is.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);

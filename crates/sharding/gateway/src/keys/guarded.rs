@@ -6,8 +6,8 @@ use holdfast_kv::{self as kv, Mutation, TxnResult};
 use holdfast_model::{RangeId, Revision, position};
 
 use super::KvService;
-use crate::api::{Answer, ApiError, Call, Header, Write};
 use crate::permissions::key_of;
+use crate::types::{Answer, ApiError, Call, Header, Write};
 
 impl KvService {
     /// Serves [`crate::api::Gateway::write_guarded`].

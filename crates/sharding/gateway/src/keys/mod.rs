@@ -13,7 +13,6 @@ mod write;
 use std::sync::Arc;
 
 use crate::admission::Admission;
-use crate::api::{ClusterAdmin, Observer};
 use crate::memory::AnswerMemory;
 use crate::meter::Meter;
 use crate::permissions::Authorizer;
@@ -21,6 +20,7 @@ use crate::router::Router;
 use crate::timing::RequestTimer;
 use crate::topology::Topology;
 use crate::transactions::TxnService;
+use crate::types::{ClusterAdmin, Observer};
 use crate::validation::Validator;
 
 pub(crate) use distant_leases::DistantLease;

@@ -8,10 +8,10 @@ use holdfast_kv as kv;
 use holdfast_model::{RangeId, position};
 
 use super::KvService;
-use crate::api::{Answer, ApiError, Call, Write};
 use crate::permissions::key_of;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError, Call, Write};
 
 impl KvService {
     /// Serves [`crate::api::Gateway::write_in_range`].

@@ -6,9 +6,6 @@ use holdfast_model::limits::VERSIONS_LISTED_MAX;
 use holdfast_model::{Revision, position};
 
 use super::KvService;
-use crate::api::{
-    Answer, ApiError, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point, ReadLevel,
-};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{AnswerRoom, Room};
@@ -16,6 +13,9 @@ use crate::query::{
     Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
 };
 use crate::topology::Locator;
+use crate::types::{
+    Answer, ApiError, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point, ReadLevel,
+};
 use crate::validation::check_options;
 
 impl KvService {

@@ -16,7 +16,6 @@ use tonic::Code;
 
 use super::KvService;
 use super::snapshot::check_level;
-use crate::api::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::merge::{Cursor, Filling, Folding, Merge, Source, beyond};
@@ -24,6 +23,7 @@ use crate::meter::Measured;
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
+use crate::types::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::validation::check_options;
 use crate::watch::fingerprint_of_prefix;
 

@@ -14,12 +14,12 @@ use holdfast_model::{KeyspaceId, Revision, Span};
 use holdfast_runtime::stall_point;
 
 use super::KvService;
-use crate::api::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
 use crate::merge::{Cursor, Filling, Merge, replaced};
 use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
 use crate::transactions::TRANSACTIONS_VERSION;
+use crate::types::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
 
 /// Number of attempts in two rounds before a scan takes a cut.
 const ATTEMPTS_WITHOUT_CUT: usize = 2;

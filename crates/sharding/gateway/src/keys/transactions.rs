@@ -4,9 +4,9 @@ use holdfast_kv as kv;
 use holdfast_kv::command::Txn;
 
 use super::KvService;
-use crate::api::{Answer, ApiError, Call, SessionTag};
 use crate::topology::Locator;
 use crate::transactions::{Extent, TRANSACTIONS_VERSION, check_flat};
+use crate::types::{Answer, ApiError, Call, SessionTag};
 
 impl KvService {
     /// Runs a transaction that the caller is permitted.

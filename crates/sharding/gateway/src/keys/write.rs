@@ -11,10 +11,6 @@ use holdfast_model::position;
 use holdfast_runtime::{Deadline, few_at_once};
 
 use super::KvService;
-use crate::api::{
-    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
-    ReadLevel, Write,
-};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{Room, too_large};
@@ -24,6 +20,10 @@ use crate::query::{
 };
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
+use crate::types::{
+    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
+    ReadLevel, Write,
+};
 
 /// Maximum number of rounds of a batch, besides those in which a split has refused only some items.
 const BATCH_ROUNDS_MAX: usize = 3;

@@ -10,12 +10,12 @@ use holdfast_wire::v1;
 
 use super::Executor;
 use super::epochs::{await_epoch, check_epoch};
-use crate::api::{ApiError, Header, ReadLevel};
 use crate::auth::Identity;
 use crate::backup_messages::{self, PageQuery};
 use crate::disk::{Effort, engine_error};
 use crate::permissions::PageAccess;
 use crate::query::{Proposed, ReadSpec};
+use crate::types::{ApiError, Header, ReadLevel};
 
 /// Time in which a replica must catch up with its leader, before another one is asked.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);

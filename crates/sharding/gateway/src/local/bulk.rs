@@ -13,8 +13,8 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
-use crate::api::ApiError;
 use crate::turns::Turns;
+use crate::types::ApiError;
 
 /// The bulk transactions that this node is about to propose. They wait here, because one that waits
 /// for a bulk thread in the log holds up its whole range, including the renewals of leases.

@@ -10,8 +10,8 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
-use crate::api::{ApiError, ReadLevel, TxnEvent};
 use crate::query::{Query, ReadSpec, VersionsQuery};
+use crate::types::{ApiError, ReadLevel, TxnEvent};
 
 impl Executor {
     /// Waits for the claims on the keys of a confirmed query, and returns the point to read at.

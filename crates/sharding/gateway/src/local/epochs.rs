@@ -11,8 +11,8 @@ use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
 
-use crate::api::ApiError;
 use crate::topology::epoch_of;
+use crate::types::ApiError;
 
 /// Time that a read waits for this node's replica to apply a split, before another one is asked.
 const SPLIT_WAIT: Duration = Duration::from_millis(200);

@@ -25,7 +25,7 @@ use holdfast_runtime::{Deadline, spawn, yield_now};
 use tokio::sync::oneshot;
 
 use super::Executor;
-use crate::api::ReadLevel;
+use crate::types::ReadLevel;
 
 /// Maximum number of reads that are gathered; further ones ask alone.
 const READS_MAX: usize = 4_096;

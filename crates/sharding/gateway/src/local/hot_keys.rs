@@ -16,10 +16,10 @@ use holdfast_kv::{EtcdResult, TxnResult};
 use holdfast_model::{LeaseId, RangeId, Span, position};
 use holdfast_wire::v1;
 
-use crate::api::{ApiError, ReadLevel};
 use crate::auth::Identity;
 use crate::hot_keys::{HotKeys, Touch, is_sampled};
 use crate::query::{ItemResult, Query, Reply};
+use crate::types::{ApiError, ReadLevel};
 
 /// Counts the requests that this node serves, by key.
 pub(crate) struct HotKeyCounter {

@@ -8,7 +8,7 @@ use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
 use tokio::sync::watch::Receiver;
 
-use crate::api::ApiError;
+use crate::types::ApiError;
 
 /// Time that a range may be without a leader before its watches on this node end. It counts from
 /// the moment when the leader has been silent for longer than an election takes.

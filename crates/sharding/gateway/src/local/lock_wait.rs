@@ -20,9 +20,9 @@ use holdfast_runtime::{Deadline, spawn, timeout};
 
 use super::leadership::{Leadership, leader_lost};
 use super::{Executor, stopped};
-use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::query::{Proposed, lock_outcome};
+use crate::types::{ApiError, Header};
 
 /// Time at the end of a wait that is reserved for leaving the queue: a fifth, at most this.
 const LEAVE_MAX: Duration = Duration::from_millis(250);

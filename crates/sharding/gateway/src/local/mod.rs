@@ -22,11 +22,11 @@ use std::sync::Arc;
 use holdfast_env::Clock;
 use holdfast_model::RangeId;
 
-use crate::api::{ApiError, Observer};
 use crate::disk::DiskReader;
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
+use crate::types::{ApiError, Observer};
 use bulk::BulkQueue;
 use gathering::{CommonAnswer, Gatherings};
 use pace::Pace;

@@ -15,8 +15,8 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::api::ApiError;
 use crate::disk::BACKUP_THREADS;
+use crate::types::ApiError;
 
 /// The size below which pages do not shrink.
 const SHRUNK_BYTES_MIN: u64 = 32 * 1024;

@@ -20,7 +20,6 @@ use holdfast_runtime::stages::{self, Stage};
 use prost::Message;
 use tokio::sync::SemaphorePermit;
 
-use crate::api::{ApiError, Observer};
 use crate::auth::Identity;
 use crate::charges::{
     bytes_of_entries, bytes_of_etcd_results, bytes_of_outcome, is_read, was_read,
@@ -29,6 +28,7 @@ use crate::parts::GatewayParts;
 use crate::query::{ItemResult, Query, ReadSpec, Reply};
 use crate::rates::{Admitted, Budget, Exceeded, Rates};
 use crate::topology::Topology;
+use crate::types::{ApiError, Observer};
 
 /// Highest limit of an etcd range that is admitted like reads of single keys.
 const FEW_KEYS_MAX: i64 = 8;

@@ -16,13 +16,13 @@ use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
 use super::rates::is_list;
 use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped, switch};
-use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
 use crate::memory::too_large;
 use crate::permissions::is_outdated;
 use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, refused};
 use crate::topology::not_hosted;
+use crate::types::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::users::Caller;
 
 /// Maximum number of threads that read the keys of one request from the disk at the same time.

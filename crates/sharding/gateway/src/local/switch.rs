@@ -14,10 +14,10 @@ use holdfast_runtime::{Deadline, sleep};
 
 use super::Executor;
 use super::write::renewals_of;
-use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::disk::Effort;
 use crate::query::{Proposed, Query};
+use crate::types::{ApiError, Header};
 
 /// The pause between two checks of a waiting request.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);

@@ -13,10 +13,10 @@ use super::backup::is_fill;
 use super::bulk::{is_bulk, is_etcd};
 use super::epochs::logged_epoch;
 use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped};
-use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::query::{Proposed, sorted};
 use crate::topology::epoch_of;
+use crate::types::{ApiError, Header};
 
 /// The first cluster version in which ranges split.
 const SPLITS_VERSION: u32 = 5;

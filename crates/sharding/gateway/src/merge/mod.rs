@@ -28,12 +28,12 @@ use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
-use crate::api::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
 use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit};
 use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
 use crate::topology::{Locator, Part, Topology, no_keyspace};
+use crate::types::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
 pub(crate) use folding::{Folding, beyond};
 
 /// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.

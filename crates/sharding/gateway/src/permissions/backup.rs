@@ -10,10 +10,10 @@ use holdfast_kv as kv;
 use holdfast_replica::Replica;
 
 use super::Authorizer;
-use crate::api::{ApiError, RequiredRole};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::backup_messages::PageQuery;
 use crate::disk::engine_error;
+use crate::types::{ApiError, RequiredRole};
 
 const OWN_USERS: &str = "this etcd keyspace has its own users; present a token of its root user or \
                          the certificate of root, or enable the users of the cluster and grant the \

@@ -13,10 +13,10 @@ use holdfast_model::LeaseId;
 use holdfast_runtime::Deadline;
 
 use super::Authorizer;
-use crate::api::ApiError;
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::Effort;
 use crate::roles::Rules;
+use crate::types::ApiError;
 
 impl Authorizer {
     /// Checks that the owner of each lease may write the keys that `who` attaches to it.

@@ -17,13 +17,13 @@ use holdfast_env::{Clock, Entropy, defect};
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceKind, RangeId, SYSTEM_KEYSPACE};
 use holdfast_runtime::Pool;
 
-use crate::api::{ApiError, Call, RequiredRole};
 use crate::audit::Who;
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::DiskReader;
 use crate::parts::GatewayParts;
 use crate::roles::{Roles, Rules};
 use crate::topology::Topology;
+use crate::types::{ApiError, Call, RequiredRole};
 use crate::users::Users;
 
 pub(crate) use backup::PageAccess;

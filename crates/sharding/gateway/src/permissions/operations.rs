@@ -5,8 +5,8 @@ use holdfast_kv as kv;
 use holdfast_kv::command::{EtcdAlarmAction, EtcdKeys, EtcdOperation, EtcdTxn, Txn, TxnOperation};
 
 use super::Authorizer;
-use crate::api::{ApiError, Call};
 use crate::auth::{Keys, Verb};
+use crate::types::{ApiError, Call};
 
 impl Authorizer {
     /// Checks the permissions for every key that an operation names.

@@ -9,7 +9,7 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use super::Authorizer;
-use crate::api::{ApiError, Call, Password};
+use crate::types::{ApiError, Call, Password};
 use crate::users::Caller;
 
 impl Authorizer {

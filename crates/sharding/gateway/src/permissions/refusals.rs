@@ -18,8 +18,8 @@ use std::time::Duration;
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use super::Authorizer;
-use crate::api::{ApiError, Reply};
 use crate::auth::Identity;
+use crate::types::{ApiError, Reply};
 
 /// Shortest wait.
 const WAIT_MIN: Duration = Duration::from_millis(1);

@@ -30,11 +30,11 @@ use tokio::sync::watch::Receiver;
 
 use super::Authorizer;
 use super::lease_owners::is_foreign;
-use crate::api::{ApiError, RequiredRole};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::{Effort, engine_error};
 use crate::query::{LEASE_KEYS_TOGETHER, Query, Reply};
 use crate::roles::Rules;
+use crate::types::{ApiError, RequiredRole};
 
 /// The caller of an operation, with the rules that judge it.
 enum Caller<'a> {

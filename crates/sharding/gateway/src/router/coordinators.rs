@@ -10,10 +10,10 @@ use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
 use super::{Destination, Retries, Router, answer_by, messages, unsent};
-use crate::api::{Answer, ApiError, Call};
 use crate::auth::Identity;
 use crate::query::Proposed;
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError, Call};
 
 /// The response of a coordinator.
 pub(crate) type Coordinated = Result<Answer<kv::Outcome>, ApiError>;

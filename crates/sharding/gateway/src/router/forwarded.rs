@@ -13,9 +13,9 @@ use prost::Message;
 use super::messages::{failed_wait_message, proposed_message, read_from, served_message};
 use super::pages::page_of;
 use super::{Router, answer_by};
-use crate::api::ApiError;
 use crate::auth::Identity;
 use crate::query::Query;
+use crate::types::ApiError;
 
 impl Router {
     /// Serves a request that another node forwarded, only from a replica of this node.

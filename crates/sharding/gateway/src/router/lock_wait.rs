@@ -15,10 +15,10 @@ use holdfast_wire::v1::ErrorCode;
 
 use super::retries::Retries;
 use super::{Destination, Router, messages, unsent};
-use crate::api::{ApiError, Call, Header};
 use crate::local::{Leadership, leader_lost, step_of};
 use crate::query::{Proposed, lock_outcome};
 use crate::topology::Locator;
+use crate::types::{ApiError, Call, Header};
 
 /// Maximum number of waits that a node forwards at a time. Each takes a stream of a connection
 /// between nodes, and at least half of those must stay free for reads.

@@ -11,12 +11,10 @@ use holdfast_wire::peer::v1::{self as peer, ForwardResponse};
 use prost::Message;
 
 use super::outcome;
-use crate::api::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
 use crate::convert;
 use crate::limits::at_most;
-use crate::query::{
-    ItemResult, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, UnchangedQuery, refused,
-};
+use crate::query::{Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, UnchangedQuery, refused};
+use crate::types::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
 use crate::wire_form::{WireForm, structs};
 
 /// Encodes a read for another node.
@@ -290,7 +288,7 @@ fn refusal(answer: &mut peer::ForwardResponse) -> Result<(), ApiError> {
 }
 
 /// The header another node answered with.
-fn header(answer: &peer::ForwardResponse) -> crate::api::Header {
+fn header(answer: &peer::ForwardResponse) -> crate::types::Header {
     answer.header.as_ref().map(convert::header_from).unwrap_or_default()
 }
 

@@ -40,7 +40,6 @@ use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
 use tokio::sync::Semaphore;
 
-use crate::api::{ApiError, Call, Header, ReadLevel, SessionTag};
 use crate::auth::Identity;
 use crate::convert;
 use crate::forward::{ForwardError, ForwardSender};
@@ -51,6 +50,7 @@ use crate::permissions::Authorizer;
 use crate::query::{ItemResult, Proposed, Query, ReadAnswer, ReadSpec, Reply};
 use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
+use crate::types::{ApiError, Call, Header, ReadLevel, SessionTag};
 use crate::validation::Validator;
 use failures::Failures;
 use leaderless::Leaderless;

@@ -12,11 +12,11 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::{Destination, Retries, Router, answer_by};
-use crate::api::{ApiError, Call, ReadLevel};
 use crate::auth::Identity;
 use crate::backup_messages::{self, PageQuery};
 use crate::convert;
 use crate::topology::Target;
+use crate::types::{ApiError, Call, ReadLevel};
 
 impl Router {
     /// Reads a page from this node's replica if it can, or else from another one.

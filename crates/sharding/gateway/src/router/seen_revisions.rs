@@ -15,9 +15,9 @@ use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::Deadline;
 
 use super::Router;
-use crate::api::{ApiError, Call, Header, Point, ReadLevel};
 use crate::query::{Query, ReadAnswer, ReadSpec};
 use crate::topology::Locator;
+use crate::types::{ApiError, Call, Header, Point, ReadLevel};
 
 /// Time that a read waits for such a point, first at this node and then at the leader. If neither
 /// reaches it in time, the read returns what this node has.

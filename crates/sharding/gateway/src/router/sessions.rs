@@ -19,9 +19,9 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::ErrorInfo;
 
 use super::Router;
-use crate::api::{ApiError, Call, Header};
 use crate::query::{ItemResult, Proposed};
 use crate::topology::Locator;
+use crate::types::{ApiError, Call, Header};
 
 /// Longest time that a write waits for the ancestors of its range, which may have no leader.
 const INHERIT_WAIT_MAX: Duration = Duration::from_secs(1);

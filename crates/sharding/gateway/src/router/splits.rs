@@ -13,11 +13,11 @@ use holdfast_model::{RangeEpoch, RangeId, Span};
 use holdfast_runtime::few_at_once;
 
 use super::{Retries, Router};
-use crate::api::{ApiError, Call, Header, SessionTag};
 use crate::auth::Identity;
 use crate::query::{Proposed, Query, ReadAnswer, ReadSpec};
 use crate::token::Token;
 use crate::topology::{Locator, Part, Subject, Target};
+use crate::types::{ApiError, Call, Header, SessionTag};
 
 /// Ranges that one request asks at the same time, as long as they respond.
 const RANGES_AT_ONCE: usize = RANGES_PER_KEYSPACE_MAX as usize;

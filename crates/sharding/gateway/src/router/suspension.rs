@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::Deadline;
 
-use crate::api::{Call, ClusterAdmin};
+use crate::types::{Call, ClusterAdmin};
 
 /// Longest time for which a request is repeated while its range is suspended. A replacement takes
 /// less, so that it only delays requests; a restore takes much longer than any client would wait.

@@ -10,9 +10,9 @@ use holdfast_replica::{Replica, ReplicationState};
 use holdfast_runtime::sleep;
 
 use super::Router;
-use crate::api::{ApiError, Call, ReadLevel};
 use crate::query::{Query, ReadAnswer, ReadSpec};
 use crate::topology::Locator;
+use crate::types::{ApiError, Call, ReadLevel};
 
 /// Interval at which a waiting read checks whether it can still succeed.
 const LOOK: Duration = Duration::from_millis(500);

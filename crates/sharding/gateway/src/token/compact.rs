@@ -16,7 +16,7 @@ use holdfast_model::{Revision, Span};
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::SpanPosition;
-use crate::api::Point;
+use crate::types::Point;
 
 const DEPTH_MASK: u8 = 0x3f;
 const AFTER_GAP: u8 = 0x40;

@@ -33,9 +33,9 @@ use holdfast_access::Interval;
 use holdfast_model::{ClusterId, Revision, Span, limits};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use crate::api::Point;
 use crate::errors::ApiError;
 use crate::limits::at_most;
+use crate::types::Point;
 
 pub(crate) use running::RunningToken;
 

@@ -3,7 +3,7 @@
 use holdfast_model::{ClusterMap, hashed_part, position};
 
 use super::{Part, Subject, Topology, keyspace_of, no_range};
-use crate::api::ApiError;
+use crate::types::ApiError;
 
 /// The position that all keys starting with `prefix` share; `None` unless the prefix contains a
 /// whole `{tag}`.

@@ -7,8 +7,8 @@ use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, RangeId};
 
 use super::{Locator, Part, Subject, Topology, keyspace_of, no_range};
-use crate::api::ApiError;
 use crate::token::{Kind, Token, bound_to};
+use crate::types::ApiError;
 
 /// The first cluster version with guards, and with puts that keep the expiry.
 const GUARDS_VERSION: u32 = 6;

@@ -18,12 +18,12 @@ use holdfast_model::{
 };
 use holdfast_replica::{Replica, ReplicationState};
 
-use crate::api::{ApiError, Header, Point, ReadLevel, ReadOptions};
 use crate::errors::LeaderHint;
 use crate::map::MapCache;
 use crate::memory::Room;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
+use crate::types::{ApiError, Header, Point, ReadLevel, ReadOptions};
 
 pub(crate) use intervals::{position_of_prefix, ranges_in};
 pub(crate) use parts::{Part, Subject};

@@ -6,7 +6,7 @@
 use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
 
 use super::{Topology, keyspace_of, no_range, not_part_of, range_of};
-use crate::api::ApiError;
+use crate::types::ApiError;
 
 /// The share of one range in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,10 +17,10 @@ use super::coordinator::Request;
 use super::running::Listed;
 use super::shares::PlacedShare;
 use super::{TxnService, is_unavailable, system_call};
-use crate::api::{Answer, ApiError, Header, ReadLevel, TxnEvent};
 use crate::query::{Query, ReadSpec};
 use crate::router::Coordinated;
 use crate::topology::{Locator, Part};
+use crate::types::{Answer, ApiError, Header, ReadLevel, TxnEvent};
 
 /// Pause before each check of a part that has not voted yet.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);

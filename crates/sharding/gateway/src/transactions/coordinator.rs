@@ -15,10 +15,10 @@ use tokio::sync::oneshot;
 use super::attempt::{Decided, Failure, Plan};
 use super::shares::{PlacedShare, divide};
 use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
-use crate::api::{ApiError, Call, SessionTag};
 use crate::local::compare_epochs;
 use crate::router::{Coordinated, Retries, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
+use crate::types::{ApiError, Call, SessionTag};
 
 /// Time in which a part that has not voted yet must show that it has a leader with a quorum. It
 /// doubles with each attempt that fails for that reason.

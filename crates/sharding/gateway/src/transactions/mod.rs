@@ -35,11 +35,11 @@ use holdfast_replica::{Replica, Role};
 use holdfast_runtime::{BoxFuture, Deadline, Tasks};
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
-use crate::api::{ApiError, Call, Header, Observer, SessionTag};
 use crate::auth::Identity;
 use crate::query::{Query, ReadAnswer, ReadSpec};
 use crate::router::{Coordinated, Router};
 use crate::topology::{Locator, Topology};
+use crate::types::{ApiError, Call, Header, Observer, SessionTag};
 use crate::validation::Validator;
 
 pub(crate) use queue::ConflictQueue;

@@ -17,7 +17,7 @@ use holdfast_runtime::stages::{self, Stage};
 use tokio::sync::Semaphore;
 
 use super::coordinator::Request;
-use crate::api::SessionTag;
+use crate::types::SessionTag;
 
 /// Maximum number of queued requests, and of ages that are kept for retries.
 const REQUESTS_MAX: usize = 1_024;

@@ -19,9 +19,9 @@ use holdfast_replica::Replica;
 use holdfast_runtime::{stall_point, timeout};
 
 use super::{TxnService, system_call};
-use crate::api::{Answer, Call};
 use crate::router::Coordinated;
 use crate::topology::Locator;
+use crate::types::{Answer, Call};
 
 /// Time between two rounds of a resolver, for which finished decisions are collected.
 const ROUND: Duration = Duration::from_millis(100);

@@ -9,9 +9,9 @@ use super::TxnService;
 use super::attempt::Decided;
 use super::coordinator::Request;
 use super::shares::PlacedShare;
-use crate::api::{Answer, ApiError};
 use crate::router::{Coordinated, fan_out};
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError};
 
 /// The outcome of one share.
 struct ShareOutcome {

@@ -8,7 +8,7 @@ use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::Deadline;
 
-use crate::api::ApiError;
+use crate::types::ApiError;
 
 /// Maximum number of attempts of a node, including those that are finishing or aborting.
 const ATTEMPTS_MAX: usize = 16_384;

@@ -11,8 +11,8 @@ use holdfast_model::position;
 use super::coordinator::Request;
 use super::shares::visit;
 use super::{TxnService, not_committed};
-use crate::api::ApiError;
 use crate::auth::{Keys, Verb};
+use crate::types::ApiError;
 
 impl TxnService {
     /// Opens the request's session at the home, if an ancestor or a written key's range has it.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use holdfast_kv::command::{Share, Txn, TxnOperation, tag_position};
 use holdfast_model::{ClusterMap, KeyspaceId, position};
 
-use crate::api::ApiError;
 use crate::auth::{Keys, Verb};
 use crate::permissions::{access_of, keys};
 use crate::topology::{Locator, Part, no_keyspace, ranges_in};
+use crate::types::ApiError;
 
 /// The section of the ring that a transaction refers to.
 #[derive(Clone, Copy, Debug)]

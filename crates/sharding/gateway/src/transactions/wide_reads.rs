@@ -14,12 +14,12 @@ use holdfast_model::{Revision, Span, position};
 
 use super::TxnService;
 use super::coordinator::Request;
-use crate::api::{ApiError, Point};
 use crate::auth::{Keys, Verb};
 use crate::merge::read_interval;
 use crate::permissions::access_of;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::router::fan_out;
+use crate::types::{ApiError, Point};
 
 /// The writes that precede a read.
 #[derive(Default)]

@@ -11,10 +11,10 @@ use holdfast_model::position;
 
 use super::shares::{no_keys, visit};
 use super::{TRANSACTIONS_VERSION, TxnService};
-use crate::api::{Answer, ApiError, Call, SessionTag};
 use crate::auth::{Keys, Verb};
 use crate::permissions::{access_of, keys};
 use crate::topology::Locator;
+use crate::types::{Answer, ApiError, Call, SessionTag};
 
 /// Longest part of a key that an error message shows.
 const QUOTED_BYTES_MAX: usize = 64;

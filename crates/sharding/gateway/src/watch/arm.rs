@@ -20,12 +20,12 @@ use tokio::sync::watch::Receiver;
 use super::forwarded::{self, Backlog, Remote};
 use super::replaced::replaced;
 use super::{WatchService, last_revision};
-use crate::api::{ApiError, Call, Header};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
 use crate::router::Retries;
 use crate::topology::{Locator, Part, Target, not_hosted};
+use crate::types::{ApiError, Call, Header};
 use crate::watch_budget::WatchCharge;
 
 /// Time limit for opening a broken source again. After that, its range counts as one without a

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use holdfast_model::{RangeId, Revision, Span};
 
-use crate::api::Point;
 use crate::token::{RunningToken, SpanPosition};
 use crate::topology::Part;
+use crate::types::Point;
 
 /// The ranges of a watch, and its resume token.
 pub(super) struct Delivered {

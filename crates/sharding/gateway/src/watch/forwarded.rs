@@ -16,10 +16,10 @@ use holdfast_wire::v1;
 
 use super::WatchService;
 use super::arm::{ARM_BYTES, ArmItem, Filter, Local};
-use crate::api::{ApiError, Call, Header};
 use crate::auth::Identity;
 use crate::convert;
 use crate::topology::{Target, not_hosted};
+use crate::types::{ApiError, Call, Header};
 use crate::watch_budget::WatchCharge;
 
 /// Interval at which the serving node reports the progress of a range without events.

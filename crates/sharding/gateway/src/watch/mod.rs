@@ -35,7 +35,6 @@ use holdfast_model::{KeyspaceId, RangeId, Revision, Span, position};
 use holdfast_runtime::Deadline;
 
 use crate::admission::Admission;
-use crate::api::{ApiError, Call, Header, Items, Watch, WatchItem};
 use crate::auth::{Keys, Verb};
 use crate::forward::ForwardSender;
 use crate::limits::Limits;
@@ -43,6 +42,7 @@ use crate::permissions::Authorizer;
 use crate::router::{Router, fan_out};
 use crate::token::{Kind, Token, fingerprint};
 use crate::topology::{Part, Topology, position_of_prefix};
+use crate::types::{ApiError, Call, Header, Items, Watch, WatchItem};
 use crate::validation::Validator;
 use crate::watch_budget::WatchBudget;
 use arm::{ARM_BYTES, Arm, ArmItem, Filter, UNLED_AGAIN_MAX};

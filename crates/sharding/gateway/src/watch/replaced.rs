@@ -6,10 +6,10 @@ use holdfast_model::{ClusterMap, KeyspaceId};
 use holdfast_runtime::Deadline;
 
 use super::WatchService;
-use crate::api::{ApiError, Call, ReadLevel};
 use crate::auth::Identity;
 use crate::query::{Query, ReadSpec};
 use crate::topology::Locator;
+use crate::types::{ApiError, Call, ReadLevel};
 
 /// Waits until a keyspace other than `watched` has the name `keyspace`, and returns the error that
 /// ends the watch. Its events cannot be continued there, so the client has to read the state again,

@@ -15,11 +15,11 @@ use tokio::sync::watch;
 
 use super::arm::{Arm, ArmItem, Filter, PROGRESS_EVERY};
 use super::{Begin, WatchService, open_arms};
-use crate::api::{ApiError, Call, ReadLevel, Watch};
 use crate::auth::Identity;
 use crate::query::{Query, ReadSpec, Reply, ScanQuery, VersionsQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
+use crate::types::{ApiError, Call, ReadLevel, Watch};
 
 /// Size of the page that shows whether a range has a key of the watch.
 const FIRST_KEY_BYTES_MAX: u64 = 4 << 10;

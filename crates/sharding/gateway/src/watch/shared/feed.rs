@@ -7,8 +7,8 @@ use holdfast_kv::RevisionEvents;
 use holdfast_model::Revision;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use crate::api::{ApiError, Header};
 use crate::topology::Part;
+use crate::types::{ApiError, Header};
 use crate::watch::arm::{BYTES_TOGETHER, REVISIONS_TOGETHER_MAX};
 use crate::watch_budget::WatchCharge;
 

@@ -30,8 +30,8 @@ use holdfast_replica::MemorySlots;
 use tokio::sync::Semaphore;
 
 use super::{Question, WatchService};
-use crate::api::{Call, Watch};
 use crate::permissions::AllowedBy;
+use crate::types::{Call, Watch};
 pub(super) use joining::subscribe;
 use topic::{Topic, TopicKey};
 

@@ -12,7 +12,7 @@ use tokio::sync::watch::Receiver;
 
 use super::feed::{End, Feed, Logged, Reader};
 use super::topic::{FeedId, Topic};
-use crate::api::{ApiError, Header};
+use crate::types::{ApiError, Header};
 use crate::watch::arm::{Arm, ArmItem, PROGRESS_EVERY};
 
 /// Memory of a feed and its task, without the arm and the log.

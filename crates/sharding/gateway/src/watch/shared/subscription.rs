@@ -16,8 +16,8 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::feed::{End, Read};
 use super::joining::Member;
-use crate::api::{Call, Header, Point};
 use crate::topology::Part;
+use crate::types::{Call, Header, Point};
 use crate::watch::arm::{ArmItem, BYTES_TOGETHER, permit};
 use crate::watch::forwarded::broken;
 

@@ -9,8 +9,8 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeId, Revision};
 
 use super::feed::{Feed, Read, Reader};
-use crate::api::Point;
 use crate::topology::Part;
+use crate::types::Point;
 use crate::watch::WatchService;
 use crate::watch::arm::Filter;
 

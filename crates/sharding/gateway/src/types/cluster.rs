@@ -11,8 +11,8 @@ use holdfast_wire::v1;
 use super::{Call, Items, Reply};
 use crate::roles::UserChange;
 
-/// The end of the reason why [`super::Gateway::state_hash`] fails if the state changes while it is
-/// read.
+/// The end of the reason why [`crate::api::Gateway::state_hash`] fails if the state changes while
+/// it is read.
 pub const APPLIED_MEANWHILE: &str = "applied entries meanwhile";
 
 /// Defines [`Change`] and [`ChangeResponse`]. A row has the variant, its request and response
@@ -103,7 +103,7 @@ pub trait ChangeRequest {
 
 /// Administration of the cluster, as `cluster` implements it.
 ///
-/// Adapters use the methods of [`super::Gateway`], which check identity, permission, names and
+/// Adapters use the methods of [`crate::api::Gateway`], which check identity, permission, names and
 /// numbers first. Errors are final: the implementation itself looks for the leader of range 0 until
 /// the request's deadline.
 pub trait ClusterAdmin: Send + Sync + 'static {
