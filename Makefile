@@ -234,18 +234,18 @@ bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per me
 		$(if $(ONLY),--only $(ONLY))
 
 bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ETCD_REPORT=)
-	@bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
+	@bench/workloads/run etcd -duration $(SECONDS)s -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
-		$(if $(ONLY),-only "$(ONLY)") $(if $(CLIENTS),-clients "$(CLIENTS)")
+		$(if $(ONLY),-cells "$(ONLY)") $(if $(CLIENTS),-concurrency "$(CLIENTS)")
 
 bench-footprint: ### compare memory and disk space with etcd under Kubernetes' requests (SCALE=100)
-	@bench/etcd/footprint/run
+	@bench/workloads/run footprint
 
 bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
-	@bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
+	@bench/workloads/run lists -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
 
 bench-sdk: ### measure watches, leases, scans and capacity by number of nodes (ROUNDS=5 ONLY=)
-	@bench/sdk/run -rounds $(or $(ROUNDS),5) $(if $(ONLY),-only "$(ONLY)")
+	@bench/workloads/run "$(or $(ONLY),sdk)" -rounds $(or $(ROUNDS),5)
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@bench/report

@@ -43,20 +43,14 @@ func (t *T) Etcd(binary string, members, portBase int, flags ...string) *Etcd {
 	return e
 }
 
-// Kill kills the member with the index i. Its process ID stays reserved until the case ends.
-func (e *Etcd) Kill(i int) { e.signal(i, syscall.SIGKILL) }
+// Kill kills the member with the index i.
+func (e *Etcd) Kill(i int) { e.cluster.Signal(syscall.SIGKILL, i) }
 
 // Terminate asks all members to stop gracefully, and does not wait for that.
 func (e *Etcd) Terminate() {
 	for i := range e.Endpoints {
-		e.signal(i, syscall.SIGTERM)
+		e.cluster.Signal(syscall.SIGTERM, i)
 	}
-}
-
-func (e *Etcd) signal(i int, signal syscall.Signal) {
-	pid, err := strconv.Atoi(e.cluster.PIDs()[i])
-	e.t.Must("read a process ID", err)
-	e.t.Must("signal a member of etcd", syscall.Kill(pid, signal))
 }
 
 // KillAll kills all members.

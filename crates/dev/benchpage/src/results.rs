@@ -1,10 +1,10 @@
-//! The results of `bench/etcd`, `bench/sdk` and `holdfast bench suite`, as they write them in JSON.
+//! The results of `bench/workloads` and `holdfast bench suite`, as they write them in JSON.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// The published workloads: label, name in `bench/etcd`, and number of clients.
+/// The published workloads: label, name in `make bench-etcd`, and number of clients.
 pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
     ("Put", "put", 64),
     ("Put, one client", "put", 1),
@@ -15,7 +15,7 @@ pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
     ("Watch event, 64 watches", "watch", 64),
 ];
 
-/// The published workloads of `bench/sdk`, each of which has a file of results.
+/// The published workloads of `make bench-sdk`, each of which has a file of results.
 const SDK_PARTS: [&str; 12] = [
     "bystanders",
     "delivery",
@@ -31,7 +31,7 @@ const SDK_PARTS: [&str; 12] = [
     "growth",
 ];
 
-/// The figures of `bench/sdk` whose CPU time is compared with etcd's.
+/// The figures of `make bench-sdk` whose CPU time is compared with etcd's.
 pub(crate) const APPLICATIONS: [&str; 11] = [
     "Watch event, 1,000 watches",
     "Put beside 10,000 key watches",
@@ -69,14 +69,14 @@ pub struct Results {
     measured: Vec<Measured>,
 }
 
-/// One workload of `bench/sdk`.
+/// One workload of `make bench-sdk`.
 #[derive(Deserialize)]
 struct SdkPart {
     figures: Vec<Measured>,
     failure: Option<String>,
 }
 
-/// One figure of `bench/sdk`: the median, lowest and highest value of its rounds.
+/// One figure of `make bench-sdk`: the median, lowest and highest value of its rounds.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Measured {
     name: String,
@@ -89,7 +89,7 @@ pub(crate) struct Measured {
     pub verdict: Option<String>,
 }
 
-/// The results of `bench/etcd`.
+/// The results of `make bench-etcd`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Comparison {
     pub holdfast_version: String,
@@ -152,7 +152,7 @@ impl Results {
     /// A part is missing or malformed, or a measurement has failed.
     pub fn read(read: impl Fn(&str) -> Result<String>) -> Result<Self> {
         let comparison: Comparison = parse("etcd", &read)?;
-        ensure!(comparison.failed == 0, "{} measurements of bench/etcd failed", comparison.failed);
+        ensure!(comparison.failed == 0, "{} measurements of bench-etcd failed", comparison.failed);
         let Suite { figures } = parse("suite", &read)?;
         let mut measured = Vec::new();
         for name in SDK_PARTS {
@@ -165,7 +165,7 @@ impl Results {
         Ok(Self { comparison, figures, measured })
     }
 
-    /// Returns a figure of `bench/sdk`. For a comparison of A with B, the figure of B is named
+    /// Returns a figure of `make bench-sdk`. For a comparison of A with B, the figure of B is named
     /// "A: B", and their ratio "A / B".
     pub(crate) fn measured(&self, name: &str) -> Result<&Measured> {
         let found = self.measured.iter().find(|figure| figure.name == name);

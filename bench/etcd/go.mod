@@ -1,3 +1,0 @@
-module holdfast/bench-etcd
-
-go 1.26
