@@ -42,7 +42,7 @@ type options struct {
 	etcdutl                             string
 	etcdOld                             [len(oldVersions)]string
 	seeds, steps                        int
-	only                                string
+	only, recording                     string
 	isEncrypted                         bool
 }
 
@@ -74,6 +74,7 @@ func main() {
 	flag.IntVar(&o.steps, "steps", 300, "requests in each of them")
 	flag.StringVar(&o.only, "only", "", "run suites whose name contains this")
 	flag.BoolVar(&o.isEncrypted, "tls", false, "encrypt all connections of clients")
+	flag.StringVar(&o.recording, "recording", "", "run only the scripts: replay this file, or with -etcd, write it")
 	flag.Parse()
 	r := &report{}
 	if err := run(&o, r); err != nil {
@@ -94,6 +95,9 @@ func main() {
 func run(o *options, r *report) (err error) {
 	if err := os.MkdirAll(o.folder, 0o755); err != nil {
 		return err
+	}
+	if o.recording != "" {
+		return replay(o, r)
 	}
 	// What an interrupted run has left would be taken for the etcd that is started first.
 	folder := filepath.Join(o.folder, "holdfast")

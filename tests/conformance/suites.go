@@ -38,7 +38,8 @@ type suite struct {
 
 func suites(o *options, etcd, holdfast *cluster.Cluster, expected map[string]output) []suite {
 	var all []suite
-	all = append(all, scripts(o, etcd, holdfast)...)
+	connect := func() (*differ.Differ, error) { return differ.New(etcd, holdfast) }
+	all = append(all, scripts(o.scripts, o.seeds, o.steps, connect)...)
 	all = append(all, gateway(o, etcd, holdfast)...)
 	all = append(all,
 		suite{"HTTP pages", func() result { return askPages(etcd, holdfast) }},
@@ -75,9 +76,8 @@ func asked(
 }
 
 // scripts come in the order of their names: the first one needs a store without any writes.
-func scripts(o *options, etcd, holdfast *cluster.Cluster) []suite {
-	connect := func() (*differ.Differ, error) { return differ.New(etcd, holdfast) }
-	files, err := differ.Scripts(o.scripts)
+func scripts(folder string, seeds, steps int, connect func() (*differ.Differ, error)) []suite {
+	files, err := differ.Scripts(folder)
 	all := []suite{}
 	if err != nil {
 		return []suite{{"scripts", func() result { return result{err: err} }}}
@@ -88,10 +88,10 @@ func scripts(o *options, etcd, holdfast *cluster.Cluster) []suite {
 			return d.File(file)
 		}))
 	}
-	for seed := 1; seed <= o.seeds; seed++ {
+	for seed := 1; seed <= seeds; seed++ {
 		name := fmt.Sprintf("random seed %d", seed)
 		all = append(all, asked(name, connect, func(d *differ.Differ) (differ.Outcome, error) {
-			return d.Random(uint64(seed), o.steps)
+			return d.Random(uint64(seed), steps)
 		}))
 	}
 	return all

@@ -81,7 +81,12 @@ var masks = map[protoreflect.FullName]treatment{
 type pair struct {
 	base [2]int64
 	vars [2]map[string]int64
+	// isReplay is set if the first side is a recording, whose steps were sent at another pace.
+	isReplay bool
 }
+
+// replaySecondsMax is how much the remaining time of a lease may differ from the recorded one.
+const replaySecondsMax = 30
 
 // compare lists the fields in which two answers differ, as "path: left | right".
 func (p *pair) compare(left, right proto.Message) []string {
@@ -179,6 +184,8 @@ func (p *pair) alike(how treatment, left, right any) bool {
 		case how == revision && l > 0 && r > 0:
 			// What an earlier script wrote is compared there.
 			return l-p.base[0] == r-p.base[1] || (l < p.base[0] && r < p.base[1])
+		case how == seconds && p.isReplay && l > 0 && r > 0:
+			return max(l-r, r-l) <= replaySecondsMax
 		case how == seconds:
 			return l-r <= 1 && r-l <= 1
 		case l == r:

@@ -71,6 +71,9 @@ type Outcome struct {
 // Differ holds both servers.
 type Differ struct {
 	sides [2]*side
+	// recording, if set, receives the responses of the first side, or supplies them if isReplay.
+	recording Recording
+	isReplay  bool
 }
 
 // New connects to both clusters. Steps go to the first member of each, unless they need the leader.
@@ -84,7 +87,10 @@ func New(left, right *cluster.Cluster) (*Differ, error) {
 				return nil, err
 			}
 		}
-		d.sides[i] = &side{member: &members[0], members: members}
+		d.sides[i] = &side{members: members}
+		if len(members) > 0 {
+			d.sides[i].member = &members[0]
+		}
 	}
 	return d, nil
 }
@@ -138,10 +144,10 @@ func (d *Differ) file(file string, wanted func(*Step) bool) (Outcome, error) {
 // whatever comes later would only show the first difference again.
 func (d *Differ) run(name string, absolute, goOn bool, next func() *Step) (Outcome, error) {
 	outcome := Outcome{Name: name}
-	p := &pair{}
+	p := &pair{isReplay: d.isReplay}
 	for i, side := range d.sides {
 		var err error
-		if p.base[i], err = side.begin(absolute); err != nil {
+		if p.base[i], err = d.begin(i, name, absolute); err != nil {
 			return outcome, err
 		}
 		defer side.end()
@@ -152,7 +158,7 @@ func (d *Differ) run(name string, absolute, goOn bool, next func() *Step) (Outco
 		if step.Script != "" || step.Wait > 0 {
 			continue
 		}
-		left, right, err := d.both(step)
+		left, right, err := d.both(name, outcome.Steps, step)
 		if err != nil {
 			return outcome, fmt.Errorf("%s: %s: %w", name, step.shown(), err)
 		}
@@ -172,12 +178,12 @@ func (d *Differ) run(name string, absolute, goOn bool, next func() *Step) (Outco
 	return outcome, nil
 }
 
-func (d *Differ) both(step *Step) (answer, answer, error) {
+func (d *Differ) both(script string, index int, step *Step) (answer, answer, error) {
 	var answers [2]answer
 	var errs [2]error
 	var both sync.WaitGroup
-	for i, side := range d.sides {
-		both.Go(func() { answers[i], errs[i] = side.run(step) })
+	for i := range d.sides {
+		both.Go(func() { answers[i], errs[i] = d.exchange(i, script, index, step) })
 	}
 	both.Wait()
 	for i, err := range errs {
