@@ -11,13 +11,13 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_testnode::race;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, PutRequest, TxnRequest,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    TxnRequest,
 };
 use holdfast_wire::v1::{self, lease_client::LeaseClient, lock_client::LockClient};
 use tonic::{Code, Request};
 
-use super::harness::{PATIENCE, Running, all, keys, put, put_request, range, soon};
+use super::harness::{PATIENCE, Running, put_request, soon};
 use super::watches::Watching;
 
 fn grant(ttl: i64, id: i64) -> LeaseGrantRequest {
@@ -54,30 +54,6 @@ async fn a_lease_has_the_id_it_is_asked_for_or_a_positive_one_and_two_seconds_at
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoked_lease_takes_its_keys_along_at_one_revision() {
-    let running = Running::start().await;
-    let (mut leases, mut kv) = (running.leases().await, running.kv().await);
-    soon(leases.lease_grant(grant(60, 7))).await.unwrap();
-    for key in ["a", "b"] {
-        soon(kv.put(bound(key, 7))).await.unwrap();
-    }
-    put(&mut kv, "c", "x").await;
-    let look = |keys| LeaseTimeToLiveRequest { id: 7, keys };
-    let state = soon(leases.lease_time_to_live(look(true))).await.unwrap().into_inner();
-    assert_eq!((state.granted_ttl, state.keys), (60, vec!["a".into(), "b".into()]));
-    assert!((50..=60).contains(&state.ttl), "{}", state.ttl);
-    let revoke = LeaseRevokeRequest { id: 7 };
-    let revoked = soon(leases.lease_revoke(revoke)).await.unwrap().into_inner();
-    assert_eq!(revoked.header.unwrap().revision, 5);
-    assert_eq!(keys(&range(&mut kv, all()).await), ["c"]);
-    let again = soon(leases.lease_revoke(revoke)).await.unwrap_err();
-    assert_eq!(again.message(), "etcdserver: requested lease not found");
-    let gone = soon(leases.lease_time_to_live(look(false))).await.unwrap().into_inner();
-    assert_eq!((gone.ttl, gone.granted_ttl, gone.id), (-1, 0, 7));
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoke_tells_the_revision_of_its_removals_while_others_write() {
     const LEASES: i64 = 100;
     let running = Running::start().await;
@@ -103,23 +79,6 @@ async fn a_revoke_tells_the_revision_of_its_removals_while_others_write() {
     told.sort();
     removed.sort();
     assert_eq!(told, removed, "who watches on from there misses nothing");
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_tells_the_life_that_was_granted_and_none_for_an_unknown_lease() {
-    let running = Running::start().await;
-    let mut leases = running.leases().await;
-    soon(leases.lease_grant(grant(60, 7))).await.unwrap();
-    let asked = [7, 8, 7].map(|id| LeaseKeepAliveRequest { id });
-    let stream = tokio_stream::iter(asked);
-    let mut answers = soon(leases.lease_keep_alive(stream)).await.unwrap().into_inner();
-    let mut told = Vec::new();
-    while let Some(answer) = soon(answers.message()).await.unwrap() {
-        assert!(answer.header.is_some());
-        told.push((answer.id, answer.ttl));
-    }
-    assert_eq!(told, [(7, 60), (8, 0), (7, 60)]);
     running.stop().await;
 }
 

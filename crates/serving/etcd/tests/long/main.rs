@@ -1,4 +1,6 @@
 //! The etcd API on a node in this process, called by generated clients.
+//!
+//! Single requests whose responses must equal etcd's belong in `tests/conformance/scripts`.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod audit;

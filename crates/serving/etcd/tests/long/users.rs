@@ -12,17 +12,15 @@ use holdfast_wire::etcd::authpb::{Permission, UserAddOptions, permission::Type};
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
-    AuthRoleGrantPermissionRequest, AuthStatusRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, CompactionRequest, DefragmentRequest,
-    DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
-    MemberRemoveRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    MemberListRequest, MemberRemoveRequest, PutRequest, RangeRequest, SnapshotRequest,
+    StatusRequest, WatchCreateRequest, WatchRequest,
 };
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, kv_client::KvClient as NativeKv};
@@ -33,7 +31,6 @@ use tonic::{Code, Request, Status};
 use tower_service::Service as _;
 
 use super::harness::{PATIENCE, Running, one, put_request, soon};
-use super::keys::step;
 use super::keyspaces::{create, within};
 
 const EMPTY: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
@@ -106,29 +103,6 @@ fn range(key: &str, end: &str) -> RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_asked_who_they_are_until_users_are_asked_for() {
-    let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
-    let (mut auth, mut kv) = (auth(&running).await, running.kv().await);
-    let status = async |auth: &mut Auth| {
-        soon(auth.auth_status(AuthStatusRequest {})).await.unwrap().into_inner()
-    };
-    let first = status(&mut auth).await;
-    assert_eq!((first.enabled, first.auth_revision, first.header.unwrap().revision), (false, 1, 1));
-    let off = (Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-    is(login(&mut auth, "root", "root").await, off);
-    let no_root = (Code::FailedPrecondition, "etcdserver: root user does not exist");
-    is(soon(auth.auth_enable(AuthEnableRequest {})).await, no_root);
-    soon(auth.user_add(user("root"))).await.unwrap();
-    assert_eq!(status(&mut auth).await.auth_revision, 2);
-    // Tokens are not checked while authentication is disabled.
-    assert!(soon(kv.put(of("nonsense", put_request("a", "1")))).await.is_ok());
-    let long = "x".repeat(80);
-    let refused = soon(auth.user_add(AuthUserAddRequest { password: long, ..user("b") })).await;
-    is(refused, (Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_read_and_written_by_those_who_may() {
     let (running, root, anna) = with_users(&[]).await;
     let mut kv = running.kv().await;
@@ -158,27 +132,6 @@ async fn keys_are_read_and_written_by_those_who_may() {
         soon(kv.compact(of(&anna, CompactionRequest { revision: 2, ..Default::default() }))).await,
         DENIED,
     );
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_branch_of_a_transaction_must_be_allowed() {
-    let (running, _, anna) = with_users(&[]).await;
-    let mut kv = running.kv().await;
-    let put = |key: &str| step(Step::RequestPut(put_request(key, "1")));
-    let nested = |txn: TxnRequest| step(Step::RequestTxn(txn));
-    let txn = |success, failure| TxnRequest { success, failure, ..Default::default() };
-    let own = || vec![put("a/own")];
-    assert!(soon(kv.txn(of(&anna, txn(own(), vec![])))).await.is_ok());
-    let inner = txn(vec![step(Step::RequestRange(range("b", "")))], vec![]);
-    for denied in [
-        txn(own(), vec![put("secret")]),
-        txn(vec![nested(txn(vec![], vec![nested(inner.clone())]))], own()),
-        inner,
-    ] {
-        is(soon(kv.txn(of(&anna, denied.clone()))).await, DENIED);
-        is(soon(kv.txn(denied)).await, EMPTY);
-    }
     running.stop().await;
 }
 
@@ -391,22 +344,6 @@ async fn what_concerns_the_whole_is_for_root_and_the_rest_for_anybody_with_a_nam
     assert!(soon(maintenance.defragment(of(&root, defragment))).await.is_ok());
     assert!(soon(maintenance.hash_kv(of(&root, hash))).await.is_ok());
     assert!(soon(maintenance.snapshot(of(&root, snapshot))).await.is_ok());
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_are_managed_by_root_and_know_themselves() {
-    let (running, root, anna) = with_users(&[]).await;
-    let mut auth = auth(&running).await;
-    is(soon(auth.user_add(of(&anna, user("eve")))).await, DENIED);
-    is(soon(auth.user_add(user("eve"))).await, EMPTY);
-    let get = |name: &str| AuthUserGetRequest { name: name.to_owned() };
-    let own = soon(auth.user_get(of(&anna, get("anna")))).await.unwrap().into_inner();
-    assert_eq!(own.roles, ["reader"]);
-    is(soon(auth.user_get(of(&anna, get("root")))).await, DENIED);
-    assert!(soon(auth.user_get(of(&root, get("anna")))).await.is_ok());
-    let status = soon(auth.auth_status(AuthStatusRequest {})).await.unwrap().into_inner();
-    assert!(status.enabled, "this is told to everybody");
     running.stop().await;
 }
 

@@ -2,11 +2,9 @@
 
 use std::collections::VecDeque;
 
-use holdfast_wire::etcd::etcdserverpb::watch_create_request::FilterType;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
-    CompactionRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use holdfast_wire::etcd::mvccpb::Event;
 use holdfast_wire::etcd::mvccpb::event::EventType;
@@ -14,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::harness::{Running, delete, put, soon};
+use super::harness::{Running, put, soon};
 
 /// A watch stream.
 pub struct Watching {
@@ -30,7 +28,6 @@ pub struct Seen {
     pub key: String,
     pub is_put: bool,
     pub revision: i64,
-    pub previous: Option<String>,
 }
 
 impl Seen {
@@ -38,8 +35,7 @@ impl Seen {
         let is_put = event.r#type() == EventType::Put;
         let kv = event.kv.unwrap();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-        let previous = event.prev_kv.map(|kv| text(&kv.value));
-        Self { watch, key: text(&kv.key), is_put, revision: kv.mod_revision, previous }
+        Self { watch, key: text(&kv.key), is_put, revision: kv.mod_revision }
     }
 }
 
@@ -96,107 +92,6 @@ impl Watching {
 
 fn told(events: &[Seen]) -> Vec<(&str, bool, i64)> {
     events.iter().map(|event| (event.key.as_str(), event.is_put, event.revision)).collect()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_of_a_stream_are_numbered_created_in_order_and_told_their_changes() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    put(&mut kv, "a", "0").await;
-    let mut watching = Watching::begin(&running).await;
-    for (id, create) in [(0, of("a")), (1, everything()), (9, of("b"))] {
-        let create = WatchCreateRequest { watch_id: if id == 9 { 9 } else { 0 }, ..create };
-        let created = watching.create(create).await;
-        assert_eq!((created.watch_id, created.canceled), (id, false));
-        assert_eq!(created.header.unwrap().revision, 2);
-    }
-    put(&mut kv, "a", "1").await;
-    put(&mut kv, "b", "2").await;
-    delete(&mut kv, "a").await;
-    let events = watching.events(6).await;
-    let of_watch =
-        |id| -> Vec<Seen> { events.iter().filter(|event| event.watch == id).cloned().collect() };
-    assert_eq!(told(&of_watch(0)), [("a", true, 3), ("a", false, 5)]);
-    assert_eq!(told(&of_watch(1)), [("a", true, 3), ("b", true, 4), ("a", false, 5)]);
-    assert_eq!(told(&of_watch(9)), [("b", true, 4)]);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_from_an_old_revision_is_told_history_with_what_was_there_before() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    for value in ["1", "2"] {
-        put(&mut kv, "a", value).await;
-    }
-    delete(&mut kv, "a").await;
-    let mut watching = Watching::begin(&running).await;
-    let create = WatchCreateRequest { start_revision: 2, prev_kv: true, ..of("a") };
-    assert_eq!(watching.create(create).await.header.unwrap().revision, 4, "that of now");
-    let events = watching.events(3).await;
-    assert_eq!(told(&events), [("a", true, 2), ("a", true, 3), ("a", false, 4)]);
-    let previous: Vec<_> = events.iter().map(|event| event.previous.as_deref()).collect();
-    assert_eq!(previous, [None, Some("1"), Some("2")]);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn filters_leave_out_what_is_not_wanted() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    let mut watching = Watching::begin(&running).await;
-    let filters = vec![FilterType::Noput.into()];
-    watching.create(WatchCreateRequest { filters, ..everything() }).await;
-    put(&mut kv, "a", "1").await;
-    delete(&mut kv, "a").await;
-    assert_eq!(told(&watching.events(1).await), [("a", false, 3)]);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_of_what_is_compacted_is_created_and_ended_with_the_revision_to_go_on_from() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    for value in ["1", "2", "3"] {
-        put(&mut kv, "a", value).await;
-    }
-    let compact = CompactionRequest { revision: 4, physical: false };
-    soon(kv.compact(compact)).await.unwrap();
-    let mut watching = Watching::begin(&running).await;
-    let created = watching.create(WatchCreateRequest { start_revision: 2, ..of("a") }).await;
-    assert!(!created.canceled);
-    let ended = watching.answer().await;
-    assert!(ended.canceled && ended.watch_id == created.watch_id, "{ended:?}");
-    assert_eq!((ended.compact_revision, ended.cancel_reason.as_str()), (4, ""));
-    let kept = watching.create(WatchCreateRequest { start_revision: 4, ..of("a") }).await;
-    assert!(!kept.canceled);
-    assert_eq!(told(&watching.events(1).await), [("a", true, 4)]);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_cannot_be_is_refused_and_the_stream_goes_on() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    let mut watching = Watching::begin(&running).await;
-    watching.create(WatchCreateRequest { watch_id: 5, ..of("a") }).await;
-    let text = "mvcc: duplicate watch ID provided on the WatchStream";
-    let cases = [
-        (WatchCreateRequest { watch_id: 5, ..of("a") }, text),
-        (WatchCreateRequest { range_end: "a".into(), ..of("a") }, "mvcc: watcher range is empty"),
-        (
-            WatchCreateRequest { start_revision: -1, ..of("a") },
-            "etcdserver: mvcc: required revision has been compacted",
-        ),
-    ];
-    for (create, reason) in cases {
-        let refused = watching.create(create).await;
-        assert_eq!((refused.watch_id, refused.canceled), (-1, true));
-        assert_eq!(refused.cancel_reason, reason);
-    }
-    put(&mut kv, "a", "1").await;
-    assert_eq!(told(&watching.events(1).await), [("a", true, 2)]);
-    running.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,27 +202,6 @@ async fn watch_above_the_memory_limit_is_refused_with_the_reason_until_another_i
     assert!(watching.answer().await.canceled);
     soon(async { while watching.create(of("other")).await.canceled {} }).await;
     put(&mut running.kv().await, "k0001", "v").await;
-    assert_eq!(watching.events(1).await[0].watch, 1);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_watch_is_told_so_and_nothing_after() {
-    let running = Running::start().await;
-    let mut kv = running.kv().await;
-    let mut watching = Watching::begin(&running).await;
-    for _ in 0..2 {
-        watching.create(of("a")).await;
-    }
-    let cancel = |watch_id| RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
-    watching.ask(cancel(7)).await;
-    watching.ask(cancel(0)).await;
-    let ended = watching.answer().await;
-    assert_eq!((ended.watch_id, ended.canceled, ended.cancel_reason.as_str()), (0, true, ""));
-    put(&mut kv, "a", "1").await;
-    let events = watching.events(1).await;
-    assert_eq!((events[0].watch, events[0].revision), (1, 2));
-    put(&mut kv, "a", "2").await;
     assert_eq!(watching.events(1).await[0].watch, 1);
     running.stop().await;
 }
