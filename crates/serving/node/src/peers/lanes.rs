@@ -20,7 +20,7 @@ use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
 
 use super::conn::Conn;
-use super::link::{self, Opened, PeerNode, RECONNECT_MIN, TIMED_OUT};
+use super::link::{self, Opened, PeerNode, TIMED_OUT};
 use super::outbox::Outbox;
 use super::transport::{Inner, reactor_of};
 
@@ -130,7 +130,7 @@ impl LaneStream {
     /// Tries to open the stream for as long as the lead stream is open. Each retry replaces `conn`.
     async fn connect(&self, conn: &mut Arc<Conn>, mut outbox: Outbox) -> Option<Opened> {
         let Self { inner, node, lane, class } = self;
-        let mut wait = RECONNECT_MIN;
+        let mut backoff = link::reconnect_backoff(inner);
         loop {
             let attempt = async {
                 link::open(inner, node, inner.dial_promptly(&node.address())?, outbox).await
@@ -142,8 +142,7 @@ impl LaneStream {
             tracing::debug!(node = %node.id, problem, "cannot open a stream to the node");
             self.set(State::Failed);
             conn.fail(&PeerError::Refused(problem));
-            holdfast_runtime::sleep(link::jittered(inner, wait)).await;
-            wait = (wait * 2).min(inner.options.reconnect_max);
+            backoff.sleep_with_jitter(&*inner.entropy).await;
             node.lead.load_full()?;
             (*conn, outbox) = link::prepare(inner, node, *lane, *class);
         }

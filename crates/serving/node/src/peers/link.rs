@@ -10,6 +10,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_gateway::monitoring::Histogram;
 use holdfast_model::{NodeId, millis};
 use holdfast_replica::PeerError;
+use holdfast_runtime::{Backoff, jitter};
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, Reach, Room};
@@ -30,7 +31,7 @@ use super::walls::{PeerWall, Reading};
 use crate::identity::HeardEnd;
 
 /// Wait before the second attempt to connect.
-pub(super) const RECONNECT_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_MIN: Duration = Duration::from_millis(50);
 /// Failed attempts before a warning: nodes that start or are founded together need a few.
 const ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// Interval between two comparisons of wall clocks on an open connection.
@@ -137,7 +138,7 @@ pub(super) fn is_lead(lane: usize, class: Class) -> bool {
 /// Keeps the lead stream open, from when this node may take part until the node's tasks stop.
 pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
     let stop = node.tasks.stop_signal();
-    let mut wait = RECONNECT_MIN;
+    let mut backoff = reconnect_backoff(&inner);
     let mut trouble = Trouble::default();
     if stop.or(inner.accepted()).await.is_none() {
         return;
@@ -146,7 +147,7 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
         match stop.or(connect(&inner, &node)).await {
             None => break,
             Some(Ok((conn, opened))) => {
-                wait = RECONNECT_MIN;
+                backoff.reset();
                 trouble = Trouble::default();
                 node.lead.store(Some(conn.clone()));
                 tracing::info!(node = %node.id, "connected to the node");
@@ -171,13 +172,11 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
             }
         }
         node.failures.fetch_add(1, Ordering::Relaxed);
-        let introduced =
-            holdfast_runtime::timeout(jittered(&inner, wait), node.introduced.notified());
-        wait = match stop.or(introduced).await {
-            Some(Ok(())) => RECONNECT_MIN,
-            _ if holdfast_env::defect!(RECONNECT_PAUSE_UNBOUNDED) => wait * 2,
-            _ => (wait * 2).min(inner.options.reconnect_max),
-        };
+        let delay = jitter(backoff.advance(), &*inner.entropy);
+        let introduced = holdfast_runtime::timeout(delay, node.introduced.notified());
+        if let Some(Ok(())) = stop.or(introduced).await {
+            backoff.reset();
+        }
     }
 }
 
@@ -200,10 +199,12 @@ impl Trouble {
     }
 }
 
-/// Returns between half and all of `wait`, so that the streams of many nodes do not fall in step.
-pub(super) fn jittered(inner: &Inner, wait: Duration) -> Duration {
-    let half = u64::try_from(wait.as_micros() / 2).unwrap_or(u64::MAX).max(1);
-    Duration::from_micros(half + inner.entropy.u64() % half)
+/// Returns the delays between attempts to open a stream.
+pub(super) fn reconnect_backoff(inner: &Inner) -> Backoff {
+    if holdfast_env::defect!(RECONNECT_PAUSE_UNBOUNDED) {
+        return Backoff::new(RECONNECT_MIN, Duration::MAX);
+    }
+    Backoff::new(RECONNECT_MIN, inner.options.reconnect_max)
 }
 
 async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Opened), String> {

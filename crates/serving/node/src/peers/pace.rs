@@ -18,6 +18,8 @@
 
 use std::time::Duration;
 
+use holdfast_env::TokenBucket;
+
 /// Shortest time between two looks at the syncs.
 const LOOK: Duration = Duration::from_millis(250);
 /// Number of syncs that tell something. With fewer, a look counts only after [`PATIENCE`].
@@ -59,10 +61,10 @@ pub struct SyncTotals {
 /// its share of time.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// The end of the time that all chunks have booked, at the configured rate.
-    all_until: Duration,
-    /// The end of the time that those have booked for which no log waits, at the present rate.
-    slow_until: Duration,
+    /// Limits all chunks to the configured rate.
+    all: TokenBucket,
+    /// Limits the chunks that hold back no full log to the current, adapted rate.
+    adapted: TokenBucket,
 }
 
 /// The rate of snapshots, adapted to the syncs of the log.
@@ -108,12 +110,12 @@ impl Pace {
         bytes: usize,
         log_fills: bool,
     ) -> Duration {
-        let wait = book(&mut schedule.all_until, now, bytes, self.bytes_per_second);
+        let wait = book(&mut schedule.all, now, bytes, self.bytes_per_second);
         if log_fills {
             self.is_hurried = true;
             return wait;
         }
-        wait.max(book(&mut schedule.slow_until, now, bytes, self.rate))
+        wait.max(book(&mut schedule.adapted, now, bytes, self.rate))
     }
 
     /// Returns the present rate in percent of the configured one.
@@ -172,13 +174,12 @@ impl Pace {
     }
 }
 
-/// Books `bytes` at `rate` bytes per second in a schedule that is full up to `until`; returns the
-/// time from `now` to the beginning of what was booked.
-fn book(until: &mut Duration, now: Duration, bytes: usize, rate: u64) -> Duration {
-    let start = now.max(*until);
-    let nanos = bytes as u128 * 1_000_000_000 / u128::from(rate);
-    *until = start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-    start - now
+/// Charges `bytes` to `bucket` at `rate` bytes per second. Returns the time until the earlier
+/// charges are paid off, since there is no burst.
+fn book(bucket: &mut TokenBucket, now: Duration, bytes: usize, rate: u64) -> Duration {
+    let wait = bucket.debt(now);
+    bucket.charge(now, TokenBucket::cost(bytes as u128, rate.into()));
+    wait
 }
 
 #[cfg(test)]

@@ -5,15 +5,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, TokenBucket};
 use holdfast_journal::GroupId;
 use holdfast_lsm::{Engine, Error, Scrubber};
 
 /// Time between two parts; each is what the rate allows in this time.
 const STEP: Duration = Duration::from_millis(200);
-/// Maximum number of parts that are read at once, because workers have looked less often.
-const PARTS_MAX: u128 = 5;
+/// The idle time that is made up for: after a pause, up to five parts are read at once.
+const BURST: Duration = STEP.saturating_mul(4);
 /// Minimum time between two log lines about files that cannot be read.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,8 +32,8 @@ pub(super) struct Scrub {
 struct ScrubProgress {
     at: Option<GroupId>,
     scrubber: Option<Scrubber>,
-    /// The earliest time of the next part.
-    next: Duration,
+    /// Each part costs one [`STEP`].
+    bucket: TokenBucket,
     /// The earliest time of the next log line.
     next_line: Duration,
 }
@@ -41,7 +41,10 @@ struct ScrubProgress {
 impl Scrub {
     /// Creates a scrubber that reads `bytes_per_second`; nothing if that is 0.
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
-        Self { bytes_per_second, clock, state: Mutex::default() }
+        let mut state = ScrubProgress::default();
+        // A node that starts has no pause to make up for.
+        state.bucket.charge(clock.monotonic(), BURST);
+        Self { bytes_per_second, clock, state: Mutex::new(state) }
     }
 
     /// Reads the parts that are due. Returns an engine whose files are damaged.
@@ -51,10 +54,13 @@ impl Scrub {
         }
         let mut state = self.state.try_lock()?;
         let now = self.clock.monotonic();
-        let late = now.checked_sub(state.next)?;
-        state.next = now + STEP;
-        let parts = PARTS_MAX.min(1 + late.as_millis() / STEP.as_millis());
-        (0..parts).find_map(|_| self.read_part(&mut state, engines))
+        while state.bucket.wait(now, BURST).is_zero() {
+            state.bucket.charge(now, STEP);
+            if let Some(damaged) = self.read_part(&mut state, engines) {
+                return Some(damaged);
+            }
+        }
+        None
     }
 
     fn read_part(&self, state: &mut ScrubProgress, engines: &Engines) -> Option<(GroupId, Error)> {
