@@ -1,12 +1,12 @@
-//! The file of the audit log.
+//! Appends the gateway's audit records to the audit log file.
 //!
-//! Owns: the file, and the attempts to write it.
-//! Must never know: what a record says, which calls have one.
+//! Owns: the file, and the retries of failed writes.
+//! Must never know: what a record says, which requests are audited.
 //! Invariants:
-//! * Records are written in their order, and again if writing them has failed.
-//! * No call waits for the file: records that cannot be written wait in the gateway, which bounds
-//!   them.
-//! * The log never takes the last space of a disk, which deletions and compactions need.
+//! * Records are written in order. A failed write is repeated.
+//! * No request waits for the file. Records that cannot be written stay in the gateway's bounded
+//!   queue.
+//! * The log never uses the last free space of a disk, which deletions and compactions need.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,29 +22,27 @@ use holdfast_runtime::{Pool, Stop};
 
 use crate::identity::Identity;
 
-/// Time between two attempts to write.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before a failed write is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The file.
+/// The audit log file. Its methods block on the disk.
 pub(crate) struct AuditFile {
-    /// Its file system.
     pub disk: Arc<dyn Disk>,
-    /// Its name.
     pub path: PathBuf,
-    /// Free space that the log leaves to the data, bytes.
-    pub spared_bytes: u64,
-    /// Set if another file is to be created under this name before anything is written again.
-    pub is_moved: Arc<AtomicBool>,
+    /// Nothing is written while the disk has less free space than this.
+    pub reserved_bytes: u64,
+    /// Set after log rotation: the next write opens a new file at `path`.
+    pub is_rotated: Arc<AtomicBool>,
     /// The open file; `None` after an error.
     pub opened: Option<Arc<dyn File>>,
 }
 
 impl AuditFile {
-    /// Opens the file when the node starts. On a full disk, or without a file descriptor, this is
-    /// left to the first record: the node has to run, so that data can be deleted.
+    /// Opens the file when the node starts. If the disk is full or no file descriptor is free, the
+    /// first write opens it instead, because the node must run so that data can be deleted.
     ///
     /// # Errors
-    /// Those of the disk: no record could ever be written.
+    /// Any other I/O error, since no record could ever be written.
     pub fn begin(self) -> io::Result<Self> {
         let opened = match self.open() {
             Err(error) if lacks_room(&error) => None,
@@ -61,31 +59,30 @@ impl AuditFile {
         if end > 0 {
             file.read_exact_at(&mut last, end - 1)?;
         }
-        // The process, or the machine, has ended while it wrote the last line.
+        // A crash has cut the last line short. Terminate it, so that the next record has its own.
         if last != [b'\n'] {
             file.write_all_at(b"\n", end)?;
         }
         Ok(file)
     }
 
-    /// Adds `lines` at the end.
-    fn add(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.is_moved.swap(false, Ordering::Relaxed) {
+    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        if self.is_rotated.swap(false, Ordering::Relaxed) {
             self.opened = None;
         }
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let space = self.disk.space(folder.unwrap_or(Path::new(".")))?;
-        if space.available_bytes < self.spared_bytes {
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let space = self.disk.space(dir.unwrap_or(Path::new(".")))?;
+        if space.available_bytes < self.reserved_bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = match self.opened.take() {
             Some(file) => file,
             None => self.open()?,
         };
-        // Another program may have emptied it.
+        // Another program may have truncated the file.
         let end = file.len()?;
         if let Err(error) = file.write_all_at(lines, end) {
-            // All of them follow again. If this fails too, a part of a line stays.
+            // The retry writes all lines again. If this truncation fails too, a partial line stays.
             let _ = file.set_len(end);
             return Err(error);
         }
@@ -94,22 +91,21 @@ impl AuditFile {
     }
 }
 
-/// Writes the records of a node.
+/// The task that moves records from the gateway's queue to the file.
 pub(crate) struct AuditWriter {
-    /// The records.
+    /// The queue of records.
     pub audit: Arc<Audit>,
-    /// Identifies the node.
     pub identity: Arc<Identity>,
-    /// The clock, for the time at which records were lost.
+    /// Provides the time for the note that records were lost.
     pub clock: Arc<dyn Clock>,
-    /// A thread that may wait for the disk.
+    /// The thread on which the file is written.
     pub pool: Pool,
     /// The file; `None` while the thread has it.
     pub file: Option<AuditFile>,
 }
 
 impl AuditWriter {
-    /// Writes records as they arrive, until `stop`; then those that are left.
+    /// Writes records as they arrive. After `stop`, writes the remaining ones and returns.
     pub async fn run(mut self, stop: Stop) {
         while stop.or(self.audit.arrived()).await.is_some() {
             self.write(&stop).await;
@@ -117,15 +113,15 @@ impl AuditWriter {
         self.write(&stop).await;
     }
 
-    /// Writes the records that wait. After an error it tries again, until `stop`.
+    /// Writes the queued records. Retries after an error, until `stop`.
     async fn write(&mut self, stop: &Stop) {
         loop {
             let node = self.identity.membership().map_or(NodeId(0), |(_, node)| node);
             let Some(lines) = self.audit.take(node, self.clock.wall()) else { return };
             let lines = Bytes::from(lines);
-            while let Err(error) = self.add(lines.clone()).await {
+            while let Err(error) = self.append(lines.clone()).await {
                 tracing::warn!(%error, "cannot write the audit log; will retry");
-                if stop.or(holdfast_runtime::sleep(TRY_AGAIN)).await.is_none() {
+                if stop.or(holdfast_runtime::sleep(RETRY_DELAY)).await.is_none() {
                     tracing::error!(
                         bytes = lines.len(),
                         "lost the last audit records: the node stopped before they were written"
@@ -137,16 +133,16 @@ impl AuditWriter {
         }
     }
 
-    async fn add(&mut self, lines: Bytes) -> io::Result<()> {
+    async fn append(&mut self, lines: Bytes) -> io::Result<()> {
         let no_file = || io::Error::other("the audit log thread has exited");
         let mut file = self.file.take().ok_or_else(no_file)?;
-        let added = self.pool.run(move || {
-            let added = file.add(&lines);
-            (file, added)
+        let result = self.pool.run(move || {
+            let result = file.append(&lines);
+            (file, result)
         });
-        let (file, added) = added.await.map_err(io::Error::other)?;
+        let (file, result) = result.await.map_err(io::Error::other)?;
         self.file = Some(file);
-        added
+        result
     }
 }
 
@@ -160,8 +156,8 @@ mod tests {
 
     fn file(disk: &Arc<SimDisk>) -> AuditFile {
         disk.create_dir_all(Path::new("/logs")).unwrap();
-        let (disk, path, is_moved) = (disk.clone(), PathBuf::from(NAME), Arc::default());
-        AuditFile { disk, path, spared_bytes: 1_000, is_moved, opened: None }
+        let (disk, path, is_rotated) = (disk.clone(), PathBuf::from(NAME), Arc::default());
+        AuditFile { disk, path, reserved_bytes: 1_000, is_rotated, opened: None }
     }
 
     fn read(disk: &SimDisk, name: &str) -> String {
@@ -172,10 +168,10 @@ mod tests {
     fn lines_that_could_not_be_written_follow_whole() {
         let disk = Arc::new(SimDisk::new());
         let mut file = file(&disk);
-        file.add(b"one\n").unwrap();
+        file.append(b"one\n").unwrap();
         disk.inject(Fault::new(Operation::Write, Effect::ShortWrite { bytes: 2 }));
-        assert!(file.add(b"two\n").is_err());
-        file.add(b"two\n").unwrap();
+        assert!(file.append(b"two\n").is_err());
+        file.append(b"two\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\ntwo\n");
     }
 
@@ -183,31 +179,31 @@ mod tests {
     fn the_last_space_is_left_to_the_data() {
         let disk = Arc::new(SimDisk::new());
         let mut file = file(&disk);
-        file.add(b"one\n").unwrap();
+        file.append(b"one\n").unwrap();
         disk.set_capacity(Some(1_000));
-        assert_eq!(file.add(b"two\n").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(file.append(b"two\n").unwrap_err().kind(), io::ErrorKind::StorageFull);
         disk.set_capacity(None);
-        file.add(b"two\n").unwrap();
+        file.append(b"two\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\ntwo\n");
     }
 
     #[test]
     fn a_line_that_a_crash_has_cut_spoils_no_other() {
         let disk = Arc::new(SimDisk::new());
-        file(&disk).add(b"one\ntw").unwrap();
-        file(&disk).add(b"three\n").unwrap();
+        file(&disk).append(b"one\ntw").unwrap();
+        file(&disk).append(b"three\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\ntw\nthree\n");
     }
 
     #[test]
     fn a_node_starts_although_its_disk_has_no_room_for_the_end_of_a_line() {
         let disk = Arc::new(SimDisk::copying());
-        file(&disk).add(b"one\ntw").unwrap();
+        file(&disk).append(b"one\ntw").unwrap();
         disk.set_capacity(Some(4_096));
         let mut file = file(&disk).begin().unwrap();
-        assert_eq!(file.add(b"three\n").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(file.append(b"three\n").unwrap_err().kind(), io::ErrorKind::StorageFull);
         disk.set_capacity(None);
-        file.add(b"three\n").unwrap();
+        file.append(b"three\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\ntw\nthree\n");
         disk.remove_dir_all(Path::new("/logs")).unwrap();
         assert!(AuditFile { opened: None, ..file }.begin().is_err(), "it can never be written");
@@ -219,7 +215,7 @@ mod tests {
         let file = file(&disk);
         disk.inject(Fault::new(Operation::Look, Effect::Emfile).on(|path| path == Path::new(NAME)));
         let mut file = file.begin().unwrap();
-        file.add(b"one\n").unwrap();
+        file.append(b"one\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\n");
     }
 
@@ -227,15 +223,15 @@ mod tests {
     fn the_log_goes_on_in_another_file_once_it_is_told_that_its_own_has_moved() {
         let disk = Arc::new(SimDisk::new());
         let mut file = file(&disk);
-        file.add(b"one\n").unwrap();
+        file.append(b"one\n").unwrap();
         disk.rename(Path::new(NAME), Path::new("/logs/old")).unwrap();
-        file.add(b"two\n").unwrap();
-        file.is_moved.store(true, Ordering::Relaxed);
-        file.add(b"three\n").unwrap();
+        file.append(b"two\n").unwrap();
+        file.is_rotated.store(true, Ordering::Relaxed);
+        file.append(b"three\n").unwrap();
         let now = [read(&disk, "/logs/old"), read(&disk, NAME)];
         assert_eq!(now, ["one\ntwo\n", "three\n"]);
         disk.truncate(Path::new(NAME), 0).unwrap();
-        file.add(b"four\n").unwrap();
+        file.append(b"four\n").unwrap();
         assert_eq!(read(&disk, NAME), "four\n", "it was emptied by another program");
     }
 }

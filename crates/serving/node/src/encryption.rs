@@ -1,9 +1,11 @@
-//! The encryption of a node's ports and of its connections to others, as sections `[tls]` and
-//! `[peer_tls]` describe it.
+//! TLS for a node's ports and outgoing connections, as configured in `[tls]` and `[peer_tls]`.
 //!
-//! A cluster gets encryption, or loses it, by two rolling restarts. In between, `tls.accept_plain`
-//! makes every node serve both kinds of connections, and connect without encryption to those that
-//! have none.
+//! [`Encryption`] wraps a network so that its connections use TLS. It also reloads the certificates
+//! when their files change.
+//!
+//! Enabling or disabling TLS in a cluster takes two rolling restarts. In between,
+//! `tls.accept_plain` makes every node accept both kinds of connections, and connect in plaintext
+//! to nodes without TLS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,18 +20,18 @@ use holdfast_runtime::{Pool, PoolError, Stop, sleep};
 
 use crate::config::{ClientCertificates, Config, ConfigError};
 
-/// Pause between two looks at the files.
-const LOOK_PAUSE: Duration = Duration::from_secs(2);
-/// Time before the end of a certificate from which the log warns of it.
-const WARNING: Duration = Duration::from_secs(30 * DAY_S);
-/// Pause between two warnings.
-const WARNING_PAUSE: Duration = Duration::from_secs(DAY_S);
+/// Interval at which the certificate files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+/// Warnings begin this long before a certificate expires.
+const WARN_BEFORE_EXPIRY: Duration = Duration::from_secs(30 * DAY_S);
+/// Interval between two such warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(DAY_S);
 const DAY_S: u64 = 24 * 3_600;
 
 const CLIENT_PROTOCOLS: &[Protocol] = &[Protocol::Http2, Protocol::Http1];
 
 /// The certificates of a section, with the name of the section.
-type Named = (&'static str, Arc<Keyring>);
+type SectionKeyring = (&'static str, Arc<Keyring>);
 
 /// The encryption of a node. By default there is none.
 #[derive(Clone, Debug, Default)]
@@ -56,12 +58,12 @@ impl Encryption {
         };
         let client = host(config.client_address());
         let peer = host(config.peer_address());
-        let of_tls = config.tls.files();
+        let client_files = config.tls.files();
         let of_peers = config.peer_tls.files();
         let is_shared = of_peers.is_none();
         let nodes = config.peer_tls.nodes()?;
-        let clients = of_tls.map(|files| {
-            // The names of nodes mean nothing to the authority of clients, if it is another one.
+        let clients = client_files.map(|files| {
+            // If clients have a separate CA, a node name in one of its certificates proves nothing.
             let (hosts, nodes) = match is_shared {
                 true => (vec![client, peer.clone()], nodes.clone()),
                 false => (vec![client], NodeNames::default()),
@@ -93,8 +95,8 @@ impl Encryption {
         serve(net, tls.map(|tls| tls.with_tenants(keyspace)))
     }
 
-    /// Encrypts the connections to the HTTP port. Certificates are not demanded, because probes of
-    /// the node's health have none; see [`Encryption::demands_certificates`].
+    /// Encrypts the connections to the HTTP port. Client certificates are never required in the
+    /// handshake, because health probes have none; see [`Encryption::demands_certificates`].
     #[must_use]
     pub fn of_pages(&self, net: Arc<dyn Net>) -> Arc<dyn Net> {
         let client_auth = match self.certificates {
@@ -161,8 +163,8 @@ impl Encryption {
         Arc::new(ClientNet::new(net, ClientTls::new(keyring, servers)))
     }
 
-    /// The certificates, each once.
-    pub(crate) fn keyrings(&self) -> Vec<Named> {
+    /// Returns the keyring of each section; only one if both sections share it.
+    pub(crate) fn keyrings(&self) -> Vec<SectionKeyring> {
         let clients = self.clients.clone().map(|keyring| ("tls", keyring));
         let peers = self.peers.clone().filter(|peers| {
             self.clients.as_ref().is_none_or(|clients| !Arc::ptr_eq(clients, peers))
@@ -176,8 +178,7 @@ impl Encryption {
         keyrings.filter_map(|(section, keyring)| Some((section, keyring.not_after_s()?))).collect()
     }
 
-    /// Follows the files, and warns daily of certificates that are about to end, until `stop` is
-    /// requested.
+    /// Reloads changed files, and warns daily of certificates that expire soon, until `stop`.
     pub(crate) async fn follow(self, pool: Pool, clock: Arc<dyn Clock>, stop: Stop) {
         let mut warned_at: Vec<Option<Duration>> = vec![None; self.keyrings().len()];
         if warned_at.is_empty() {
@@ -196,9 +197,9 @@ impl Encryption {
         }
         loop {
             for ((section, keyring), warned_at) in self.keyrings().into_iter().zip(&mut warned_at) {
-                let looked_at = keyring.clone();
-                // The disk may hang, and the node stops all the same.
-                match stop.or(pool.run(move || looked_at.refresh())).await {
+                let to_refresh = keyring.clone();
+                // The node must be able to stop even if the disk hangs.
+                match stop.or(pool.run(move || to_refresh.refresh())).await {
                     None | Some(Err(PoolError::Stopped)) => return,
                     Some(Ok(Ok(true))) => {
                         let revoked = keyring.revoked();
@@ -226,7 +227,7 @@ impl Encryption {
                     );
                 }
                 let now = clock.monotonic();
-                if warned_at.is_none_or(|at| now.saturating_sub(at) >= WARNING_PAUSE)
+                if warned_at.is_none_or(|at| now.saturating_sub(at) >= WARNING_INTERVAL)
                     && let Some(warning) =
                         keyring.not_after_s().and_then(|end| warning(end, clock.wall()))
                 {
@@ -234,7 +235,7 @@ impl Encryption {
                     tracing::warn!(section, "{warning}");
                 }
             }
-            if stop.or(sleep(LOOK_PAUSE)).await.is_none() {
+            if stop.or(sleep(RELOAD_INTERVAL)).await.is_none() {
                 return;
             }
         }
@@ -254,10 +255,10 @@ fn log_warnings(section: &str, keyring: &Keyring) {
     }
 }
 
-/// Returns the warning that a certificate is about to end, or has ended, if it is time for one.
+/// Returns a warning if a certificate that expires at the Unix time `end` does so soon, or has.
 fn warning(end: u64, now: Duration) -> Option<String> {
     let left = Duration::from_secs(end).saturating_sub(now);
-    if left > WARNING {
+    if left > WARN_BEFORE_EXPIRY {
         return None;
     }
     let ends = if left.is_zero() {

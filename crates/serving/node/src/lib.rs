@@ -1,13 +1,27 @@
-//! Many replicas in one process: a node of the cluster.
+//! One node of the cluster: hosts many replicas in one process, and connects them to their peers.
 //!
-//! Owns: the registry of replicas and their threads ([`registry`]), the transport between nodes
-//! ([`peers`]), the encryption of connections ([`Encryption`]), the node's identity, configuration,
-//! metrics, audit log, orderly start and stop ([`Node`]).
+//! A *range* is a shard of a keyspace, replicated by one Raft group. Range 0 stores the cluster's
+//! metadata, of which each node caches a copy as the *cluster map*. [`Node`] is the entry point.
+//!
+//! Owns: the local replicas and their threads, the transport between nodes, TLS, the node's
+//! identity, configuration, metrics and audit log, and its start and graceful shutdown.
 //! Must never know: what a key means, what range 0 says, etcd, HTTP.
 //! Invariants:
-//! * Nothing is served, refused or deleted because of a copy of the cluster map. Only the end of
-//!   a split waits for it.
-//! * A directory that was wiped or rolled back never speaks under its old identity.
+//! * Nothing is served, refused or deleted because of a copy of the cluster map. Only the end of a
+//!   split waits for it.
+//! * A directory that was wiped or rolled back never participates under its old identity.
+//!
+//! Modules, from the top down. Each uses only those that are listed after it:
+//! * `lifecycle`: starts and stops a node, and wires the other modules together.
+//! * [`metrics`], `loads`: measure the node, for Prometheus and for splits and balancing.
+//! * [`registry`]: the local replicas, with the journal and the storage engines.
+//! * [`peers`]: the transport between nodes.
+//! * `audit`: writes the audit log.
+//! * [`identity`]: detects nodes whose data was wiped, rolled back or cloned.
+//! * `encryption`: TLS.
+//! * [`config`]: the configuration.
+//! * [`sealed`]: the format of the small files in the data directory.
+//! * `recent`: percentiles of recent latencies.
 
 mod audit;
 pub mod config;

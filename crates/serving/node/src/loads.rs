@@ -1,8 +1,9 @@
-//! The load of the node's reactors and ranges in the last minute, for splits and balancing.
+//! Measures the load of the node's reactors and ranges over the last minute. The cluster uses it to
+//! split ranges and to balance leaders.
 //!
-//! The time for which a reactor is busy comes from its runtime, and the requests from the sample
-//! that finds hot keys. Neither follows from the seed of a simulation, so a simulated node measures
-//! nothing and reports no load.
+//! A *reactor* is a thread that runs replicas, and each range is pinned to one. Its busy time comes
+//! from its tokio runtime. The requests of a range come from the gateway's sampling of hot keys.
+//! Neither is deterministic, so a simulated node measures nothing and reports no load.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -18,12 +19,12 @@ use holdfast_runtime::{Reactors, Stop};
 use crate::registry::Registry;
 
 /// Interval at which the busy times are read.
-const READ_EVERY: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Readings that span a minute.
 const READINGS: usize = 13;
 
-/// For each range that got requests: their number in a sample, and their
-/// [`holdfast_model::parted_milli`].
+/// For each range that got requests: their number in the sample, and how evenly a split would
+/// divide them ([`holdfast_model::parted_milli`]).
 type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
 
 /// Returns the requests of the last minute to the ranges with the given spans.
@@ -35,7 +36,7 @@ type RateSample = dyn Fn() -> BTreeMap<RangeId, u32> + Send + Sync;
 /// The [`Loads`] of a node.
 pub(crate) struct NodeLoads {
     registry: Registry,
-    /// The oldest first. Locked for moments only.
+    /// Oldest first. The lock is held only briefly.
     readings: Mutex<VecDeque<Reading>>,
     requests: OnceLock<Box<RequestSample>>,
     rates: OnceLock<Box<RateSample>>,
@@ -57,7 +58,7 @@ impl NodeLoads {
         })
     }
 
-    /// Sets the source of the requests. The gateway is created after the users of the loads.
+    /// Sets the sources of request counts. They come from the gateway, which is created later.
     pub(crate) fn attach(
         &self,
         requests: impl Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync + 'static,
@@ -75,7 +76,7 @@ impl NodeLoads {
         stop: Stop,
     ) {
         let busy = |index| reactors.handle(index).metrics().worker_total_busy_duration(0);
-        while stop.or(holdfast_runtime::sleep(READ_EVERY)).await.is_some() {
+        while stop.or(holdfast_runtime::sleep(SAMPLE_INTERVAL)).await.is_some() {
             let busy = (0..reactors.len()).map(busy).collect();
             let mut readings = self.readings.lock();
             if readings.len() == READINGS {
@@ -147,7 +148,7 @@ mod tests {
     #[test]
     fn busy_shares_are_known_only_after_a_whole_minute() {
         let reading = |number: usize| {
-            let at = READ_EVERY * u32::try_from(number).unwrap();
+            let at = SAMPLE_INTERVAL * u32::try_from(number).unwrap();
             Reading { at, busy: vec![at * 9 / 10, Duration::from_secs(500) + at / 4] }
         };
         assert_eq!(busy_milli(&(1..READINGS).map(reading).collect()), None);

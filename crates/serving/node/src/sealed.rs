@@ -1,4 +1,5 @@
-//! Small files of a data directory: a checked envelope around one protobuf message.
+//! The small files of a data directory. Each is one protobuf message, *sealed* by a header with a
+//! magic number, a version and a checksum.
 //!
 //! Owns: the format of `IDENTITY`, `MAP`, `FOUNDING`, `REMOVED` and `RECOVERY`, and their durable
 //! replacement.
@@ -18,9 +19,9 @@
 //! ```
 //! All numbers little-endian.
 //!
-//! The version is read before the checksum, which a newer program may compute in another way. So
-//! the versions of this format are 1, 2, 4, 7, 8 and so on, the numbers with an odd number of one
-//! bits: a single flipped bit turns none of them into another.
+//! The version is read before the checksum, which a newer binary may compute in another way. So the
+//! versions of this format are 1, 2, 4, 7, 8 and so on, the numbers with an odd number of one bits:
+//! a single flipped bit turns none of them into another.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +35,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const VERSION: u32 = 1;
 const _: () = assert!(is_version(VERSION), "one flipped bit could make it another version");
 const HEAD_BYTES: usize = 24;
-/// Room reserved for the identity to grow until the next start, in case the disk is full then.
+/// Disk space reserved for the identity to grow until the next start, in case the disk is full
+/// then.
 const RESERVE_BYTES: usize = 16 * 1024;
 /// Largest payload. A map of thousands of ranges fits many times.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -46,7 +48,7 @@ pub enum Kind {
     Identity,
     /// The cached cluster map.
     Map,
-    /// A founding that was begun here.
+    /// The plan of a cluster bootstrap that this node has begun.
     Founding,
     /// The replicas that must not be created here again.
     Removed,
@@ -82,20 +84,10 @@ impl Kind {
 pub enum SealedError {
     /// A disk operation failed.
     #[error("{file}: {source}")]
-    Io {
-        /// Its name.
-        file: &'static str,
-        /// The error.
-        source: io::Error,
-    },
-    /// Written by a newer version of the program.
+    Io { file: &'static str, source: io::Error },
+    /// A newer binary has written the file.
     #[error("{file} has format {found}, but this binary reads formats up to {VERSION}")]
-    Newer {
-        /// Its name.
-        file: &'static str,
-        /// The version found.
-        found: u32,
-    },
+    Newer { file: &'static str, found: u32 },
     /// The file is not what was written.
     #[error(
         "{file} is corrupt: {problem}; do not delete or replace only this file: move the data \
@@ -103,7 +95,6 @@ pub enum SealedError {
          data, see \"A small file is corrupt\" in docs/how-to/handle-failures.md"
     )]
     Damaged {
-        /// Its name.
         file: &'static str,
         /// The check that failed.
         problem: &'static str,
@@ -115,7 +106,7 @@ const fn is_version(number: u32) -> bool {
     number.count_ones() % 2 == 1
 }
 
-/// Whether `found` is the version of a newer program.
+/// Whether `found` is the version of a newer binary.
 fn is_newer(found: u32) -> bool {
     found > VERSION && is_version(found)
 }
@@ -141,7 +132,7 @@ pub fn seal(kind: Kind, message: &impl Message) -> Vec<u8> {
 /// Returns the message in the bytes of a file.
 ///
 /// # Errors
-/// [`SealedError::Newer`]: start a newer program. [`SealedError::Damaged`].
+/// [`SealedError::Newer`]: start a newer binary. [`SealedError::Damaged`].
 pub fn unseal<M: Message + Default>(kind: Kind, bytes: &[u8]) -> Result<M, SealedError> {
     let file = kind.file_name();
     let damaged = |problem| SealedError::Damaged { file, problem };
@@ -186,8 +177,8 @@ pub fn load<M: Message + Default>(
     unseal(kind, &disk.read(&path).map_err(io)?).map(Some)
 }
 
-/// Checks whether a newer program has written the file of `kind` in `dir`. A missing or damaged
-/// file is left to [`load`].
+/// Checks whether a newer binary has written the file of `kind` in `dir`. A missing or corrupt file
+/// is left to [`load`].
 ///
 /// # Errors
 /// Only [`SealedError::Newer`].
@@ -206,8 +197,8 @@ pub fn check_format(disk: &dyn Disk, dir: &Path, kind: Kind) -> Result<(), Seale
 
 /// Replaces the file of `kind` in `dir` durably. Blocks for two syncs.
 ///
-/// The identity changes at every start, even if the disk is full to the last byte. So room for the
-/// next one is reserved in advance, as the temporary file that becomes it.
+/// The identity changes at every start, even if the disk is completely full. So the space for the
+/// next version is reserved in advance, as the temporary file that is later renamed.
 ///
 /// # Errors
 /// [`SealedError::Io`]: the old file, if any, is still there.
@@ -226,12 +217,12 @@ pub fn store(
     replaced.map_err(|source| SealedError::Io { file: kind.file_name(), source })
 }
 
-/// Replaces a file like [`Disk::replace`], in room reserved before, and reserves it for the next
-/// time.
+/// Replaces a file like [`Disk::replace`], but in previously reserved space, and reserves space for
+/// the next replacement.
 fn replace_in_reserve(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let reserve = path.with_extension("tmp");
     let file = disk.open(&reserve, OpenMode::CreateOrOpen)?;
-    // Shortened only after the write: room that is given back first may be gone.
+    // Truncate only after the write: another file could take space that is freed first.
     file.write_all_at(bytes, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()?;

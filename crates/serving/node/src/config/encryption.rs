@@ -1,4 +1,4 @@
-//! Sections `[tls]` and `[peer_tls]`.
+//! The configuration sections `[tls]` and `[peer_tls]`, which name a node's certificate files.
 
 use std::path::PathBuf;
 
@@ -7,37 +7,36 @@ use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
 
-/// The certificates that are asked of clients.
+/// Whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientCertificates {
-    /// None.
+    /// Clients are not asked for one.
     None,
-    /// One that a trusted authority has signed, if the client has one.
+    /// A client may omit it. If it presents one, a trusted CA must have signed it.
     Optional,
-    /// One that a trusted authority has signed.
+    /// Every client must present one that a trusted CA has signed.
     #[default]
     Required,
 }
 
-/// Encryption of all ports.
+/// TLS for all ports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSection {
-    /// Folder with `ca.crt`, `node.crt` and `node.key`; empty = connections are not encrypted,
-    /// unless the files are named one by one.
+    /// Directory with `ca.crt`, `node.crt` and `node.key`. If it is empty, TLS is off unless the
+    /// files are set individually.
     pub dir: String,
-    /// Certificates of the trusted authorities.
+    /// Path of the trusted CA certificates.
     pub ca: String,
-    /// Certificate of the node.
+    /// Path of the node's certificate.
     pub certificate: String,
-    /// Its key.
+    /// Path of the node's private key.
     pub key: String,
-    /// Lists of revoked certificates.
+    /// Path of the certificate revocation lists.
     pub revoked: String,
-    /// The certificates that are asked of clients.
     pub client_certificates: ClientCertificates,
-    /// Serves connections without encryption as well.
+    /// Whether plaintext connections are accepted in addition to TLS.
     pub accept_plain: bool,
 }
 
@@ -45,18 +44,18 @@ pub struct TlsSection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PeerTlsSection {
-    /// Folder with `ca.crt`, `node.crt` and `node.key`; empty = the files of section `[tls]`,
-    /// unless others are named one by one.
+    /// Directory with `ca.crt`, `node.crt` and `node.key`. If it is empty, the files of `[tls]` are
+    /// used unless others are set individually.
     pub dir: String,
-    /// Certificates of the trusted authorities.
+    /// Path of the trusted CA certificates.
     pub ca: String,
-    /// Certificate of the node.
+    /// Path of the node's certificate.
     pub certificate: String,
-    /// Its key.
+    /// Path of the node's private key.
     pub key: String,
-    /// Lists of revoked certificates.
+    /// Path of the certificate revocation lists.
     pub revoked: String,
-    /// The names that make a certificate one of a node; it needs one of them.
+    /// A certificate identifies a node only if it has one of these names.
     pub allowed_names: Vec<String>,
 }
 
@@ -74,7 +73,7 @@ impl Default for PeerTlsSection {
 }
 
 impl TlsSection {
-    /// Returns the files, if connections are to be encrypted.
+    /// Returns the certificate files; `None` if TLS is off.
     pub fn files(&self) -> Option<Files> {
         files(&self.dir, [&self.ca, &self.certificate, &self.key, &self.revoked])
     }
@@ -85,16 +84,16 @@ impl TlsSection {
 }
 
 impl PeerTlsSection {
-    /// Returns the names by which the certificates of nodes are known.
+    /// Returns the names that mark a certificate as that of a node.
     ///
     /// # Errors
-    /// Names the one that no certificate can have.
+    /// One of `allowed_names` cannot occur in a certificate.
     pub fn nodes(&self) -> Result<NodeNames, ConfigError> {
         let nodes = NodeNames::new(&self.allowed_names);
         nodes.map_err(|problem| ConfigError::invalid("peer_tls.allowed_names", problem))
     }
 
-    /// Returns the files, if they are others than those of section `[tls]`.
+    /// Returns the certificate files; `None` if those of `[tls]` are used.
     pub fn files(&self) -> Option<Files> {
         files(&self.dir, [&self.ca, &self.certificate, &self.key, &self.revoked])
     }
@@ -105,19 +104,19 @@ impl PeerTlsSection {
     }
 }
 
-/// Returns the files of a section: those that are named, the others in `folder`.
-fn files(folder: &str, named: [&String; 4]) -> Option<Files> {
-    if folder.is_empty() && named.iter().all(|name| name.is_empty()) {
+/// Returns the files of a section. Those that are not set individually are taken from `dir`.
+fn files(dir: &str, named: [&String; 4]) -> Option<Files> {
+    if dir.is_empty() && named.iter().all(|name| name.is_empty()) {
         return None;
     }
-    let others = if folder.is_empty() { Files::default() } else { Files::of_node(folder.as_ref()) };
+    let defaults = if dir.is_empty() { Files::default() } else { Files::of_node(dir.as_ref()) };
     let [ca, certificate, key, revoked] =
         named.map(|name| (!name.is_empty()).then(|| PathBuf::from(name)));
     Some(Files {
-        ca: ca.or(others.ca),
-        certificate: certificate.or(others.certificate),
-        key: key.or(others.key),
-        revoked: revoked.or(others.revoked),
+        ca: ca.or(defaults.ca),
+        certificate: certificate.or(defaults.certificate),
+        key: key.or(defaults.key),
+        revoked: revoked.or(defaults.revoked),
     })
 }
 

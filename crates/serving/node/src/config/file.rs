@@ -1,4 +1,5 @@
-//! Reads the TOML file: each key with its value as it was written, and with its line.
+//! Reads the TOML configuration file. Each key keeps its line number and its value as written, so
+//! that an error can quote both.
 
 use holdfast_model::setting::items;
 use toml::de::DeTable;
@@ -10,9 +11,9 @@ use super::value::{Written, is_secret};
 
 /// A key that the file sets.
 pub(super) struct Entry {
-    /// The name of the file, and the line.
+    /// The file name and line number, for error messages.
     pub(super) origin: String,
-    /// The key, dotted. It may be unknown.
+    /// The key as `section.key`. It may be unknown.
     pub(super) key: String,
     pub(super) written: Written,
 }
@@ -22,16 +23,16 @@ pub(super) struct Entry {
 /// # Errors
 /// The text is not TOML, or has something other than the sections of `keys` at its top level.
 pub(super) fn entries(name: &str, text: &str, keys: &Keys) -> Result<Vec<Entry>, ConfigError> {
-    let refused = |error: toml::de::Error| syntax(name, text, &error, keys);
-    let values: Table = text.parse().map_err(refused)?;
-    let places = DeTable::parse(text).map_err(refused)?;
+    let to_error = |error: toml::de::Error| syntax(name, text, &error, keys);
+    let values: Table = text.parse().map_err(to_error)?;
+    let spans = DeTable::parse(text).map_err(to_error)?;
     let mut entries = Vec::new();
-    for (section, content) in places.get_ref() {
+    for (section, content) in spans.get_ref() {
         let header = origin(name, text, section.span().start);
         let section: &str = section.get_ref();
         let is_known = keys.names().any(|key| key.split('.').next() == Some(section));
         let table = content.get_ref().as_table().filter(|table| is_known || !table.is_empty());
-        for (key, place) in table.ok_or_else(|| keys.unknown(&header, section))? {
+        for (key, spanned) in table.ok_or_else(|| keys.unknown(&header, section))? {
             let origin = origin(name, text, key.span().start);
             let key: &str = key.get_ref();
             let written = match values.get(section).and_then(|values| values.get(key)) {
@@ -39,7 +40,7 @@ pub(super) fn entries(name: &str, text: &str, keys: &Keys) -> Result<Vec<Entry>,
                     Written::Toml(value.clone())
                 }
                 // As a number, the zone `1.10` would become `1.1`.
-                _ => Written::Text(text.get(place.span()).unwrap_or_default().to_owned()),
+                _ => Written::Text(text.get(spanned.span()).unwrap_or_default().to_owned()),
             };
             entries.push(Entry { origin, key: format!("{section}.{key}"), written });
         }

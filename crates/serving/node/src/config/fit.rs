@@ -1,8 +1,9 @@
-//! Sizes that follow the machine unless they are configured.
+//! Scales the default sizes of caches and buffers to the machine.
 //!
-//! The defaults are made for [`MEMORY_BYTES`]. Caches and the limit on watches grow and shrink with
-//! the memory of the machine. Other buffers only shrink: larger ones would lengthen recovery and
-//! speed up nothing. So the caches of three nodes on one machine fill a fifth of its memory.
+//! The defaults assume [`MEMORY_BYTES`]. Caches and the memory limit for watches grow and shrink
+//! with the machine's memory. Other buffers only shrink: larger ones would lengthen recovery and
+//! speed up nothing. As a result, the caches of three nodes on one machine use a fifth of its
+//! memory.
 
 use toml::Table;
 
@@ -17,17 +18,17 @@ const CACHE_BYTES_MAX: u64 = 64 << 30;
 /// Minimum number of open table files.
 const TABLE_FILES_MIN: usize = 64;
 
-/// The resources that a process may use. An unknown one changes nothing.
+/// The resource limits of the process. A limit that is `None` changes no setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// Memory of the machine or the container, bytes.
     pub memory_bytes: Option<u64>,
-    /// File descriptors.
+    /// Maximum number of open file descriptors.
     pub files: Option<u64>,
 }
 
 impl Machine {
-    /// Fits `config` to the machine, except for the memory sizes that were `given`.
+    /// Fits `config` to the machine. Memory sizes in `given` were set by the user, and are kept.
     ///
     /// Clients get half of the file descriptors and open tables a quarter, even if more was
     /// configured. The rest is for the journal, each range's open files, and other nodes.

@@ -1,4 +1,4 @@
-//! The keys that exist, and the one that a mistyped name was meant to be.
+//! The set of valid configuration keys, and "did you mean" suggestions for unknown ones.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{Config, ConfigError};
 /// A suggestion further away than this many edits would not help.
 const SUGGESTION_EDITS_MAX: usize = 4;
 
-/// Every key, dotted, with its default.
+/// The default value of every key, by its dotted name (`section.key`).
 pub(super) struct Keys(BTreeMap<String, Value>);
 
 impl Keys {
@@ -31,7 +31,7 @@ impl Keys {
         self.0.keys().map(String::as_str)
     }
 
-    /// Returns the default of `key`, which `origin` sets.
+    /// Returns the default of `key`. `origin` is the source that sets the key, for the error.
     ///
     /// # Errors
     /// There is no such key.

@@ -1,4 +1,6 @@
-//! Merges the sources key by key, and remembers where each value came from.
+//! Merges the configuration file, the environment and the flags key by key.
+//!
+//! Each value keeps its *origin* (file and line, variable or flag), so that an error can name it.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +30,7 @@ pub struct Sources {
     /// Sections of the crates above this one, each a table of every key with its default. The
     /// values given for them end up in [`Config::others`]; the crates that own them check them.
     pub others: Table,
-    /// The machine that sizes follow if they are not given.
+    /// The resources to which default sizes are scaled.
     pub machine: Machine,
 }
 
@@ -50,14 +52,14 @@ impl Sources {
             Some(format!("{name} is ignored; write {meant}, with two underscores"))
         });
         let merged = Merged::of(self).unwrap_or_default();
-        let quoted = merged.0.iter().filter_map(|(key, given)| {
-            let Written::Text(text) = &given.written else { return None };
+        let quoted = merged.0.iter().filter_map(|(key, setting)| {
+            let Written::Text(text) = &setting.written else { return None };
             let text = text.trim();
             let is_quoted = text.starts_with('\'') && text.ends_with('\'');
-            (given.kind == Kind::Literal && is_quoted).then(|| {
+            (setting.kind == Kind::Literal && is_quoted).then(|| {
                 format!(
                     "{}: the single quotes are part of `{key}`, which is {text:?}",
-                    given.origin
+                    setting.origin
                 )
             })
         });
@@ -65,16 +67,16 @@ impl Sources {
     }
 }
 
-/// The value that a source gives to a key.
+/// The value that a source sets for a key.
 #[derive(Debug)]
-struct Given {
+struct Setting {
     /// The variable, the flag, or the file with the line.
     origin: String,
     kind: Kind,
     written: Written,
 }
 
-impl Given {
+impl Setting {
     fn refuse(&self, key: &str, problem: String) -> ConfigError {
         let origin = self.origin.clone();
         ConfigError::Value { origin, key: key.to_owned(), value: self.written.shown(), problem }
@@ -84,7 +86,7 @@ impl Given {
 /// The last value of each key that is given, by dotted key. Values that are overridden are never
 /// converted, so they need not be valid.
 #[derive(Debug, Default)]
-pub(super) struct Merged(BTreeMap<String, Given>);
+pub(super) struct Merged(BTreeMap<String, Setting>);
 
 impl Merged {
     /// Merges `sources`.
@@ -131,20 +133,21 @@ impl Merged {
         written: Written,
     ) -> Result<(), ConfigError> {
         let kind = Kind::of(&key, keys.default_of(origin, &key)?);
-        self.0.insert(key, Given { origin: origin.to_owned(), kind, written });
+        self.0.insert(key, Setting { origin: origin.to_owned(), kind, written });
         Ok(())
     }
 
-    /// Returns the configuration, and the keys of our own sections that were given. `others` are
-    /// the defaults of the other sections.
+    /// Returns the configuration, and a table of the values that the user set in this crate's
+    /// sections. `others` has the defaults of the sections of other crates.
     ///
     /// # Errors
     /// A value does not have the type of its key.
     pub(super) fn parse(&self, others: &Table) -> Result<(Config, Table), ConfigError> {
         let mut others = others.clone();
         let mut own = Table::new();
-        for (path, given) in &self.0 {
-            let value = given.kind.convert(&given.written).map_err(|p| given.refuse(path, p))?;
+        for (path, setting) in &self.0 {
+            let value =
+                setting.kind.convert(&setting.written).map_err(|p| setting.refuse(path, p))?;
             let (section, key) = path.split_once('.').unwrap_or_default();
             let sections = if others.contains_key(section) { &mut others } else { &mut own };
             if let Value::Table(keys) = sections.entry(section).or_insert(Table::new().into()) {
@@ -156,16 +159,18 @@ impl Merged {
         Ok((Config { others, ..config }, own))
     }
 
-    /// Refuses an address with `https://` for a port without TLS: the operator expects
-    /// encryption, and would not get it.
+    /// Rejects an `https://` address for a port without TLS: the operator expects encryption, and
+    /// would not get it.
     pub(super) fn check_schemes(&self, config: &Config) -> Result<(), ConfigError> {
-        for (key, given) in &self.0 {
-            let text = given.written.shown().unwrap_or_default().to_ascii_lowercase();
-            let is_of_peers = key.ends_with(".peer") || given.kind == Kind::Seeds;
-            if given.kind.is_address() && text.contains("https://") && !config.has_tls(is_of_peers)
+        for (key, setting) in &self.0 {
+            let text = setting.written.shown().unwrap_or_default().to_ascii_lowercase();
+            let is_peer_port = key.ends_with(".peer") || setting.kind == Kind::Seeds;
+            if setting.kind.is_address()
+                && text.contains("https://")
+                && !config.has_tls(is_peer_port)
             {
                 let problem = "https:// requires TLS; set tls.dir, or write host:port";
-                return Err(given.refuse(key, problem.to_owned()));
+                return Err(setting.refuse(key, problem.to_owned()));
             }
         }
         Ok(())
@@ -176,13 +181,14 @@ impl Merged {
         let ConfigError::Invalid { key, problem } = &error else { return error };
         // The parser also names the entry of a table, as in `audit.keyspaces.orders`.
         let dotted = key.split('.').take(2).collect::<Vec<_>>().join(".");
-        let Some(given) = self.0.get(&dotted) else { return error };
-        let unit = given.kind.unit().map(|unit| format!(" ({unit})")).unwrap_or_default();
-        given.refuse(key, format!("{problem}{unit}"))
+        let Some(setting) = self.0.get(&dotted) else { return error };
+        let unit = setting.kind.unit().map(|unit| format!(" ({unit})")).unwrap_or_default();
+        setting.refuse(key, format!("{problem}{unit}"))
     }
 }
 
-/// The parser names the key in its last line: "in `section.key`".
+/// Converts an error of the TOML deserializer. The deserializer exposes the key only in the last
+/// line of its message: "in `section.key`".
 fn wrong_type(text: &str) -> ConfigError {
     let text = text.trim_end();
     let (problem, key) = text.rsplit_once("\nin `").unwrap_or((text, ""));
@@ -190,7 +196,7 @@ fn wrong_type(text: &str) -> ConfigError {
     ConfigError::invalid(key.trim_end_matches('`'), problem)
 }
 
-/// Splits `key=value`. Lists of arguments that no shell reads leave quotes around the whole.
+/// Splits `key=value`. The whole may be in quotes, if the arguments did not pass through a shell.
 fn unquoted_pair(set: &str) -> Option<(&str, &str)> {
     let is_quoted = set.trim_start().starts_with(['"', '\'']);
     let pair = if is_quoted { unquoted(set) } else { set };

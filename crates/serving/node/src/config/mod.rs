@@ -1,12 +1,12 @@
-//! Configuration: a TOML file, then the environment, then `--set`; merged by key, parsed once.
+//! The configuration of a node. Values come from a TOML file, the environment and flags such as
+//! `--set`, and later sources win. They are merged key by key and then parsed once.
 //!
-//! Owns: the sections of this crate and of the crates below it, their defaults and checks.
+//! Owns: the sections of this crate and of the crates below it, their defaults and validation.
 //! Must never know: where the file is stored, what `server` does with it.
 //! Invariants:
-//! * An unknown key is refused, with the nearest known one.
-//! * A value that is refused is reported with its source and as it was written, unless it is a
-//!   secret.
-//! * A configuration that was loaded is valid; nothing checks it a second time.
+//! * An unknown key is rejected, with a suggestion of the most similar known key.
+//! * An error about a value names its source, and quotes it as written unless it is a secret.
+//! * A loaded configuration is valid; nothing validates it a second time.
 //! * `config/reference.toml` states every key with its default; a test compares them.
 
 mod encryption;
@@ -37,64 +37,40 @@ pub use sections::{
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Identity of the process.
     pub node: NodeSection,
-    /// Addresses it binds.
     pub listen: ListenSection,
-    /// Addresses it advertises.
     pub advertise: AdvertiseSection,
-    /// Encryption of all ports.
     pub tls: TlsSection,
-    /// Other certificates for the connections between nodes.
     pub peer_tls: PeerTlsSection,
-    /// The cluster it belongs to.
     pub cluster: ClusterSection,
-    /// Threads.
     pub runtime: RuntimeSection,
-    /// Consensus timing.
     pub raft: RaftSection,
-    /// Connections between nodes.
     pub peers: PeersSection,
-    /// The shared log.
     pub journal: JournalSection,
-    /// The LSM trees.
     pub engine: EngineSection,
-    /// Back-pressure.
     pub admission: AdmissionSection,
-    /// Free-space watcher.
     pub disk: DiskSection,
-    /// Reads for backups.
     pub backup: BackupSection,
-    /// Limits on requests.
     pub limits: Limits,
-    /// Logging.
     pub log: LogSection,
-    /// Records of calls.
     pub audit: AuditSection,
-    /// Orderly stop.
     pub shutdown: ShutdownSection,
     /// Sections of the crates above this one, every key with its value.
     #[serde(skip)]
     pub others: toml::Table,
 }
 
-/// The reason why a configuration is refused. Nothing was started.
+/// The reason why a configuration is rejected. An `origin` is a file and line, a variable or a
+/// flag, and a `key` is written as `section.key`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The file is not TOML, or a `--set` is malformed.
     #[error("{origin}: {problem}")]
-    Syntax {
-        /// The source.
-        origin: String,
-        /// The problem.
-        problem: String,
-    },
+    Syntax { origin: String, problem: String },
     /// No such key.
     #[error("{origin}: unknown key `{key}`{}", did_you_mean(nearest.as_deref()))]
     UnknownKey {
-        /// The source.
         origin: String,
-        /// The key, dotted.
         key: String,
         /// The known key that looks most like it.
         nearest: Option<String>,
@@ -102,19 +78,17 @@ pub enum ConfigError {
     /// A value that was given has the wrong type or is out of its range.
     #[error("{origin}: invalid value {}for `{key}`: {problem}", spaced(value.as_deref()))]
     Value {
-        /// The source.
         origin: String,
-        /// The key, dotted.
         key: String,
         /// The value as it was written; `None` if it may be a secret.
         value: Option<String>,
         /// The problem, with the limit or a valid form.
         problem: String,
     },
-    /// A default does not suit the other values, or a file that a key names cannot be used.
+    /// A default conflicts with other values, or a file that a key names cannot be used.
     #[error("`{key}`: {problem}")]
     Invalid {
-        /// The key, dotted; empty if several are concerned.
+        /// Empty if several keys are concerned.
         key: String,
         /// The problem, with the limit.
         problem: String,
@@ -173,8 +147,8 @@ impl Config {
         or_else_listen(&self.advertise.http, &self.listen.http)
     }
 
-    /// Checks that connections to `address`, which the setting `key` names, are encrypted, come
-    /// from this machine, or may be read by others.
+    /// Checks that the listening `address`, set by `key`, is safe: it uses TLS only, is a loopback
+    /// address, or `listen.insecure` allows plaintext.
     pub(crate) fn check_exposure(&self, key: &str, address: SocketAddr) -> Result<(), ConfigError> {
         let is_encrypted = self.has_tls(key == "listen.peer");
         if address.ip().is_loopback() || self.listen.insecure {
@@ -192,9 +166,9 @@ impl Config {
         Err(ConfigError::invalid(key, problem))
     }
 
-    /// Whether the peer port uses TLS, or else the other ports.
-    fn has_tls(&self, is_of_peers: bool) -> bool {
-        self.tls.files().is_some() || is_of_peers && self.peer_tls.files().is_some()
+    /// Whether TLS is enabled on the peer port (`is_peer_port`) or on the other ports.
+    fn has_tls(&self, is_peer_port: bool) -> bool {
+        self.tls.files().is_some() || is_peer_port && self.peer_tls.files().is_some()
     }
 
     fn validate(&self) -> Result<(), ConfigError> {
@@ -271,7 +245,7 @@ impl Config {
                     format!("must be set, because other machines cannot connect to {address}"),
                 ));
             }
-            // The HTTP port's address is for people: no node connects to it.
+            // The advertised HTTP address is only displayed: no node connects to it.
             if !advertised.is_empty() && key != "listen.http" {
                 check_reachable(advertise, advertised)?;
             }

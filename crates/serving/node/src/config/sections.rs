@@ -1,4 +1,7 @@
-//! One struct per section: units in the names, defaults, bounds.
+//! One struct for each section of the configuration file, with its defaults and valid ranges.
+//!
+//! Field names are the keys of the file, and end in their unit. A *range* is a shard of a keyspace,
+//! and range 0 stores the cluster's own metadata.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, check_reachable};
 
-/// Maximum number of reactors of a node.
+/// Maximum number of reactors, the threads that run replicas and serve connections.
 pub const REACTORS_MAX: usize = 64;
 pub(super) const MIB: u64 = 1024 * 1024;
 const GIB: u64 = 1024 * MIB;
@@ -26,16 +29,16 @@ const PAGE_BYTES: u64 = 4096;
 fn within<T: PartialOrd + std::fmt::Display>(
     key: &str,
     value: T,
-    least: T,
-    most: T,
+    min: T,
+    max: T,
 ) -> Result<(), ConfigError> {
-    if value >= least && value <= most {
+    if value >= min && value <= max {
         return Ok(());
     }
-    Err(ConfigError::invalid(key, format!("must be between {least} and {most}, got {value}")))
+    Err(ConfigError::invalid(key, format!("must be between {min} and {max}, got {value}")))
 }
 
-/// Identity of the process.
+/// The node's data directory and its place in the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSection {
@@ -43,7 +46,7 @@ pub struct NodeSection {
     pub data_dir: String,
     /// Failure zone; replicas of a range go to different zones while zones remain.
     pub zone: String,
-    /// Share of the ring; 1.0 is usual, 0 takes no replicas.
+    /// Relative share of the replicas that the node takes; 1.0 is usual, 0 takes none.
     pub weight: f64,
 }
 
@@ -74,7 +77,7 @@ impl NodeSection {
     }
 }
 
-/// Addresses it binds.
+/// The addresses that the node listens on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenSection {
@@ -105,15 +108,12 @@ impl Default for ListenSection {
     }
 }
 
-/// Addresses it advertises; empty = the one it listens on.
+/// The addresses that the node publishes for others to connect to; empty = the listening address.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdvertiseSection {
-    /// Client port.
     pub client: String,
-    /// Peer port.
     pub peer: String,
-    /// HTTP port.
     pub http: String,
 }
 
@@ -139,7 +139,7 @@ impl From<SplitsSetting> for Splits {
     }
 }
 
-/// The cluster it belongs to.
+/// The discovery and bootstrap of the node's cluster, and the cluster's background work.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSection {
@@ -157,11 +157,12 @@ pub struct ClusterSection {
     pub max_clock_offset_ms: u64,
     /// Spread leaders over the nodes.
     pub balance_leaders: bool,
-    /// Silence after which the replicas of a node are re-created elsewhere.
+    /// Time for which a node must be unreachable before its replicas are re-created elsewhere.
     pub dead_after_ms: u64,
     /// Time within which the replicas of each range are compared once, 0 for never.
     pub check_interval_ms: u64,
-    /// Time for which callers are judged by users that range 0 has not confirmed, 0 for any.
+    /// Maximum age of the node's copy of the users and roles, after which it is no longer used to
+    /// authorize requests; 0 for no limit.
     pub auth_max_staleness_ms: u64,
 }
 
@@ -238,15 +239,14 @@ impl ClusterSection {
         Ok(())
     }
 
-    /// Returns the time for which callers are judged by users that range 0 has not confirmed;
-    /// `None` = any.
+    /// Returns [`Self::auth_max_staleness_ms`] as a duration; `None` for no limit.
     pub fn auth_staleness_max(&self) -> Option<Duration> {
-        let most = Duration::from_millis(self.auth_max_staleness_ms);
-        (!most.is_zero()).then_some(most)
+        let max = Duration::from_millis(self.auth_max_staleness_ms);
+        (!max.is_zero()).then_some(max)
     }
 }
 
-/// Threads.
+/// The numbers of threads.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RuntimeSection {
@@ -304,7 +304,7 @@ impl RaftSection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PeersSection {
-    /// Longest wait of a heartbeat for those of other ranges to the same node.
+    /// Longest time that a heartbeat waits to be batched with those of other ranges.
     pub heartbeat_batch_ms: u64,
     /// A connection attempt takes at most this long.
     pub connect_timeout_ms: u64,
@@ -347,13 +347,13 @@ impl PeersSection {
     }
 }
 
-/// The shared log.
+/// The write-ahead log that all replicas of the node share.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JournalSection {
     /// Size of one segment file under heavy writes.
     pub segment_bytes: u64,
-    /// All segments together.
+    /// Maximum total size of the segments.
     pub limit_bytes: u64,
     /// Recent entries kept in memory.
     pub cache_bytes: u64,
@@ -375,8 +375,8 @@ impl Default for JournalSection {
 impl JournalSection {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         // An entry takes a quarter of a segment at most, and every request must fit.
-        let segment_least = 4 * PEER_MESSAGE_BYTES_MAX as u64;
-        within("journal.segment_bytes", self.segment_bytes, segment_least, GIB)?;
+        let segment_min = 4 * PEER_MESSAGE_BYTES_MAX as u64;
+        within("journal.segment_bytes", self.segment_bytes, segment_min, GIB)?;
         if !self.segment_bytes.is_multiple_of(PAGE_BYTES) {
             let reason = format!("must be a multiple of {PAGE_BYTES}, got {}", self.segment_bytes);
             return Err(ConfigError::invalid("journal.segment_bytes", reason));
@@ -411,7 +411,7 @@ pub struct EngineSection {
     pub write_bytes_per_second: u64,
     /// Bytes that the rewrites after splits may read, write and free per second, 0 for no limit.
     pub rewrite_bytes_per_second: u64,
-    /// Bytes read again per second to find damage, 0 for none.
+    /// Rate at which files are reread in the background to detect corruption; 0 turns this off.
     pub scrub_bytes_per_second: u64,
     /// Bytes read per second to compare replicas.
     pub check_bytes_per_second: u64,
@@ -484,15 +484,15 @@ impl AdmissionSection {
     }
 }
 
-/// Free-space watcher.
+/// The thresholds of free disk space.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskSection {
-    /// Below this much free space the node refuses growth.
+    /// Below this much free space, the node rejects writes that add data.
     pub read_only_below_bytes: u64,
-    /// Above this much it accepts growth again.
+    /// Above this much free space, it accepts them again.
     pub recover_above_bytes: u64,
-    /// Below this many free inodes it refuses growth, until twice as many are free; 0 = never.
+    /// Below this many free inodes, it rejects them until twice as many are free; 0 = never.
     pub read_only_below_inodes: u64,
     /// Interval between two checks.
     pub check_interval_ms: u64,
@@ -570,19 +570,19 @@ impl LogSection {
     }
 }
 
-/// Records of calls.
+/// The audit log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuditSection {
-    /// The calls that are recorded.
+    /// The requests that are recorded.
     pub level: Level,
-    /// The calls that are recorded in these keyspaces instead.
+    /// Overrides `level` for these keyspaces.
     pub keyspaces: BTreeMap<String, Level>,
     /// The file; empty = `audit.log` in the data directory.
     pub file: String,
-    /// The way in which records show keys.
+    /// The form in which keys appear in records.
     pub keys: ShownKeys,
-    /// The answer to calls while the file cannot be written.
+    /// The treatment of requests while the file cannot be written.
     pub when_full: WhenFull,
 }
 
@@ -603,11 +603,11 @@ impl AuditSection {
     }
 }
 
-/// Orderly stop.
+/// Graceful shutdown.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ShutdownSection {
-    /// Handing over leaders, completing running requests and flushing take at most this long.
+    /// Time limit for transferring leadership, completing in-flight requests and flushing.
     pub deadline_ms: u64,
 }
 

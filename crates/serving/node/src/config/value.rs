@@ -1,17 +1,17 @@
-//! Converts a value as it was written into the type of its key.
+//! Converts a configuration value, such as `512MiB` or `a,b`, into the type of its key.
 //!
-//! The type follows from the key's default and from the unit in its name, so that a key which is
-//! added to any section accepts the same notations as all others.
+//! The type is inferred from the key's default and from the unit in its name. A new key in any
+//! section therefore accepts the same notations as all others.
 
 use holdfast_model::setting::{self, unquoted};
 use holdfast_model::{SizeError, parse_duration, parse_size};
 use holdfast_runtime::net::check_reachable;
 use toml::Value;
 
-/// The beginning of a PEM file, as it is and in Base64.
+/// The beginning of a PEM file, in plain text and in Base64.
 const PEM_MARKS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJTi"];
 
-/// A value as its source has it.
+/// A value as the user wrote it, before conversion.
 #[derive(Clone, Debug)]
 pub(super) enum Written {
     /// The text of a variable or a flag, or of a number, Boolean or date in the file.
@@ -50,10 +50,10 @@ pub(super) enum Kind {
     Bytes,
     BytesPerSecond,
     Text,
-    /// Text of which single quotes are a part, because data is stored or placed by it: without
-    /// them, a node that has run with them would no longer find its directory.
+    /// Text in which single quotes are kept, because the location of data depends on it. A node
+    /// that has run with the quotes would not find its directory without them.
     Literal,
-    /// One of some lowercase words.
+    /// One of a fixed set of lowercase words.
     Choice,
     LogLevel,
     Listen,
@@ -61,7 +61,7 @@ pub(super) enum Kind {
     /// The address of the HTTP port. It is only displayed, so any text is valid.
     Link,
     List,
-    /// A list of further ports, which another crate parses.
+    /// A list of additional ports, which another crate parses.
     Ports,
     Seeds,
     HostNames,

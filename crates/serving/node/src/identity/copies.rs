@@ -1,11 +1,17 @@
-//! Distinguishes the members of this cluster from nodes that run on copies of their directories.
+//! Distinguishes the members of this cluster from clones, which run on copies of their data
+//! directories.
 //!
-//! A copy has all the IDs of its original, and each looks rolled back to the peers of the other.
+//! A *start* is one run of a node's process, and nodes record each other's starts. A *witness* is a
+//! peer that knows a start of this node, and whose report can make this node stop as rolled back.
+//!
+//! A clone has all the IDs of its *original*, and each looks rolled back to the peers of the other.
 //! They differ only in their starts since the copy was made, and in the addresses of those starts.
+//! For example, node 2 is known at address A and introduces itself from address B. If another
+//! process still responds as node 2 at A, then the one at B is a clone. Otherwise node 2 has moved.
 //!
 //! Invariants:
-//! * Nothing here admits a peer: a node that doubts a witness exchanges nothing with it.
-//! * Nothing here changes the record.
+//! * Nothing here admits a peer: a node that distrusts a witness exchanges nothing with it.
+//! * Nothing here changes the stored identity record.
 
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{Identity as Record, KnownNode};
@@ -13,9 +19,9 @@ use holdfast_wire::system::v1::{Identity as Record, KnownNode};
 use super::past::{ReportedStart, is_elsewhere};
 use super::{HEARD_MAX, Identity, IdentityError, Introduction};
 
-/// A start that a peer reports, which is a copy's if the original still runs.
+/// A start that a peer reports. It is the start of a clone if the original is still running.
 #[derive(Clone, Debug)]
-pub(crate) struct Claim {
+pub(crate) struct UnverifiedStart {
     /// The peer that reports it.
     by: NodeId,
     start: KnownNode,
@@ -23,8 +29,8 @@ pub(crate) struct Claim {
     pub(crate) address: String,
 }
 
-impl Claim {
-    /// Checks the claim against the process that responds at its address.
+impl UnverifiedStart {
+    /// Checks the start against the process that responds at the node's known address.
     pub(crate) fn check(&self, responder: &Introduction) -> Result<(), IdentityError> {
         let is_refuted = responder.node.0 == self.start.node_id
             && match self.is_of_peer() {
@@ -46,13 +52,13 @@ impl Claim {
 }
 
 impl Identity {
-    /// Notes that the cluster knows this node at `address`, which it advertises. Until then, the
-    /// node may itself be the copy, and believes witnesses at any address.
-    pub(crate) fn settle_at(&self, address: &str) {
-        self.home.get_or_init(|| address.to_owned());
+    /// Records that the cluster knows this node at `address`, which it advertises. Until then, this
+    /// node may itself be the clone, so it trusts witnesses at any address.
+    pub(crate) fn confirm_address(&self, address: &str) {
+        self.confirmed_address.get_or_init(|| address.to_owned());
     }
 
-    /// Checks whether what `peer` says about this node counts.
+    /// Checks whether `peer` can be trusted as a witness. `heard` are its records of other nodes.
     ///
     /// # Errors
     /// [`IdentityError`]: ignore the peer, including its refusal.
@@ -73,14 +79,14 @@ impl Identity {
     ) -> Result<Option<IdentityError>, IdentityError> {
         let known = self.remembered(record).into_iter().find(|k| k.node_id == peer.node.0);
         let checked = known.as_ref().map_or(Ok(()), |known| peer.check(known));
-        let home = self.home.get().map_or("", String::as_str);
+        let confirmed_address = self.confirmed_address.get().map_or("", String::as_str);
         let latest = ReportedStart {
             node: NodeId(record.node_id),
             store_id: &record.store_id,
             boot_counter: record.boot_counter,
             boot_id: self.boot_id,
             starts: &record.starts,
-            peer_address: home,
+            peer_address: confirmed_address,
         };
         let own = heard.iter().find(|k| k.node_id == record.node_id && k.node_id != 0);
         let Some(objection) = own.and_then(|own| latest.check(own).err()) else {
@@ -88,22 +94,23 @@ impl Identity {
         };
         let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
         let is_own = |boot_id: u64| record.starts.iter().any(|start| start.boot_id == boot_id);
-        let has_met_copy = own.is_some_and(|own| is_elsewhere(own, home) && !is_own(own.boot_id));
+        let has_met_copy =
+            own.is_some_and(|own| is_elsewhere(own, confirmed_address) && !is_own(own.boot_id));
         if checked.is_err() || is_stranger && has_met_copy {
             return Err(diverged(peer));
         }
         Ok(Some(objection))
     }
 
-    /// Returns the claims to check before `peer` is met. There are none if its start is known.
+    /// Returns the starts to verify before `peer` is accepted; none if its start is already known.
     ///
     /// # Errors
-    /// [`IdentityError::Copied`]: the record alone refutes a claim.
-    pub(crate) fn claims(
+    /// [`IdentityError::Copied`]: the stored record alone shows that one is the start of a clone.
+    pub(crate) fn starts_to_verify(
         &self,
         peer: &Introduction,
         heard: &[KnownNode],
-    ) -> Result<Vec<Claim>, IdentityError> {
+    ) -> Result<Vec<UnverifiedStart>, IdentityError> {
         let record = self.record.lock();
         let find = |node| record.known.iter().find(|known| known.node_id == node);
         let known = find(peer.node.0);
@@ -113,26 +120,28 @@ impl Identity {
         if is_met || self.objection(&record, peer, heard) != Ok(None) {
             return Ok(Vec::new());
         }
-        let claim = |start, known: &KnownNode| Claim {
+        let unverified = |start, known: &KnownNode| UnverifiedStart {
             by: peer.node,
             start,
             address: known.peer_address.clone(),
         };
-        let mut claims = Vec::from_iter(known.map(|known| claim(peer.remembered(None), known)));
+        let mut starts_to_verify =
+            Vec::from_iter(known.map(|known| unverified(peer.remembered(None), known)));
         for other in heard.iter().take(HEARD_MAX).filter(|_| is_stranger) {
             let differs = |known: &&KnownNode| {
                 known.boot_id != other.boot_id && is_elsewhere(known, &other.peer_address)
             };
             let Some(known) = find(other.node_id).filter(differs) else { continue };
-            let claim = claim(other.clone(), known);
+            let unverified = unverified(other.clone(), known);
             if known.boot_counter != other.boot_counter {
-                claims.push(claim);
-            } else if self.home.get().is_some() {
-                // A node that has moved itself cannot tell which of two twins is the original.
-                return Err(claim.refuted());
+                starts_to_verify.push(unverified);
+            } else if self.confirmed_address.get().is_some() {
+                // Two starts have the same counter. Only a node that has not moved itself can be
+                // sure that it knows the original.
+                return Err(unverified.refuted());
             }
         }
-        Ok(claims)
+        Ok(starts_to_verify)
     }
 
     /// Checks that `responder` is not a second process of this node, or of one at another address.
@@ -215,7 +224,7 @@ mod tests {
     fn members_can_stop_a_node_and_copies_cannot() {
         let identity = original();
         assert!(is_stopped(&identity, &start(2, 6, 'b'), 'b'), "it has moved itself");
-        identity.settle_at("a:1");
+        identity.confirm_address("a:1");
         assert!(is_stopped(&identity, &start(2, 6, 'a'), 'a'), "a rollback");
         assert!(is_stopped(&identity, &start(2, 6, 'b'), 'a'), "a witness that has moved");
         assert!(is_stopped(&identity, &start(2, 6, 'a'), 'b'), "a copy has taken its place");
@@ -227,14 +236,15 @@ mod tests {
     #[test]
     fn a_peer_that_has_run_with_a_copy_of_a_third_node_is_refused() {
         let identity = original();
-        identity.settle_at("a:1");
-        let claims =
-            |third: Introduction| identity.claims(&start(2, 6, 'b'), &[third.remembered(None)]);
-        assert_eq!(claims(start(3, 5, 'b')).unwrap_err().refuses(), Some(NodeId(2)));
-        let claim = claims(start(3, 6, 'b')).unwrap().pop().unwrap();
-        assert_eq!(claim.address, "a:3");
-        assert_eq!(claim.check(&start(3, 5, 'a')).unwrap_err().refuses(), Some(NodeId(2)));
-        claim.check(&start(3, 6, 'b')).expect("both addresses lead to one process");
-        claim.check(&start(4, 1, 'a')).expect("another node has taken the address");
+        identity.confirm_address("a:1");
+        let starts_to_verify = |third: Introduction| {
+            identity.starts_to_verify(&start(2, 6, 'b'), &[third.remembered(None)])
+        };
+        assert_eq!(starts_to_verify(start(3, 5, 'b')).unwrap_err().refuses(), Some(NodeId(2)));
+        let unverified = starts_to_verify(start(3, 6, 'b')).unwrap().pop().unwrap();
+        assert_eq!(unverified.address, "a:3");
+        assert_eq!(unverified.check(&start(3, 5, 'a')).unwrap_err().refuses(), Some(NodeId(2)));
+        unverified.check(&start(3, 6, 'b')).expect("both addresses lead to one process");
+        unverified.check(&start(4, 1, 'a')).expect("another node has taken the address");
     }
 }

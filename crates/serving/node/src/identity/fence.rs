@@ -1,4 +1,8 @@
-//! The nodes and ranges that recoveries have closed this node to.
+//! The fence with which a node enforces disaster recoveries (`holdfast cluster recover`).
+//!
+//! A recovery declares some nodes lost and rebuilds their ranges from the surviving replicas. The
+//! fence *refuses* the lost nodes, so that they cannot return with their old data. It also *holds*
+//! the ranges that are being rebuilt: their Raft messages are dropped until the recovery finishes.
 //!
 //! Owns: the file `RECOVERY`.
 //! Invariants:
@@ -16,14 +20,14 @@ use holdfast_wire::peer::v1::RecoveryRecord;
 
 use crate::sealed::{self, Kind, SealedError};
 
-/// The record of recoveries, for checks on the paths of all messages between nodes.
+/// The recovery record, in a form that is cheap enough to check for every message between nodes.
 #[derive(Debug, Default)]
 pub struct Fence {
     /// Its lists are sorted.
     record: ArcSwap<RecoveryRecord>,
     /// Whether the record refuses any node; most clusters never need more than this load.
     has_refused: AtomicBool,
-    /// Whether the record has a fence.
+    /// Whether a recovery is in progress.
     is_raised: AtomicBool,
 }
 

@@ -1,15 +1,27 @@
-//! The identity of this node, and that of its peers as last seen.
+//! The persistent identity of this node, and its records of its peers.
 //!
-//! Owns: store id, boot counter, latest starts, cluster and node id of the data directory; the same
-//! of every known peer, with the durable end of its journal; the rule by which a wiped or
-//! rolled-back peer is refused.
-//! Must never know: sockets, the map.
+//! Raft assumes that a node never forgets what it has acknowledged. A node whose data directory was
+//! wiped or rolled back cannot notice that itself, so its peers must. They compare:
+//! * The *store id*, a random number that identifies a data directory.
+//! * The *starts*. Each run of the process increments the *boot counter* and draws a random *boot
+//!   id*.
+//! * The *journal end*, the position up to which the node's write-ahead log is durable.
+//!
+//! For example, a peer has met start 7 of node 2, and has seen its journal end reach 900. Node 2 is
+//! restored from a volume snapshot, and reports that start 8 began at 850. The peer refuses it. To
+//! *meet* a node is to check and store its [`Introduction`]. Nodes also pass their records on, so a
+//! node can have *heard* of a start that it has not met.
+//!
+//! Owns: the store id, starts, cluster id and node id of the data directory; the same of every
+//! known peer, with its journal end; the rule by which a wiped or rolled-back peer is refused.
+//! Must never know: sockets, the cluster map.
 //! Invariants:
 //! * The boot counter and the list of starts are on disk before anything is sent to a peer.
 //! * Everything a peer can later be refused for is on disk before the peer is accepted. Later
 //!   positions of its journal are kept in memory at once, and on disk by [`Identity::keep_heard`].
 //! * The record of a node only advances: by meeting the node, or by hearing of it.
-//! Source: `sealed` draws the file.
+//!
+//! Source: the file format is in `sealed.rs`.
 
 mod copies;
 mod fence;
@@ -28,26 +40,24 @@ use holdfast_wire::system::v1::{Identity as Record, KnownNode, Start};
 
 use crate::sealed::{self, Kind, SealedError};
 
-pub(crate) use copies::Claim;
+pub(crate) use copies::UnverifiedStart;
 pub use fence::Fence;
 
-/// Maximum number of nodes taken over at once from what a peer has heard.
+/// Maximum number of second-hand node records that are accepted from one introduction.
 const HEARD_MAX: usize = 4_096;
-/// Latest starts that a node reports. A peer that has met none of them still compares positions.
+/// Number of latest starts that a node reports. A peer that has met none of them still compares
+/// journal positions.
 const STARTS_MAX: usize = 32;
 
-/// A peer as it introduces itself.
+/// The identity and history that a peer reports in a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// Its node id.
     pub node: NodeId,
-    /// Identity of its data directory.
     pub store: StoreId,
     /// The number of its starts.
     pub boot_counter: u64,
     /// A random number drawn at its start.
     pub boot_id: u64,
-    /// Its peer address.
     pub peer_address: String,
     /// Its latest starts, oldest first; empty if the node does not report them.
     pub starts: Vec<Start>,
@@ -55,9 +65,9 @@ pub struct Introduction {
 
 /// The durable end of a peer's journal, which the peer reports with everything it sends.
 #[derive(Clone, Debug, Default)]
-pub struct HeardEnd(Arc<AtomicU64>);
+pub struct JournalEnd(Arc<AtomicU64>);
 
-impl HeardEnd {
+impl JournalEnd {
     /// Records a position; an older one, or 0 for none, changes nothing.
     pub fn note(&self, journal_end: u64) {
         if journal_end > self.0.load(Ordering::Relaxed) {
@@ -85,14 +95,13 @@ pub enum IdentityError {
         .node.0
     )]
     RolledBack {
-        /// The peer.
         node: NodeId,
-        /// Its counter now.
+        /// The boot counter that the peer reports.
         given: u64,
         /// The highest counter seen.
         known: u64,
     },
-    /// The directory does not remember a start in which the node was met.
+    /// The directory has no record of a start that other nodes have met.
     #[error(
         "node {} has no record of its start number {start}, which other nodes have seen: its disk \
          was rolled back; the cluster continues without it; keep the data directory, and if a \
@@ -100,12 +109,11 @@ pub enum IdentityError {
         .node.0
     )]
     Forgot {
-        /// The peer.
         node: NodeId,
-        /// The start.
+        /// The boot counter of that start.
         start: u64,
     },
-    /// The journal ended before records that were durable in it.
+    /// The journal lacks records that were durable earlier.
     #[error(
         "node {} started with a journal that ends at record {given}, but it previously had {known} \
          records: its disk was rolled back, possibly to a snapshot; the cluster continues without \
@@ -114,11 +122,10 @@ pub enum IdentityError {
         .node.0
     )]
     Behind {
-        /// The peer.
         node: NodeId,
-        /// The end of its journal.
+        /// The reported journal end.
         given: u64,
-        /// The lowest end it may have.
+        /// The highest journal end seen before.
         known: u64,
     },
     /// The directory lacks what the node did at another address.
@@ -129,7 +136,6 @@ pub enum IdentityError {
         .node.0
     )]
     RanElsewhere {
-        /// The refused node.
         node: NodeId,
         /// The peer address of its latest known start.
         address: String,
@@ -155,12 +161,7 @@ pub enum IdentityError {
          each other; stop the nodes that run on copied data directories",
         .node.0
     )]
-    Diverged {
-        /// The peer.
-        node: NodeId,
-        /// Its peer address.
-        address: String,
-    },
+    Diverged { node: NodeId, address: String },
     /// The previous start of the peer may still run. Try again.
     #[error("another process is still connected as node {}", .0.0)]
     StillConnected(NodeId),
@@ -173,7 +174,7 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
-    /// Returns the node that must not take part, if the error says so.
+    /// Returns the node that this error excludes from the cluster, if there is one.
     pub fn refuses(&self) -> Option<NodeId> {
         match self {
             Self::Wiped(node)
@@ -189,7 +190,7 @@ impl IdentityError {
     }
 }
 
-/// The identity of a data directory; shared by everything that speaks for the node.
+/// The identity of a data directory, shared by all components that talk to other nodes.
 #[derive(Debug)]
 pub struct Identity {
     disk: Arc<dyn Disk>,
@@ -200,10 +201,10 @@ pub struct Identity {
     saving: Mutex<()>,
     boot_id: u64,
     /// By node: the boot id of the connected start, and the durable end of its journal.
-    heard: Mutex<BTreeMap<NodeId, (u64, HeardEnd)>>,
+    heard: Mutex<BTreeMap<NodeId, (u64, JournalEnd)>>,
     fence: Fence,
     /// The peer address of this start, once the cluster is known to have it too.
-    home: OnceLock<String>,
+    confirmed_address: OnceLock<String>,
 }
 
 impl Identity {
@@ -229,8 +230,17 @@ impl Identity {
         let record = Mutex::new(record);
         let heard = Mutex::default();
         let saving = Mutex::default();
-        let home = OnceLock::new();
-        Ok(Self { disk, dir, record, saving, boot_id: entropy.u64(), heard, fence, home })
+        let confirmed_address = OnceLock::new();
+        Ok(Self {
+            disk,
+            dir,
+            record,
+            saving,
+            boot_id: entropy.u64(),
+            heard,
+            fence,
+            confirmed_address,
+        })
     }
 
     /// Returns the nodes and ranges that recoveries have closed this node to.
@@ -248,8 +258,8 @@ impl Identity {
     }
 
     /// Stores, durably, where the node's journal ended when this start opened it. Must be called
-    /// before the node is introduced to any other. `is_whole` is false if the journal knows that it
-    /// has lost its end to damage: positions from before this start then have no meaning any more.
+    /// before the node is introduced to any other. `is_whole` is false if corruption has cost the
+    /// journal its end. Positions from before this start then cannot be compared with later ones.
     ///
     /// # Errors
     /// [`IdentityError::Storage`]: the node must not start.
@@ -365,18 +375,18 @@ impl Identity {
         known
     }
 
-    /// Returns the place to record how far the journal of `node` is durable in the start with
-    /// `boot_id`. Positions of a start that was not met are discarded: they must not replace the
-    /// record that this start is to be checked against.
-    pub fn hear(&self, node: NodeId, boot_id: u64) -> HeardEnd {
+    /// Returns the cell that tracks the journal end of `node` in the start with `boot_id`. If that
+    /// start has not been met, the cell is a dummy: its positions must not replace the record that
+    /// the start has yet to be checked against.
+    pub fn hear(&self, node: NodeId, boot_id: u64) -> JournalEnd {
         let is_met = |known: &KnownNode| known.node_id == node.0 && known.boot_id == boot_id;
         if !self.record.lock().known.iter().any(is_met) {
-            return HeardEnd::default();
+            return JournalEnd::default();
         }
         let mut heard = self.heard.lock();
-        let entry = heard.entry(node).or_insert_with(|| (boot_id, HeardEnd::default()));
+        let entry = heard.entry(node).or_insert_with(|| (boot_id, JournalEnd::default()));
         if entry.0 != boot_id {
-            *entry = (boot_id, HeardEnd::default());
+            *entry = (boot_id, JournalEnd::default());
         }
         entry.1.clone()
     }

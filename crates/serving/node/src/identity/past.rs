@@ -1,12 +1,17 @@
-//! Checks the past that a node reports against what is known of it.
+//! Detects a rolled-back node by comparing the starts that it reports with a stored record of it.
+//!
+//! A *start* is one run of a node's process. It has a boot counter, a random boot id, and the
+//! position at which the journal (the write-ahead log) ended when it began. A *line* is a sequence
+//! of starts whose journal positions are comparable. A new line begins when corruption has
+//! truncated the journal.
 //!
 //! Owns: the rules by which a start contradicts earlier ones.
 //! Must never know: files, locks, the caller.
 //! Invariants:
 //! * A start that lost nothing passes: positions are compared only within one line, in which the
 //!   end of the journal never goes back.
-//! * Of two records that contradict each other the earlier start counts: the later one has
-//!   forgotten it.
+//! * If two records contradict each other, the earlier start is kept, because the later one has
+//!   lost its data.
 
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{KnownNode, Start};
@@ -65,9 +70,12 @@ impl ReportedStart<'_> {
         if known.store_id != self.store_id && !holdfast_env::defect!(NODE_ID_REUSED) {
             return Err(IdentityError::Wiped(node));
         }
-        self.check_starts(known).map_err(|error| match is_elsewhere(known, self.peer_address) {
-            true => IdentityError::RanElsewhere { node, address: known.peer_address.clone() },
-            false => error,
+        self.check_starts(known).map_err(|error| {
+            if is_elsewhere(known, self.peer_address) {
+                IdentityError::RanElsewhere { node, address: known.peer_address.clone() }
+            } else {
+                error
+            }
         })
     }
 
@@ -112,7 +120,7 @@ fn contradicts(later: &KnownNode, earlier: &KnownNode) -> bool {
     later.line == earlier.line && later.journal_start < earlier.journal_end
 }
 
-/// Takes over what a peer has heard of a third node, if it adds to what is known.
+/// Merges a peer's record of a third node into `known`, if it adds information.
 pub(super) fn hear(known: &mut Vec<KnownNode>, other: &KnownNode) {
     let Some(old) = known.iter_mut().find(|k| k.node_id == other.node_id) else {
         known.push(other.clone());
@@ -121,15 +129,15 @@ pub(super) fn hear(known: &mut Vec<KnownNode>, other: &KnownNode) {
     if old.store_id != other.store_id {
         return;
     }
-    let says_more = match other.boot_counter.cmp(&old.boot_counter) {
+    let supersedes = match other.boot_counter.cmp(&old.boot_counter) {
         std::cmp::Ordering::Less => contradicts(old, other),
         std::cmp::Ordering::Equal => {
             other.boot_id == old.boot_id && other.journal_end > old.journal_end
         }
         std::cmp::Ordering::Greater => !contradicts(other, old),
     };
-    if says_more {
-        // The address belongs to the start: it shows whether that was the start of a copy.
+    if supersedes {
+        // The address is stored with the start, because it shows whether a clone made that start.
         let is_kept = other.boot_id == old.boot_id || other.peer_address.is_empty();
         let peer_address = if is_kept { &old.peer_address } else { &other.peer_address }.clone();
         *old = KnownNode { peer_address, ..other.clone() };

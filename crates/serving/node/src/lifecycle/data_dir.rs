@@ -1,4 +1,7 @@
-//! The data directory as a whole: one process at a time, one format.
+//! Opens a node's data directory: locks it against other processes, and checks its format version.
+//!
+//! The file `VERSION` holds the *cluster version* that the directory has reached, which determines
+//! the formats that it may contain. A binary that does not support that version refuses to start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,15 +13,15 @@ use crate::sealed::Kind;
 
 /// The file with the cluster version that the directory has reached.
 const VERSION: &str = "VERSION";
-/// Its first words; the version follows.
+/// The text of that file before the version number.
 const VERSION_PREFIX: &str = "holdfast data format ";
-/// The remedy for a corrupt one. It cannot be rebuilt: a newer program may have written it.
+/// The remedy for a corrupt `VERSION`. It cannot be rebuilt: a newer binary may have written it.
 const VERSION_REMEDY: &str = "replace its content with the line \"holdfast data format N\", where \
                               N is the cluster version, as in the VERSION file of any other node";
 /// The files that a crash during the first start may leave.
-const OF_FIRST_START: [&str; 2] = ["LOCK", "VERSION.tmp"];
+const FIRST_START_FILES: [&str; 2] = ["LOCK", "VERSION.tmp"];
 /// Entries by which the remains of a node's data are recognized.
-const OF_NODE: [&str; 3] = ["IDENTITY", "journal", "ranges"];
+const NODE_ENTRIES: [&str; 3] = ["IDENTITY", "journal", "ranges"];
 /// Maximum number of entries that an error lists.
 const ENTRIES_LISTED_MAX: usize = 5;
 
@@ -28,18 +31,16 @@ pub enum DataDirError {
     /// Another process uses it.
     #[error("{0} is in use by another process")]
     InUse(PathBuf),
-    /// Written by a newer version of the program.
+    /// A newer binary has written it.
     #[error(
         "{dir} has data format {found}, but this binary reads formats up to {known}: {}; if no \
          newer binary has used this directory, its VERSION file is corrupt: {VERSION_REMEDY}",
         outdated(*found, *known)
     )]
     Newer {
-        /// The directory.
         dir: PathBuf,
-        /// The format found.
         found: u32,
-        /// The newest that this program reads.
+        /// The newest format that this binary reads.
         known: u32,
     },
     /// The directory is neither empty nor a data directory.
@@ -49,21 +50,19 @@ pub enum DataDirError {
         dir.join("holdfast").display()
     )]
     NotEmpty {
-        /// The directory.
         dir: PathBuf,
-        /// The first names in it.
+        /// The first few file names in it.
         entries: String,
     },
-    /// The directory has a part of a node's data.
+    /// The directory has only a part of a node's data.
     #[error(
         "{dir} contains a node's data ({entries}) but no VERSION file, as after an interrupted \
          copy or deletion; complete the copy, or replace the node with one that has an empty \
          data directory"
     )]
     Incomplete {
-        /// The directory.
         dir: PathBuf,
-        /// The first names in it.
+        /// The first few file names in it.
         entries: String,
     },
     /// The directory is that of a node, and its `VERSION` file cannot be parsed.
@@ -85,7 +84,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates or opens `dir` (mode 0700), takes its lock and checks its version; the program
+    /// Creates or opens `dir` (mode 0700), takes its lock and checks its version. This binary
     /// supports versions up to `newest`.
     ///
     /// # Errors
@@ -108,8 +107,8 @@ impl DataDir {
             _ => io(error),
         })?;
         let current = if was_used || disk.exists(&version).map_err(io)? {
-            let is_of_node = disk.exists(&dir.join(Kind::Identity.file_name())).map_err(io)?;
-            check(dir, &disk.read(&version).map_err(io)?, newest, is_of_node)?
+            let has_identity = disk.exists(&dir.join(Kind::Identity.file_name())).map_err(io)?;
+            check(dir, &disk.read(&version).map_err(io)?, newest, has_identity)?
         } else {
             write(disk, dir, OLDEST).map_err(io)?;
             OLDEST
@@ -117,14 +116,14 @@ impl DataDir {
         Ok(Self { versions: Versions::new(current, newest), _lock: lock })
     }
 
-    /// Returns the version that the directory has reached, and those that the program supports.
+    /// Returns the version that the directory has reached, and those that this binary supports.
     pub fn versions(&self) -> &Versions {
         &self.versions
     }
 }
 
-/// Raises the data directory `dir` to `version`, durably: from then on its node may write what that
-/// version allows, and older programs do not start there. Blocks for two syncs.
+/// Raises the data directory `dir` to `version`, durably. The node may then write the formats of
+/// that version, and older binaries no longer start there. Blocks for two syncs.
 ///
 /// # Errors
 /// A disk operation failed. Nothing that `version` allows may be written; try again.
@@ -145,7 +144,7 @@ pub(super) fn raise(
 fn check_empty(dir: &Path, entries: &[PathBuf]) -> Result<(), DataDirError> {
     let names = entries.iter().filter(|path| !is_volume_entry(path));
     let mut names: Vec<_> = names.filter_map(|path| path.file_name()).collect();
-    names.retain(|name| !OF_FIRST_START.iter().any(|own| name == own));
+    names.retain(|name| !FIRST_START_FILES.iter().any(|own| name == own));
     if names.is_empty() {
         return Ok(());
     }
@@ -155,21 +154,21 @@ fn check_empty(dir: &Path, entries: &[PathBuf]) -> Result<(), DataDirError> {
         entries = format!("{entries} and {} more", names.len() - ENTRIES_LISTED_MAX);
     }
     let dir = dir.to_owned();
-    Err(match names.iter().any(|name| OF_NODE.iter().any(|own| name == own)) {
-        true => DataDirError::Incomplete { dir, entries },
-        false => DataDirError::NotEmpty { dir, entries },
-    })
+    if names.iter().any(|name| NODE_ENTRIES.iter().any(|own| name == own)) {
+        return Err(DataDirError::Incomplete { dir, entries });
+    }
+    Err(DataDirError::NotEmpty { dir, entries })
 }
 
 fn write(disk: &dyn Disk, dir: &Path, version: u32) -> io::Result<()> {
     disk.replace(&dir.join(VERSION), format!("{VERSION_PREFIX}{version}\n").as_bytes())
 }
 
-fn check(dir: &Path, content: &[u8], known: u32, is_of_node: bool) -> Result<u32, DataDirError> {
+fn check(dir: &Path, content: &[u8], known: u32, has_identity: bool) -> Result<u32, DataDirError> {
     let text = String::from_utf8_lossy(content);
     let found = text.strip_prefix(VERSION_PREFIX).and_then(|rest| rest.trim().parse::<u32>().ok());
     match found {
-        None if is_of_node => Err(DataDirError::CorruptVersion(dir.to_owned())),
+        None if has_identity => Err(DataDirError::CorruptVersion(dir.to_owned())),
         None => Err(DataDirError::Foreign(
             dir.to_owned(),
             "its VERSION file cannot be parsed; check that node.data_dir is the right directory",

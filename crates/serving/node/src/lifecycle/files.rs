@@ -1,4 +1,6 @@
-//! The small files of a data directory as the loops of the cluster use them.
+//! Implements [`NodeFiles`], through which `holdfast-cluster` reads and writes the small files of
+//! the data directory: the identity, the cached cluster map, and the plans of a bootstrap
+//! (`FOUNDING`) and of a recovery.
 
 use std::path::PathBuf;
 use std::sync::Arc;

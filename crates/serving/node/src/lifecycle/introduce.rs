@@ -1,4 +1,9 @@
-//! The node introduces itself to its peers before it serves, and ends if one refuses it.
+//! The checks with other nodes that must pass before a starting node serves requests.
+//!
+//! The node *introduces* itself: it sends each peer a handshake with its identity and history. A
+//! peer refuses it if its data directory was wiped or rolled back, and the node then exits. A node
+//! whose address has changed also checks that it is not a clone of a node that still runs at the
+//! old address (the *original*), and that its peers can reach it at the new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +19,8 @@ use crate::config::Config;
 use crate::identity::IdentityError;
 use crate::peers::PeerVerdict;
 
-/// Pause between two checks whether it was reached.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Interval at which a node that has moved checks whether a peer has reached it.
+const REACHABILITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Returns the id of this node and its peer address in the map, if it now advertises another
@@ -28,19 +33,20 @@ impl Node {
         (has_moved && map.nodes.len() > 1).then(|| (own, known.clone()))
     }
 
-    /// Settles, unless the map has another address for this node. A node that has moved may run on
-    /// an old copy, even if its map lists no peers, and must believe those that met it elsewhere.
-    pub(super) fn settle_unless_moved(&self) {
+    /// Confirms the advertised address, unless the map has another one for this node. A node that
+    /// has moved may run on an old copy, even if its map lists no peers. It must therefore trust
+    /// peers that have met it at another address.
+    pub(super) fn confirm_address_unless_moved(&self) {
         let map = self.map.load();
         let known = self.identity.membership().and_then(|(_, own)| map.nodes.get(&own));
         if known.is_none_or(|node| node.peer_address == self.transport.description().peer_address) {
-            self.settle();
+            self.confirm_address();
         }
     }
 
-    /// Notes that the advertised address is the one at which the cluster knows this node.
-    fn settle(&self) {
-        self.identity.settle_at(&self.transport.description().peer_address);
+    /// Records that the cluster knows this node at its advertised address.
+    fn confirm_address(&self) {
+        self.identity.confirm_address(&self.transport.description().peer_address);
     }
 
     /// Checks that a node that has moved is not a copy of one that runs at its previous address.
@@ -50,10 +56,10 @@ impl Node {
         match self.transport.node_at(&address).await {
             Some(found) if self.identity.is_duplicated_by(&found) => {
                 let copied = IdentityError::Copied { node, original: node, address };
-                return Err(StartError::Refused(self.remember(copied.to_string()).await));
+                return Err(StartError::Refused(self.store_refusal(copied.to_string()).await));
             }
-            Some(found) if found.node == node => self.settle(),
-            // Copies that have met each other can no longer be taken for nodes that have moved.
+            Some(found) if found.node == node => self.confirm_address(),
+            // Clones that have met each other can no longer be mistaken for nodes that have moved.
             _ => self.introduce_to_seeds().await,
         }
         Ok(())
@@ -64,8 +70,8 @@ impl Node {
         self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), patience).await;
     }
 
-    /// Introduces the node to all nodes it knows, before it takes part in anything. It waits for
-    /// silent nodes as long as its vote has to wait anyway after a restart.
+    /// Introduces the node to all nodes it knows, before it participates in anything. It waits for
+    /// unreachable nodes only for the boot delay, during which a restarted node cannot vote anyway.
     pub(super) async fn introduce(&self) -> Result<(), StartError> {
         let map = self.map.load();
         let patience = timings(&self.config).boot_delay();
@@ -77,15 +83,17 @@ impl Node {
         self.transport.introduce(&nodes, patience).await;
         let verdict = self.transport.verdict().borrow().clone();
         match verdict {
-            PeerVerdict::Refused(reason) => Err(StartError::Refused(self.remember(reason).await)),
+            PeerVerdict::Refused(reason) => {
+                Err(StartError::Refused(self.store_refusal(reason).await))
+            }
             PeerVerdict::Outdated(reason) => Err(StartError::Outdated(reason)),
             PeerVerdict::Unknown | PeerVerdict::Accepted => Ok(()),
         }
     }
 
-    /// Checks that others reach this node if it has moved: one that cannot be reached gets no
-    /// entries. They learn the new address when the node introduces itself; those that are still
-    /// starting forget it, so it does that again and again.
+    /// Checks that peers can reach this node if it has moved, since it would otherwise receive no
+    /// log entries. Peers learn the new address from its introduction. Those that are still
+    /// starting forget the address, so the introduction is repeated.
     pub(super) async fn check_address(&self) -> Result<(), StartError> {
         let Some((own, known)) = &self.moved_from() else { return Ok(()) };
         let map = self.map.load();
@@ -93,19 +101,19 @@ impl Node {
         let store = self.identity.store().to_bytes();
         let patience = Deadline::after(reached_max(&self.config));
         while !patience.has_passed() {
-            // Another name of the same address is as good, once it resolves to this node.
-            let asked = join(self.transport.probe(known), self.introduce());
-            let (answer, introduced) = asked.await;
+            // The old address may be another name for the new one, which is fine too.
+            let probing = join(self.transport.probe(known), self.introduce());
+            let (response, introduced) = probing.await;
             introduced?;
-            let is_here = answer.is_ok_and(|answer| answer.store_id == store.as_slice());
+            let is_here = response.is_ok_and(|response| response.store_id == store.as_slice());
             if is_here || self.transport.is_reached() {
                 return Ok(());
             }
-            holdfast_runtime::sleep(LOOK_AGAIN).await;
+            holdfast_runtime::sleep(REACHABILITY_POLL_INTERVAL).await;
         }
         let others = map.nodes.values().filter(|node| node.id != *own);
-        let asked = others.map(|node| self.transport.probe_member(node.id, &node.peer_address));
-        if join_all(asked).await.iter().all(Result::is_err) {
+        let probing = others.map(|node| self.transport.probe_member(node.id, &node.peer_address));
+        if join_all(probing).await.iter().all(Result::is_err) {
             tracing::warn!(
                 known,
                 given,
@@ -117,15 +125,15 @@ impl Node {
         Err(StartError::Moved { known: known.clone(), given: given.clone() })
     }
 
-    /// Returns once another node refuses this one, with the reason: the process must then end
-    /// without taking part in anything more. Either data was lost or rolled back, which is stored
-    /// until an operator clears it; or the program is too old for the cluster.
+    /// Waits until another node refuses this one, and returns the reason. The process must then
+    /// exit without participating in anything more. Either its data was lost or rolled back, which
+    /// is stored until an operator clears it, or the binary is too old for the cluster.
     pub async fn refused(&self) -> String {
         let mut verdict = self.transport.verdict();
         loop {
             let now = verdict.borrow_and_update().clone();
             match now {
-                PeerVerdict::Refused(reason) => return self.remember(reason).await,
+                PeerVerdict::Refused(reason) => return self.store_refusal(reason).await,
                 PeerVerdict::Outdated(reason) => return reason,
                 PeerVerdict::Unknown | PeerVerdict::Accepted => {}
             }
@@ -135,11 +143,11 @@ impl Node {
         }
     }
 
-    async fn remember(&self, refusal: String) -> String {
+    async fn store_refusal(&self, refusal: String) -> String {
         let identity = self.identity.clone();
         let reason = refusal.clone();
-        let remembered = self.pool.run(move || identity.refuse(&reason)).await;
-        if !matches!(remembered, Ok(Ok(()))) {
+        let stored = self.pool.run(move || identity.refuse(&reason)).await;
+        if !matches!(stored, Ok(Ok(()))) {
             tracing::warn!(
                 "cannot record that the cluster refused this node; the next start will be refused \
                  again"
@@ -149,18 +157,20 @@ impl Node {
     }
 }
 
-/// Returns the nodes that have to accept this one, with their addresses: those of the map, since
-/// others have left and would be waited for at each start. A map of this node alone says nothing
-/// about the others that were `met`, and neither does that of a founding.
+/// Returns the nodes that have to accept this one, with their addresses.
+///
+/// These are the nodes of the map. Other nodes in `met` have left the cluster, and would delay
+/// every start. They are included only if the map may be incomplete: it lists just this node, or it
+/// is the provisional map of a bootstrap.
 fn to_meet(map: &ClusterMap, met: Vec<(NodeId, String)>) -> BTreeMap<NodeId, String> {
-    let is_telling = map.revision.0 > 0 && map.nodes.len() > 1;
-    let met = met.into_iter().filter(|_| !is_telling);
+    let is_complete = map.revision.0 > 0 && map.nodes.len() > 1;
+    let met = met.into_iter().filter(|_| !is_complete);
     met.chain(map.nodes.values().map(|node| (node.id, node.peer_address.clone()))).collect()
 }
 
-/// Returns the longest time until another node reaches one that has moved, if both start at once.
-/// The other waits for silent nodes first, and has to hear of the new address, to give up the old
-/// one and to connect.
+/// Returns the longest time until a peer reaches a node that has moved, if both start at once. The
+/// peer first waits for unreachable nodes. It then has to learn the new address, time out on the
+/// old one, and connect.
 fn reached_max(config: &Config) -> Duration {
     let options = transport_options(config);
     timings(config).boot_delay() + 3 * options.connect_timeout + options.reconnect_max
@@ -175,7 +185,7 @@ mod tests {
 
     #[test]
     fn nodes_that_have_left_the_cluster_are_not_waited_for() {
-        let asked = |revision, ids: &[u64]| -> Vec<u64> {
+        let probing = |revision, ids: &[u64]| -> Vec<u64> {
             let mut map = ClusterMap::new(ClusterId(7), Revision(revision));
             for id in ids {
                 let node = v1::Node { id: *id, ..v1::Node::default() };
@@ -184,8 +194,8 @@ mod tests {
             let met = vec![(NodeId(2), "b".to_owned()), (NodeId(3), "c".to_owned())];
             to_meet(&map, met).into_keys().map(|id| id.0).collect()
         };
-        assert_eq!(asked(9, &[1, 3, 4]), [1, 3, 4]);
-        assert_eq!(asked(0, &[1, 4]), [1, 2, 3, 4]);
-        assert_eq!(asked(9, &[1]), [1, 2, 3]);
+        assert_eq!(probing(9, &[1, 3, 4]), [1, 3, 4]);
+        assert_eq!(probing(0, &[1, 4]), [1, 2, 3, 4]);
+        assert_eq!(probing(9, &[1]), [1, 2, 3]);
     }
 }

@@ -1,4 +1,4 @@
-//! The listening sockets of a node.
+//! Binds the listening sockets of a node, with TLS if it is configured.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub(super) async fn bind(
     key: &'static str,
     address: &str,
 ) -> Result<Arc<dyn Listener>, StartError> {
-    let refused = |source| StartError::Bind { key, address: address.to_owned(), source };
+    let bind_error = |source| StartError::Bind { key, address: address.to_owned(), source };
     let parsed: SocketAddr =
-        address.parse().map_err(|_| refused(std::io::ErrorKind::InvalidInput.into()))?;
-    Ok(Arc::from(net.bind(parsed).await.map_err(refused)?))
+        address.parse().map_err(|_| bind_error(std::io::ErrorKind::InvalidInput.into()))?;
+    Ok(Arc::from(net.bind(parsed).await.map_err(bind_error)?))
 }
 
 /// Binds the client ports, the one of section `[listen]` first.

@@ -1,4 +1,5 @@
-//! The node as its gateway sees it.
+//! Implements [`LocalNode`], through which the gateway (the request router) reaches this node's
+//! replicas and reads its health, disk space and quotas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use holdfast_wire::v1::Availability;
 use crate::peers::Transport;
 use crate::registry::Registry;
 
-/// Longest time that a busy reactor takes to answer.
-const REACTOR_ANSWERS_MAX: Duration = Duration::from_secs(5);
+/// A reactor thread fails the liveness check if it does not run a task within this time.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node as the router's [`LocalNode`].
 #[derive(Clone)]
@@ -97,12 +98,13 @@ impl LocalNode for ThisNode {
     fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {
         let reactors = self.reactors.clone();
         Box::pin(async move {
-            let ask = |i| holdfast_runtime::spawn_on(reactors.handle(i), std::future::ready(()));
-            let asked: Vec<_> = (0..reactors.len()).map(ask).collect();
-            let deadline = Deadline::after(REACTOR_ANSWERS_MAX);
-            for (i, answer) in asked.into_iter().enumerate() {
-                let answered = deadline.limit(answer).await.is_ok_and(|answer| answer.is_ok());
-                if !answered {
+            let spawn_probe =
+                |i| holdfast_runtime::spawn_on(reactors.handle(i), std::future::ready(()));
+            let probes: Vec<_> = (0..reactors.len()).map(spawn_probe).collect();
+            let deadline = Deadline::after(LIVENESS_TIMEOUT);
+            for (i, probe) in probes.into_iter().enumerate() {
+                let has_run = deadline.limit(probe).await.is_ok_and(|probe| probe.is_ok());
+                if !has_run {
                     return Err(format!("reactor {i} is not responding"));
                 }
             }
@@ -123,9 +125,10 @@ impl LocalNode for ThisNode {
     }
 
     fn refuses_imports(&self, node: NodeId) -> bool {
-        match node == self.node() {
-            true => self.registry.refuses_imports(),
-            false => self.transport.refuses_imports(node),
+        if node == self.node() {
+            self.registry.refuses_imports()
+        } else {
+            self.transport.refuses_imports(node)
         }
     }
 

@@ -1,10 +1,14 @@
-//! A node from start to stop.
+//! Starts and stops a [`Node`].
 //!
-//! Owns: the order in which the parts come up and go down, the listening sockets, the data
+//! A start has three steps. `prepare` creates the threads, binds the sockets and opens the data
+//! directory. `start` builds the components with the constructors in `parts`. `introduce` asks the
+//! peers whether they accept this node; only then are clients served.
+//!
+//! Owns: the order in which the components start and stop, the listening sockets, the data
 //! directory as a whole.
-//! Must never know: what the parts do.
+//! Must never know: what the components do.
 //! Invariants:
-//! * Addresses are bound before the data is opened: a taken port costs nothing.
+//! * Addresses are bound before the data is opened, so a port that is in use fails the start early.
 //! * Nothing is sent to peers before the boot counter on disk was raised.
 //! * The node neither votes, acknowledges nor serves before its peers were asked to accept it.
 //! * When `shutdown` returns, no task of the node runs and the journal is drained.
@@ -56,7 +60,7 @@ pub enum StartError {
     /// A command for an existing node was given a directory without one.
     #[error("{0} is not the data directory of a node; check --config or --data-dir")]
     NoNode(std::path::PathBuf),
-    /// A small file in it cannot be read.
+    /// A small file of the data directory, such as `IDENTITY`, cannot be read.
     #[error(transparent)]
     File(#[from] SealedError),
     /// Journal or replicas cannot be opened.
@@ -67,19 +71,18 @@ pub enum StartError {
     Bind {
         /// The configuration key.
         key: &'static str,
-        /// The address.
         address: String,
-        /// The error; usually another process holds the port.
+        /// Usually, another process holds the port.
         source: std::io::Error,
     },
     /// The directory is outdated or a copy, or its node was removed. The cluster continues without
     /// it; see [`clear_refusal`].
     #[error("{0}")]
     Refused(String),
-    /// The cluster is at a version that this program does not support. Start a newer one.
+    /// The cluster is at a version that this binary does not support. Start a newer one.
     #[error("{0}")]
     Outdated(String),
-    /// The other nodes reach this one neither at its former address nor at the new one. Start it
+    /// The other nodes reach this one neither at its previous address nor at the new one. Start it
     /// with an address at which they do.
     #[error(
         "the other nodes know this node as {known} and cannot reach it at its new peer address \
@@ -105,7 +108,7 @@ pub enum StartError {
     /// `--single` does not fit the data or the configuration.
     #[error("--single: {0}")]
     Single(String),
-    /// The system provides no threads, or the build is broken.
+    /// Threads or other resources of the operating system are unavailable, or the build is broken.
     #[error("{0}")]
     System(String),
 }
@@ -115,22 +118,20 @@ pub enum StartError {
 pub struct World {
     /// Files, clocks, randomness.
     pub environment: Environment,
-    /// The network.
     pub net: Arc<dyn Net>,
-    /// The encryption of connections over it.
     pub encryption: Encryption,
-    /// Runs the work that waits for a disk or never ends.
+    /// Creates the threads for blocking and long-running work.
     pub workers: Workers,
-    /// Ends the process.
+    /// Exits the process after a fatal error.
     pub fatal: Fatal,
     /// Other protocols on the client port.
     pub adapters: Vec<grpc::Adapter>,
-    /// Further client ports.
+    /// Additional client ports.
     pub more_ports: Vec<grpc::ClientPort>,
     /// Settings for the users of keyspaces.
     pub users: users::Settings,
     /// The newest cluster version that the node supports: `versions::NEWEST`, or less if a test
-    /// needs an older program.
+    /// imitates an older binary.
     pub newest_version: u32,
 }
 
@@ -142,7 +143,7 @@ pub struct Node {
     registry: Registry,
     transport: Transport,
     gateway: Gateway,
-    /// The same gateway, kept alive for the system part, which holds it weakly.
+    /// The gateway again. This keeps it alive for `system`, which holds only a weak reference.
     kv: Arc<dyn Kv>,
     /// The same for leases.
     leases: Arc<dyn Lease>,
@@ -155,8 +156,8 @@ pub struct Node {
     transfer_pool: Pool,
     stopping: Pool,
     client_address: SocketAddr,
-    /// Whether the audit log has to go on in another file.
-    is_audit_moved: Arc<AtomicBool>,
+    /// Set when the audit log has been rotated, and must be reopened.
+    is_audit_rotated: Arc<AtomicBool>,
     _data_dir: DataDir,
 }
 
@@ -172,7 +173,7 @@ impl Node {
         self.system.health.status()
     }
 
-    /// Whether it can be used.
+    /// Checks whether the node is ready to serve requests.
     ///
     /// # Errors
     /// The problem of the first check that fails.
@@ -195,10 +196,10 @@ impl Node {
         self.system.health.remarks()
     }
 
-    /// Whether its reactors answer: replicas and connections run on them.
+    /// Checks that the reactor threads, which run the replicas and connections, are responsive.
     ///
     /// # Errors
-    /// Names a reactor that does not answer.
+    /// Names a reactor that does not respond.
     pub fn liveness(&self) -> impl Future<Output = Result<(), String>> + Send + 'static {
         self.gateway.liveness()
     }
@@ -208,7 +209,6 @@ impl Node {
         &self.reactors
     }
 
-    /// Returns its metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
@@ -233,9 +233,9 @@ impl Node {
         self.client_address
     }
 
-    /// Makes the audit log go on in another file of the same name, after its own was renamed.
+    /// Reopens the audit log at its configured path, after log rotation has renamed the file.
     pub fn reopen_audit_log(&self) {
-        self.is_audit_moved.store(true, Ordering::Relaxed);
+        self.is_audit_rotated.store(true, Ordering::Relaxed);
     }
 
     /// The configuration it runs with.

@@ -1,4 +1,5 @@
-//! The options of a node's parts, as its configuration sets them.
+//! Derives the options of the registry, journal, storage engine and transport from the
+//! configuration. `squeezed!` lets a simulation shrink a size, to reach rare states.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -86,7 +87,8 @@ fn shared_options(config: &Config) -> SharedOptions {
         memtable_budget_bytes: config.engine.memtable_budget_bytes,
         write_bytes_per_second: config.engine.write_bytes_per_second,
         rewrite_bytes_per_second: config.engine.rewrite_bytes_per_second,
-        // With less, leaderships are handed over: a compaction alone should not bring that about.
+        // With less free space, the node gives up leadership. A compaction alone should not cause
+        // that.
         reserve_bytes: config.disk.recover_above_bytes,
     }
 }

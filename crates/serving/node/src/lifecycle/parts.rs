@@ -1,4 +1,6 @@
-//! The parts of a node, each made from those before it.
+//! The constructors of a node's components, which `start.rs` calls in this order: the transport to
+//! other nodes, the registry of local replicas, the cluster's control loops ([`System`]), the
+//! metrics, and the gateway that routes client requests.
 
 use std::io;
 use std::sync::Arc;
@@ -58,7 +60,8 @@ pub(super) fn transport(prepared: &Prepared) -> Transport {
     let transport = Transport::new(transport_options(&prepared.config), deps);
     let main = &transport.description().client_address;
     transport.set_ports(ports::advertised(&prepared.config, main, &prepared.clients));
-    // Replicas open before any node is connected, and must not take this one for the only one.
+    // Replicas open before any peer is connected. The clock must not conclude that this node is
+    // alone, and trust its own wall time.
     let own = prepared.identity.membership().map(|(_, node)| node);
     let others = prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own);
     transport.clock().expect(others.filter(|id| !prepared.identity.fence().refuses(*id)));
@@ -149,18 +152,17 @@ pub(super) fn metrics(
         pool: prepared.pool.clone(),
         disk_reader: prepared.disk_reader.clone(),
         encryption: prepared.world.encryption.clone(),
-        places: prepared.places.clone(),
-        places_max: prepared.config.listen.connections_max,
+        connection_permits: prepared.connection_permits.clone(),
+        connections_max: prepared.config.listen.connections_max,
         watch_budget: prepared.watch_budget.clone(),
         audit: prepared.audit.clone(),
     })
 }
 
-/// Opens the file of the audit log, if calls are recorded. The log goes on in another file once
-/// `is_moved` is set.
+/// Opens the audit log file, if auditing is enabled. Setting `is_rotated` reopens the file.
 pub(super) async fn audit_writer(
     prepared: &Prepared,
-    is_moved: &Arc<AtomicBool>,
+    is_rotated: &Arc<AtomicBool>,
 ) -> Result<Option<AuditWriter>, StartError> {
     let Some(audit) = prepared.audit.clone() else { return Ok(None) };
     let environment = &prepared.world.environment;
@@ -169,11 +171,11 @@ pub(super) async fn audit_writer(
     let failed = |error: io::Error| StartError::System(format!("{text}: {error}"));
     let pool = prepared.world.workers.pool("audit", 1, 1).map_err(failed)?;
     let disk = environment.disk.clone();
-    let is_moved = is_moved.clone();
-    let spared_bytes = prepared.config.disk.read_only_below_bytes / 2;
-    let file = AuditFile { disk, path, spared_bytes, is_moved, opened: None };
-    let begun = pool.run(move || file.begin()).await;
-    let file = begun.map_err(io::Error::other).and_then(|file| file).map_err(failed)?;
+    let is_rotated = is_rotated.clone();
+    let reserved_bytes = prepared.config.disk.read_only_below_bytes / 2;
+    let file = AuditFile { disk, path, reserved_bytes, is_rotated, opened: None };
+    let opened = pool.run(move || file.begin()).await;
+    let file = opened.map_err(io::Error::other).and_then(|file| file).map_err(failed)?;
     let identity = prepared.identity.clone();
     let clock = environment.clock.clone();
     Ok(Some(AuditWriter { audit, identity, clock, pool, file: Some(file) }))

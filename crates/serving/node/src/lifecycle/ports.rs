@@ -1,4 +1,5 @@
-//! The client ports that a node reports to others, so that they can direct clients there.
+//! The addresses of the ports on which a node serves a keyspace over another protocol, such as
+//! etcd's. The node reports them to its peers, so that they can direct clients there.
 
 use std::net::SocketAddr;
 
@@ -30,9 +31,9 @@ pub(super) fn advertised(config: &Config, main: &str, clients: &[BoundPort]) -> 
 /// Returns the address at which others reach the port `own`, if the main port listens on `listens`
 /// and is reached at `main`.
 fn reached_at(own: SocketAddr, listens: SocketAddr, main: &str, is_advertised: bool) -> String {
-    let is_beside = own.ip().is_unspecified() || own.ip() == listens.ip() && is_advertised;
+    let has_same_host = own.ip().is_unspecified() || own.ip() == listens.ip() && is_advertised;
     match main.rsplit_once(':') {
-        Some((host, _)) if is_beside => format!("{host}:{}", own.port()),
+        Some((host, _)) if has_same_host => format!("{host}:{}", own.port()),
         _ => own.to_string(),
     }
 }

@@ -1,4 +1,5 @@
-//! The first half of a start: threads, sockets, the data directory.
+//! The first half of a node's start: creates the threads, binds the sockets, and opens the data
+//! directory with the node's identity and its cached copy of the cluster map.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ use crate::identity::Identity;
 use crate::registry::{Environment, has_forked_system_range};
 use crate::sealed::{self, Kind, SealedError};
 
-/// Threads for small work that waits for a disk: cold reads, files of the node.
+/// Threads for short blocking work: uncached reads, and the small files of the node.
 const POOL_THREADS: usize = 4;
 /// Threads that read, write, check and delete the files of whole replicas.
 const TRANSFER_THREADS: usize = 4;
-/// Jobs that may wait for them.
+/// Maximum number of jobs in the queue of a thread pool.
 const POOL_QUEUE_MAX: usize = 4_096;
 
-/// The parts that must exist before the reactors get work.
+/// The resources from which the node's components are built.
 pub(super) struct Prepared {
     pub(super) config: Config,
     pub(super) world: World,
@@ -41,19 +42,19 @@ pub(super) struct Prepared {
     pub(super) map: ClusterMap,
     pub(super) reactors: Reactors,
     pub(super) pool: Pool,
-    /// For snapshots and removed replicas: threads that answer callers take precedence.
+    /// For snapshots and removed replicas. Its priority is below that of threads serving requests.
     pub(super) transfer_pool: Pool,
-    /// For the reads of requests: `pool` serves the state machines too.
+    /// For the disk reads of requests, so that they do not delay state machines, which use `pool`.
     pub(super) disk_reader: Arc<DiskReader>,
     pub(super) password_pool: Pool,
     pub(super) identity_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
     pub(super) stopping: Pool,
-    /// Free places for client connections.
-    pub(super) places: Arc<Semaphore>,
+    /// One permit for each client connection that may still be opened.
+    pub(super) connection_permits: Arc<Semaphore>,
     /// The memory for open watches.
     pub(super) watch_budget: WatchBudget,
-    /// Records of calls, if there are any.
+    /// The queue of audit records; `None` if auditing is off.
     pub(super) audit: Option<Arc<Audit>>,
     pub(super) clients: Vec<BoundPort>,
     pub(super) peer: Arc<dyn Listener>,
@@ -74,26 +75,26 @@ pub(super) async fn prepare(
         .pool_with_priority("transfers", Priority::Background, TRANSFER_THREADS, queue_max)
         .map_err(text)?;
     let disk_reader = DiskReader::start(workers, config.runtime.reactor_count()).map_err(text)?;
-    // A client that guesses passwords keeps these threads busy, beside which others are served. So
-    // there are no more than reactors, which is half the processors unless configured otherwise.
-    // Their priority is low, but not that of the background: a login must end within the 5 s of
-    // `etcdctl`, even while other programs take the processors.
+    // A client that guesses passwords keeps these threads busy, and other clients must still be
+    // served. So there are no more of them than reactors, which is half the CPUs by default. Their
+    // priority is low, but above that of background work: a login must finish within the 5 s of
+    // `etcdctl`, even while other programs use the CPUs.
     let hashing = HASH_THREADS_MAX.min(config.runtime.reactor_count());
     let password_pool =
         workers.pool_with_priority("passwords", Priority::Low, hashing, READS_MAX).map_err(text)?;
     let identity_pool = workers.pool("identity", 1, POOL_QUEUE_MAX).map_err(text)?;
     let stopping = workers.pool("stopping", 1, POOL_QUEUE_MAX).map_err(text)?;
     // A listener belongs to the runtime it was bound on; accepted connections to the acceptor's.
-    let wanted = config.clone();
+    let bind_config = config.clone();
     let own = world.clone();
     let bound = holdfast_runtime::spawn_on(reactors.handle(0), async move {
-        let clients = bind_clients(&own, &wanted).await?;
+        let clients = bind_clients(&own, &bind_config).await?;
         let peers = own.encryption.of_peers(own.net.clone());
-        let peer = bind(&*peers, "listen.peer", &wanted.listen.peer).await?;
+        let peer = bind(&*peers, "listen.peer", &bind_config.listen.peer).await?;
         Ok::<_, StartError>((clients, peer))
     });
     let (clients, peer) = bound.await.map_err(|e| StartError::System(e.to_string()))??;
-    // On the pool, so that health pages and signals are still answered if the disk hangs.
+    // On the pool, so that health checks and signals are still handled if the disk hangs.
     let environment = world.environment.clone();
     let dir = data_dir.clone();
     let newest = world.newest_version;
@@ -108,7 +109,7 @@ pub(super) async fn prepare(
         check_single(&config, &map, identity.membership().is_some())?;
     }
     Ok(Prepared {
-        places: Arc::new(Semaphore::new(config.listen.connections_max)),
+        connection_permits: Arc::new(Semaphore::new(config.listen.connections_max)),
         watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
         audit: Audit::new(config.audit.settings()),
         config,
@@ -154,7 +155,8 @@ fn load_map(
 ) -> Result<ClusterMap, StartError> {
     let Some((cluster, own)) = identity.membership() else { return Ok(ClusterMap::default()) };
     let saved = saved_map(&*environment.disk, data_dir)?;
-    // It may be of the lost history. At the lowest revision, any other map replaces it.
+    // If range 0 has forked, the saved map may be from the discarded history. At the lowest
+    // revision, any other map replaces it.
     let is_suspect = has_forked_system_range(&*environment.disk, data_dir);
     let revision_max = if is_suspect { 1 } else { u64::MAX };
     let saved =
@@ -169,7 +171,7 @@ fn load_map(
 /// Returns a map with which node `own` can read range 0, and which any other map replaces.
 ///
 /// It lists the nodes that were `met`, so that this one does not trust its clock as if it were
-/// alone. It says that callers must authenticate, so that none is served until the users are known.
+/// alone. It requires authentication, so that no client is served until the users are known.
 fn provisional_map(cluster: ClusterId, own: NodeId, met: Vec<(NodeId, String)>) -> ClusterMap {
     let mut map = ClusterMap::new(cluster, Revision(0));
     map.has_users = true;

@@ -1,7 +1,10 @@
-//! The operator's way to let a refused node start again.
+//! Implements `holdfastd --clear-refusal`.
 //!
-//! Invariant: no log and no replica changes. The other nodes check the next start like any
-//! other, so a command on one node cannot bring a rolled-back disk back into the cluster.
+//! A node that its peers have refused, as rolled back or as a clone, stores the refusal and does
+//! not start again. An operator who knows that the refusal is wrong can delete it.
+//!
+//! Invariant: no log and no replica changes. The other nodes check the next start like any other,
+//! so a command on one node cannot bring a rolled-back disk back into the cluster.
 
 use std::path::Path;
 
@@ -47,7 +50,7 @@ pub fn clear_refusal(
     Ok((!refusal.is_empty()).then_some(refusal))
 }
 
-/// Adds the way back to the reason for a refusal, which an older version may have stored.
+/// Appends the remedy to the reason for a refusal, which an older version may have stored.
 pub(super) fn with_remedy(reason: &str) -> String {
     format!(
         "{reason}; no data was deleted: if this refusal is wrong, stop all copies of the cluster's \

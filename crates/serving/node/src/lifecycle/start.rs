@@ -1,4 +1,5 @@
-//! The start of a node, up to the first client it serves.
+//! The second half of a node's start: builds the components, has the peers accept the node, and
+//! begins to serve clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,12 @@ use crate::loads::NodeLoads;
 use crate::peers::{PeerService, SharedListener};
 use crate::registry::Registry;
 
-/// Founding by `--single` takes at most this long.
+/// Time limit for bootstrapping a cluster with `--single`.
 const SINGLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Node {
-    /// Starts a node: opens its data, joins its peers, serves clients. With `single` an empty
-    /// directory founds a cluster of this node alone.
+    /// Starts a node: opens its data, joins its peers, and serves clients. With `single`, an empty
+    /// directory bootstraps a cluster of this node alone.
     ///
     /// # Errors
     /// [`StartError`]: nothing runs.
@@ -39,8 +40,8 @@ impl Node {
             let prepared = prepare(config, world, single).await?;
             let handle = prepared.reactors.handle(0).clone();
             // Everything spawned from here on runs on the reactors, not on the caller's runtime.
-            let raised = holdfast_runtime::spawn_on(&handle, raise(prepared, single));
-            raised.await.map_err(|e| StartError::System(format!("cannot start the node: {e}")))?
+            let started = holdfast_runtime::spawn_on(&handle, start_components(prepared, single));
+            started.await.map_err(|e| StartError::System(format!("cannot start the node: {e}")))?
         })
     }
 
@@ -48,14 +49,14 @@ impl Node {
         &self,
         clients: Vec<BoundPort>,
         peer: Arc<dyn Listener>,
-        places: Arc<Semaphore>,
+        connection_permits: Arc<Semaphore>,
     ) -> Result<(), StartError> {
         let service = PeerService::new(
             &self.transport,
             Arc::new(self.system.clone()),
             Arc::new(self.gateway.clone()),
         );
-        self.settle_unless_moved();
+        self.confirm_address_unless_moved();
         service.serve(peer, &self.tasks);
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
         self.check_original().await?;
@@ -68,33 +69,38 @@ impl Node {
         self.tasks.spawn(self.registry.clone().tend(visit, self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
         self.system.users.know_users(self.transport.newest_map()).await;
-        clients.into_iter().try_for_each(|port| self.serve_clients(port, &places))
+        clients.into_iter().try_for_each(|port| self.serve_clients(port, &connection_permits))
     }
 
-    fn serve_clients(&self, client: BoundPort, places: &Arc<Semaphore>) -> Result<(), StartError> {
+    fn serve_clients(
+        &self,
+        client: BoundPort,
+        connection_permits: &Arc<Semaphore>,
+    ) -> Result<(), StartError> {
         let broken = |e: ApiError| StartError::System(e.to_string());
         for reactor in 0..self.reactors.len() {
             let listener = Box::new(SharedListener(client.listener.clone()));
             let stop = self.clients.stop_signal();
             let port = grpc::port(&self.gateway, &client.adapters, stop.clone());
             let port = port.map_err(broken)?;
-            let served = port.serve(listener, places.clone(), stop);
+            let served = port.serve(listener, connection_permits.clone(), stop);
             self.clients.spawn_on(self.reactors.handle(reactor), served);
         }
         Ok(())
     }
 
-    async fn found_single(&self) -> Result<(), StartError> {
+    async fn bootstrap_single(&self) -> Result<(), StartError> {
         if self.identity.membership().is_some() {
             return Ok(());
         }
-        let founding = self.system.bootstrap.init_alone(Deadline::after(SINGLE_TIMEOUT));
-        founding.await.map_err(|e| StartError::Single(e.to_string()))
+        let bootstrap = self.system.bootstrap.init_alone(Deadline::after(SINGLE_TIMEOUT));
+        bootstrap.await.map_err(|e| StartError::Single(e.to_string()))
     }
 }
 
-/// Lets the engines write tables with summaries once every node reads them. After a restart, the
-/// first copy of range 0 shows that; a table that is flushed before it is rewritten later.
+/// Lets the engines write tables with summaries once every node can read that format. After a
+/// restart, this is known only from the first copy of range 0. A table that is flushed before then
+/// is rewritten later.
 fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
     let memory = Arc::downgrade(registry.memory());
     versions.observe_common(move |common| {
@@ -104,10 +110,10 @@ fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
     });
 }
 
-/// Starts the parts in order; runs on reactor 0.
-async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
-    let is_audit_moved = Arc::default();
-    let audit_writer = audit_writer(&prepared, &is_audit_moved).await?;
+/// Starts the components in order. Runs on reactor 0.
+async fn start_components(prepared: Prepared, single: bool) -> Result<Node, StartError> {
+    let is_audit_rotated = Arc::default();
+    let audit_writer = audit_writer(&prepared, &is_audit_rotated).await?;
     let map = Arc::new(MapCache::new(prepared.map.clone()));
     let transport = transport(&prepared);
     let deps = registry_deps(&prepared, &map, &transport);
@@ -123,7 +129,8 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     system.participant.attach(gateway.shown_revisions());
     system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests(), gateway.range_rates());
-    let Prepared { config, lock, identity, reactors, pool, stopping, places, .. } = prepared;
+    let Prepared { config, lock, identity, reactors, pool, stopping, connection_permits, .. } =
+        prepared;
     let transfer_pool = prepared.transfer_pool;
     let clients = prepared.clients;
     let peer = prepared.peer;
@@ -147,7 +154,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
         transfer_pool,
         stopping,
         client_address: client_address.ok_or_else(no_port)?,
-        is_audit_moved,
+        is_audit_rotated,
         _data_dir: lock,
         config,
     };
@@ -160,9 +167,9 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
         node.tasks.spawn(loads.measure(node.reactors.clone(), clock.clone(), stop.clone()));
     }
     node.tasks.spawn(world.encryption.follow(node.pool.clone(), clock, stop));
-    node.serve(clients, peer, places).await?;
+    node.serve(clients, peer, connection_permits).await?;
     if single {
-        node.found_single().await?;
+        node.bootstrap_single().await?;
     }
     Ok(node)
 }

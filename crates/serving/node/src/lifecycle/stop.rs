@@ -1,4 +1,4 @@
-//! The orderly stop of a node.
+//! The graceful shutdown of a node.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -10,19 +10,21 @@ use holdfast_runtime::{Deadline, Pool};
 
 use super::Node;
 
-/// Interval at which a stopping node checks whether it leads again.
-const LOOK_FOR_LED: Duration = Duration::from_millis(50);
+/// Interval at which a stopping node checks whether it has become a leader again.
+const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// Stops in order: refuses new requests, hands over leaderships, completes running requests,
-    /// closes streams, flushes, drains the journal. After `patience` it begins no further step and
-    /// leaves the rest to recovery, but still waits for work that blocks on a disk. It never blocks
-    /// its own thread, so that the caller may end the process instead.
-    pub async fn shutdown(&self, patience: Duration) {
-        let deadline = Deadline::after(patience);
+    /// Stops gracefully: rejects new requests, transfers leadership, completes in-flight requests,
+    /// closes streams, flushes, and drains the journal.
+    ///
+    /// After `timeout`, it begins no further step and leaves the rest to crash recovery, but still
+    /// waits for work that blocks on a disk. It never blocks its own thread, so that the caller may
+    /// exit the process instead.
+    pub async fn shutdown(&self, timeout: Duration) {
+        let deadline = Deadline::after(timeout);
         self.system.own.set_phase(Phase::Stopping);
         tracing::info!("stopping: transferring leadership and completing in-flight requests");
-        self.hand_over(deadline).await;
+        self.transfer_leadership(deadline).await;
         self.stop_clients(deadline).await;
         self.registry.shutdown(deadline, &self.stopping).await;
         self.transport.stop(deadline.remaining()).await;
@@ -39,35 +41,35 @@ impl Node {
         tracing::info!("stopped");
     }
 
-    /// Waits until clients have their answers, and hands over leaderships that come back meanwhile.
+    /// Waits for in-flight requests, and transfers any leadership that returns in the meantime.
     async fn stop_clients(&self, deadline: Deadline) {
         let stopped = tokio::select! {
             stopped = self.clients.stop(deadline.remaining() / 2) => stopped,
-            never = self.keep_handing_over(deadline) => match never {},
+            never = self.keep_transferring_leadership(deadline) => match never {},
         };
         if let Err(error) = stopped {
             tracing::warn!(%error, "closed client connections that did not finish in time");
         }
     }
 
-    /// Hands over leaderships again and again: the leader of a range may change at any time, and a
-    /// range makes no progress while its leader takes no requests.
-    async fn keep_handing_over(&self, deadline: Deadline) -> Infallible {
+    /// Transfers leadership repeatedly. This node may be elected again at any time, and a range
+    /// makes no progress while its leader accepts no requests.
+    async fn keep_transferring_leadership(&self, deadline: Deadline) -> Infallible {
         loop {
-            holdfast_runtime::sleep(LOOK_FOR_LED).await;
-            self.hand_over(deadline).await;
+            holdfast_runtime::sleep(LEADERSHIP_POLL_INTERVAL).await;
+            self.transfer_leadership(deadline).await;
         }
     }
 
-    /// Hands over the ranges it leads, if any other node can take them.
-    async fn hand_over(&self, deadline: Deadline) {
+    /// Transfers the leadership of all ranges that this node leads, if another node can lead more.
+    async fn transfer_leadership(&self, deadline: Deadline) {
         let hosted = self.registry.hosted();
         let mut led =
             hosted.values().filter(|h| h.leads() && !other_voters(h).is_empty()).peekable();
         if led.peek().is_none() {
             return;
         }
-        let handed = led.map(|h| async {
+        let transfers = led.map(|h| async {
             if let Err(error) = h.replica.transfer_leader(None).await {
                 tracing::info!(range = %h.group.range, %error, "cannot transfer leadership");
             }
@@ -77,7 +79,7 @@ impl Node {
             let able = others.into_iter().map(|node| self.transport.can_lead_more(node));
             let able = able.collect::<FuturesUnordered<_>>();
             if able.any(std::future::ready).await {
-                futures_util::future::join_all(handed).await;
+                futures_util::future::join_all(transfers).await;
             }
         };
         if holdfast_runtime::timeout(deadline.remaining() / 3, all).await.is_err() {

@@ -1,4 +1,4 @@
-//! The metrics of backup schedules.
+//! The Prometheus metrics of scheduled backups.
 
 use holdfast_wire::v1::{BackupSchedule, ScheduleCondition};
 
@@ -13,8 +13,8 @@ pub(super) fn encode(schedules: &[BackupSchedule], page: &mut Page<'_>) -> Encod
     let ages = schedules.iter().filter_map(|one| Some((label(one), one.verified_age_ms? / 1_000)));
     let help = "Age of the data in the newest verified backup";
     page.gauges("backup_verified_age_seconds", help, ages)?;
-    let flags = |is_so: fn(&ScheduleCondition) -> bool| {
-        let flag = move |one: &BackupSchedule| one.condition.as_ref().is_some_and(is_so);
+    let flags = |predicate: fn(&ScheduleCondition) -> bool| {
+        let flag = move |one: &BackupSchedule| one.condition.as_ref().is_some_and(predicate);
         schedules.iter().map(move |one| (label(one), u64::from(flag(one))))
     };
     let failing = flags(|condition| !condition.failure.is_empty());

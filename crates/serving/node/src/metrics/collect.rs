@@ -1,4 +1,5 @@
-//! Metrics that are read only when a scrape asks for them, so that keeping them costs nothing.
+//! The metrics that are read from the node's components at each scrape, and so cost nothing between
+//! scrapes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,40 +29,34 @@ use crate::encryption::Encryption;
 use crate::peers::Transport;
 use crate::registry::{EngineTotals, Registry};
 
-/// The sources of the metrics.
+/// The components from which metrics are read.
 #[derive(Clone)]
 pub struct Sources {
-    /// Keyspaces.
     pub map: Arc<MapCache>,
-    /// Their requests.
+    /// The request statistics of each keyspace.
     pub activities: Arc<Activities>,
-    /// Replicas, journal, engines.
+    /// The local replicas, with the journal and the storage engines.
     pub registry: Registry,
-    /// Connections.
     pub transport: Transport,
-    /// Range 0, and what it wants.
+    /// The cluster's control loops: health, moves, splits, backups and quotas.
     pub system: Arc<System>,
-    /// Free space.
     pub disk: Arc<dyn Disk>,
-    /// The directory on the measured disk.
+    /// Free space is measured on the file system of this directory.
     pub data_dir: PathBuf,
-    /// Uptime.
     pub clock: Arc<dyn Clock>,
     /// Start of the node, on the monotonic clock.
     pub started: Duration,
-    /// Threads for calls that block.
+    /// The threads for blocking work.
     pub pool: Pool,
-    /// The same for the reads of requests.
+    /// The threads for the disk reads of requests.
     pub disk_reader: Arc<DiskReader>,
-    /// Certificates.
     pub encryption: Encryption,
-    /// Free places for client connections.
-    pub places: Arc<Semaphore>,
-    /// All places for client connections.
-    pub places_max: usize,
+    /// One permit for each client connection that may still be opened.
+    pub connection_permits: Arc<Semaphore>,
+    pub connections_max: usize,
     /// The memory for open watches.
     pub watch_budget: WatchBudget,
-    /// Records of calls, if there are any.
+    /// The queue of audit records; `None` if auditing is off.
     pub audit: Option<Arc<Audit>>,
 }
 
@@ -73,7 +68,7 @@ impl fmt::Debug for Sources {
 
 pub(super) type Encoded = Result<(), fmt::Error>;
 
-/// Writes metrics one after another.
+/// The response to one scrape, to which metrics are appended.
 pub(super) struct Page<'a>(pub DescriptorEncoder<'a>);
 
 impl Page<'_> {
@@ -154,7 +149,7 @@ impl Collector for Sources {
 }
 
 impl Sources {
-    /// Returns the sizes in the node's status. Cost: a look at every replica; it never waits for a
+    /// Returns the sizes in the node's status. Cost: visits every replica, but never waits for a
     /// disk.
     pub(super) fn figures(&self) -> v1::NodeFigures {
         let EngineTotals { stats: total, table_bytes, .. } = self.registry.engine_totals();
@@ -167,7 +162,7 @@ impl Sources {
         }
     }
 
-    /// Returns the most that a member of a range led here is behind, bytes of log.
+    /// Returns the largest replication lag, in bytes of log, among the ranges that this node leads.
     fn lag_bytes(&self) -> u64 {
         let hosted = self.registry.hosted();
         let lags = hosted.values().filter_map(|hosted| {
@@ -201,7 +196,8 @@ impl Sources {
         page.gauge("newest_version", "Newest cluster version that this binary supports", newest)?;
         let connected = self.transport.connected().len() as u64;
         page.gauge("connected_nodes", "Other nodes that are currently reachable", connected)?;
-        let connections = self.places_max.saturating_sub(self.places.available_permits()) as u64;
+        let connections =
+            self.connections_max.saturating_sub(self.connection_permits.available_permits()) as u64;
         page.gauge("client_connections", "Open client connections", connections)?;
         let queued = (self.pool.queued() + self.disk_reader.queued()) as u64;
         page.gauge("blocking_queue", "Blocking jobs waiting for a thread", queued)?;
@@ -265,13 +261,13 @@ impl Sources {
                 .collect();
         let (mut lags, mut lag_bytes, mut purged) = (Vec::new(), Vec::new(), Vec::new());
         let (mut applied, mut revisions) = (Vec::new(), Vec::new());
-        let (mut unled, mut without_room) = (0, 0);
+        let (mut leaderless, mut without_space) = (0, 0);
         for hosted in hosted.values() {
             let status = hosted.replica.status();
             *roles.entry(role_name(status.role)).or_insert(0) += 1;
-            unled += u64::from(!hosted.replica.is_led());
+            leaderless += u64::from(!hosted.replica.is_led());
             let is_leader = status.role == Role::Leader;
-            without_room += u64::from(is_leader && hosted.replica.refuses_growth());
+            without_space += u64::from(is_leader && hosted.replica.refuses_growth());
             let range = hosted.group.range.0;
             let last = status.last_log.map_or(0, |index| index.0);
             for (replica, matched) in &status.followers {
@@ -294,7 +290,11 @@ impl Sources {
         page.gauges("replica_failed", "1 for a replica that is corrupt or cannot run", failed)?;
         let unreadable = self.registry.unreadable().len() as u64;
         page.gauge("unreadable_replicas", "Replicas on this node with a bad sector", unreadable)?;
-        page.gauge("ranges_without_leader", "Replicas on this node with no known leader", unled)?;
+        page.gauge(
+            "ranges_without_leader",
+            "Replicas on this node with no known leader",
+            leaderless,
+        )?;
         page.gauges(
             "replication_lag_entries",
             "Log entries that a replica has not yet received from its leader",
@@ -307,7 +307,7 @@ impl Sources {
         )?;
         let help =
             "Ranges led by this node that accept only deletes for lack of disk space or quota";
-        page.gauge("ranges_without_room", help, without_room)?;
+        page.gauge("ranges_without_room", help, without_space)?;
         page.gauges("range_purged_index", "Last log index purged on this node", purged)?;
         page.gauges("range_applied_index", "Last log index applied on this node", applied)?;
         page.gauges("range_revision", "Revision of the range on this node", revisions)

@@ -1,4 +1,6 @@
-//! The metrics of the health model, on which the alert rules rest.
+//! The health metrics, on which the alert rules are based.
+//!
+//! The *margin* of a range is the number of voters, and the zones, that it can still lose.
 
 use holdfast_cluster::{Health, RangeView};
 use holdfast_health::{RangeMargin, can_commit};
@@ -12,7 +14,8 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encod
     page.gauge("ready", "1 while the node passes its readiness check", is_ready.into())?;
     let unreachable = health.unreachable().into_iter().map(|node| ([("node", node.0)], 1));
     page.gauges("peer_unreachable", "1 for a node that this node cannot reach", unreachable)?;
-    // The voters of a range report it. Other nodes do so only if all of them may be down.
+    // The nodes that host a range report it. Other nodes do so only if it cannot commit, because
+    // all of its nodes may be down.
     let is_reported = |range: &RangeView| range.is_hosted || !can_commit(range.availability);
     let ranges = health.ranges().into_iter().filter(is_reported).map(|range| {
         let role = match range.leader == Some(own) {
@@ -35,8 +38,8 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encod
     let operations = operations.map(|(name, is_open)| ([("operation", name)], is_open.into()));
     page.gauges("unfinished", "1 while a recovery or a restore is not finished", operations)?;
     let margins = health.margins();
-    let count = |is_so: fn(&RangeMargin) -> bool| {
-        margins.values().flatten().filter(|one| is_so(one)).count() as u64
+    let count = |predicate: fn(&RangeMargin) -> bool| {
+        margins.values().flatten().filter(|one| predicate(one)).count() as u64
     };
     let help = "Ranges led by this node with less margin than they could have";
     page.gauge("underreplicated_ranges", help, count(RangeMargin::is_short))?;

@@ -1,4 +1,5 @@
-//! The requests, size and watches of each keyspace: at most 32 series, and 2 if it is unused.
+//! The metrics of each keyspace: its requests, size and watches. A keyspace has at most 32 time
+//! series, and 2 if it is unused.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

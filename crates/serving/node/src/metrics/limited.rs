@@ -1,4 +1,4 @@
-//! Counts of the operations on keyspaces with limits.
+//! Counts the served and the rejected operations of keyspaces that have a quota or a rate limit.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use super::collect::Page;
 
-/// The counts. Clones are the same ones.
+/// The counters. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Limited(Arc<Mutex<Counts>>);
 
@@ -43,7 +43,7 @@ impl Limited {
         counts.refused.retain(|(name, _), _| map.keyspaces.contains_key(name));
     }
 
-    /// Counts an operation that was refused because of `limit`.
+    /// Counts an operation that was rejected because of `limit`.
     pub fn refuse(&self, keyspace: &str, limit: &'static str) {
         *self.0.lock().refused.entry((keyspace.to_owned(), limit)).or_default() += 1;
     }

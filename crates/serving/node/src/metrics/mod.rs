@@ -1,7 +1,8 @@
-//! The metrics of a node: requests are counted as they end, the rest is read at each scrape.
+//! The Prometheus metrics of a node. Requests are counted as they finish, and everything else is
+//! read at each scrape.
 //!
-//! One registry per node, so that many nodes can live in one process. Names begin with
-//! `holdfast_`; units are in the names.
+//! Each node has its own metrics registry, so that tests can run many nodes in one process. Names
+//! begin with `holdfast_`, and include the unit.
 
 mod backups;
 mod collect;
@@ -37,7 +38,7 @@ use transactions::Transactions;
 
 pub use collect::Sources;
 
-/// First bucket of request durations, seconds.
+/// Upper bound of the first bucket of request latencies.
 const BUCKET_SECONDS_MIN: f64 = 0.000_05;
 /// Each bucket is this much wider than the previous one: quantiles are exact to a quarter.
 const BUCKET_FACTOR: f64 = 1.5;
@@ -170,8 +171,8 @@ impl Metrics {
         let _ = self.process.set(Box::new(render));
     }
 
-    /// Returns the counts that a request on keys belongs to; `None` for others, which may wait as
-    /// long as their callers like.
+    /// Returns the latency histogram of reads or of writes. Returns `None` for operations such as
+    /// locks, whose duration the client chooses.
     fn times(&self, operation: Operation) -> Option<&monitoring::Histogram> {
         match operation {
             Operation::Get | Operation::BatchGet | Operation::Scan => Some(&self.reads),
@@ -199,7 +200,7 @@ impl Metrics {
         Ok(text)
     }
 
-    /// Does the same, but omits the series of the keyspaces that are private, and of their ranges.
+    /// Like [`Metrics::render`], but omits the series of private keyspaces and of their ranges.
     ///
     /// # Errors
     /// As [`Metrics::render`].

@@ -1,10 +1,11 @@
-//! The metrics of splits, and of the rewrites that follow them.
+//! The metrics of range splits, and of the file rewrites that follow them.
 
 use holdfast_cluster::SplitFigures;
 
 use super::collect::{Encoded, Page};
 
-/// Writes the splits that concern this node. `foreign_bytes` is the sum over its replicas.
+/// Writes the splits that concern this node. `foreign_bytes` is the total size of the files that
+/// its replicas must rewrite, because they contain keys of the other half of a split.
 pub(super) fn encode(figures: SplitFigures, foreign_bytes: u64, page: &mut Page<'_>) -> Encoded {
     let SplitFigures { requested, planned, waiting, published_total, void_total } = figures;
     let states = [("requested", requested), ("splitting", planned), ("waiting", waiting)];

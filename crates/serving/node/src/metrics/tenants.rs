@@ -1,4 +1,6 @@
-//! The metrics of tenants, and the page for callers who must not learn of them.
+//! The metrics of tenants, and the filter that hides tenants from scrapes without credentials.
+//!
+//! A *tenant* is an etcd keyspace with its own CA.
 
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, RangeId};
 
@@ -24,8 +26,8 @@ pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
     page.gauges("tenant_certificate_left_seconds", help, left)
 }
 
-/// Returns `page` without the series of private keyspaces and their ranges. It goes by labels, so
-/// that no metric can be forgotten. A keyspace or range that `map` lacks counts as private.
+/// Returns `page` without the series of private keyspaces and their ranges. It filters by label, so
+/// that no metric can be overlooked. A keyspace or range that `map` lacks counts as private.
 pub(super) fn withhold(
     page: &str,
     map: &ClusterMap,

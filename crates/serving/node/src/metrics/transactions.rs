@@ -1,4 +1,7 @@
-//! The metrics of transactions and snapshots across ranges.
+//! The metrics of transactions and snapshot reads that span several ranges.
+//!
+//! A *claim* is a transaction's lock on a key. A *cut* is a consistent set of read points in all
+//! ranges, on which a snapshot read falls back if the data keeps changing.
 
 use holdfast_gateway::api::TxnEvent;
 use prometheus_client::metrics::counter::Counter;

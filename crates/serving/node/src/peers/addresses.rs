@@ -1,9 +1,11 @@
-//! The addresses at which a node may answer.
+//! Chooses the address at which to connect to a peer.
 //!
-//! The map has the address that the node had when it last wrote its record. A node that has moved
-//! cannot change the record before others reach it, if range 0 needs its vote. So an address that
-//! was reported for it since is tried as well. Only handshakes try addresses: at an abandoned one,
-//! a node of another copy of the cluster may respond, and would execute any other request.
+//! The cluster map has the address that the peer last wrote into its record in range 0. A peer that
+//! has moved cannot update that record before others reach it, if range 0 needs its vote. So
+//! handshakes alternate between the address in the map and the latest one that was reported.
+//!
+//! All other requests use the address that a handshake has confirmed. At an abandoned address, a
+//! node of a cloned cluster may respond, and it would execute them.
 
 /// The addresses of one node.
 #[derive(Debug)]
@@ -16,14 +18,14 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// Begins with the address of the map, and the one at which the node was last `met`.
+    /// Starts with the address in the map, and the one at which the peer was last `met`.
     pub(super) fn new(mapped: &str, met: Option<String>) -> Self {
         let confirmed = met.clone().unwrap_or_else(|| mapped.to_owned());
         let reported = met.unwrap_or_default();
         Self { mapped: mapped.to_owned(), reported, is_reported_next: false, confirmed }
     }
 
-    /// Returns the address at which the node was last met.
+    /// Returns the address of the last successful handshake.
     pub(super) fn confirmed(&self) -> &str {
         &self.confirmed
     }
@@ -38,7 +40,7 @@ impl Addresses {
         if self.is_reported_next { &self.reported } else { &self.mapped }
     }
 
-    /// Takes over the address of the map. One that has changed is called next.
+    /// Sets the address from the map. If it has changed, it is tried next.
     pub(super) fn set_mapped(&mut self, address: &str) {
         if self.mapped != address {
             address.clone_into(&mut self.mapped);
@@ -46,7 +48,7 @@ impl Addresses {
         }
     }
 
-    /// Notes an address, to be called when the one of the map does not lead to the node.
+    /// Records an address to try if the one in the map fails.
     pub(super) fn note_reported(&mut self, address: &str) {
         if !address.is_empty() {
             address.clone_into(&mut self.reported);

@@ -15,13 +15,13 @@ use holdfast_model::NodeId;
 /// Agreeing clocks that suffice in a cluster of any size, if they are a majority of the known ones.
 /// A range can then have a leader, and wall time, while most nodes of a large cluster are down.
 const AGREEING_ENOUGH: usize = 3;
-/// Stands for the agreed time while too few clocks agree.
+/// The value of `ahead_ms` while too few clocks agree.
 const DISAGREED: i64 = i64::MIN;
-/// Stands for the agreed time while the cluster has no other node.
+/// The value of `ahead_ms` while the cluster has no other node.
 const ALONE: i64 = i64::MAX;
 
-/// The lead of another node's wall clock over this node's monotonic clock, milliseconds; `None`
-/// while the node is not connected or its clock is not known.
+/// The offset of a peer's wall clock from this node's monotonic clock, in milliseconds; `None`
+/// while the peer is not connected or its clock is not known.
 pub(super) type OtherClock = (NodeId, Option<i64>);
 
 /// This node's clock, whose wall time is replaced by the agreed one while it is wrong.
@@ -29,8 +29,8 @@ pub(super) type OtherClock = (NodeId, Option<i64>);
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
     offset_max_ms: u64,
-    /// The lead of the agreed time over the monotonic clock, milliseconds, so that a step of this
-    /// node's wall clock does not move it. Read for every log entry.
+    /// The offset of the agreed time from the monotonic clock, in milliseconds. A jump of this
+    /// node's wall clock does not change it. Read for every log entry.
     ahead_ms: AtomicI64,
     /// The lock also keeps an older comparison from replacing a newer one.
     others: Mutex<Vec<OtherClock>>,
@@ -49,10 +49,10 @@ impl ClusterClock {
         self.compare(|| others.map(|node| (node, None)).collect());
     }
 
-    /// Compares this node's wall clock with those of all other nodes, as `look` returns them.
-    pub(super) fn compare(&self, look: impl FnOnce() -> Vec<OtherClock>) {
+    /// Recomputes the agreed time from this node's wall clock and the result of `read_others`.
+    pub(super) fn compare(&self, read_others: impl FnOnce() -> Vec<OtherClock>) {
         let mut others = self.others.lock();
-        *others = look();
+        *others = read_others();
         let known = others.iter().filter_map(|(_, ahead_ms)| *ahead_ms);
         let known = known.chain([own_ahead_ms(&*self.own)]).collect();
         let ahead_ms = match others.len() {

@@ -1,4 +1,5 @@
-//! The times of pings. All streams share them, so a reactor wakes up once for all its peers.
+//! The schedule of keep-alive pings. All streams to other nodes tick at the same moments, so that a
+//! thread wakes up once for all its peers.
 
 use std::time::Duration;
 

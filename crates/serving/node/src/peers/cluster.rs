@@ -1,4 +1,8 @@
-//! The transport as the loops of the cluster use it.
+//! Implements [`OtherNodes`], through which the control loops of `holdfast-cluster` read the state
+//! of the peers and send them administrative requests.
+//!
+//! A method that returns [`Asked`] fails at once if the request cannot be sent. Otherwise it
+//! returns the future of the response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -129,31 +133,31 @@ impl OtherNodes for Transport {
 
     fn read_map(&self, address: &str, request: ReadMapRequest) -> Asked<MapResponse> {
         let mut client = self.dial(address)?;
-        Ok(Box::pin(async move { answered(client.read_map(request).await) }))
+        Ok(Box::pin(async move { into_body(client.read_map(request).await) }))
     }
 
     fn found(&self, address: &str, request: FoundRequest) -> Asked<FoundResponse> {
         let mut client = self.dial(address)?;
-        Ok(Box::pin(async move { answered(client.found(request).await) }))
+        Ok(Box::pin(async move { into_body(client.found(request).await) }))
     }
 
     fn join(&self, address: &str, request: JoinRequest) -> Asked<JoinResponse> {
         let mut client = self.dial(address)?;
-        Ok(Box::pin(async move { answered(client.join(request).await) }))
+        Ok(Box::pin(async move { into_body(client.join(request).await) }))
     }
 
     fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse> {
         let mut client = self.dial(address)?;
-        Ok(Box::pin(async move { answered(client.recover(request).await) }))
+        Ok(Box::pin(async move { into_body(client.recover(request).await) }))
     }
 
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport> {
         let peer = self.inner.node(node).map_err(|error| error.to_string())?;
         let address = peer.address();
         let mut silences = peer.silences.subscribe();
-        // Taken out for the time of the call, so that one without an answer is not used again.
-        let kept = self.inner.reports.lock().remove(&node).filter(|(known, _)| *known == address);
-        let mut client = match kept {
+        // The client leaves the cache during the request, so that it is not reused if that fails.
+        let cached = self.inner.reports.lock().remove(&node).filter(|(known, _)| *known == address);
+        let mut client = match cached {
             Some((_, client)) => client,
             None => self.inner.dial_promptly(&address)?,
         };
@@ -161,7 +165,7 @@ impl OtherNodes for Transport {
         Ok(Box::pin(async move {
             let report = tokio::select! {
                 biased;
-                response = client.report(request) => answered(response)?,
+                response = client.report(request) => into_body(response)?,
                 _ = silences.changed() => return Err("the node has stopped responding".into()),
             };
             inner.reports.lock().insert(node, (address, client));
@@ -171,7 +175,7 @@ impl OtherNodes for Transport {
 
     fn status(&self, node: NodeId, request: ReportRequest) -> Asked<StatusResponse> {
         let mut client = self.dial_node(node)?;
-        Ok(Box::pin(async move { answered(client.status(request).await) }))
+        Ok(Box::pin(async move { into_body(client.status(request).await) }))
     }
 
     fn cut_step(&self, node: NodeId, request: CutStepRequest) -> Asked<CutStepResponse> {
@@ -184,23 +188,23 @@ impl OtherNodes for Transport {
 
     fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String> {
         let mut client = self.dial_node(node)?;
-        let asked = async move {
-            let answers = answered(client.digest(request).await)?;
-            let answers = answers.map_err(move |status| {
+        let request_stream = async move {
+            let responses = into_body(client.digest(request).await)?;
+            let responses = responses.map_err(move |status| {
                 // The connection lasts as long as its client.
                 let _open = &client;
                 status.message().to_owned()
             });
-            Ok::<_, String>(answers)
+            Ok::<_, String>(responses)
         };
-        Ok(asked.try_flatten_stream().boxed())
+        Ok(request_stream.try_flatten_stream().boxed())
     }
 
     fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> Asked<()> {
         let mut client = self.dial_node(node)?;
         let (_, own) = self.inner.identity.membership().unwrap_or_default();
         let request = CreateReplicaRequest { from_node: own.0, ..request };
-        Ok(Box::pin(async move { answered(client.create_replica(request).await).map(drop) }))
+        Ok(Box::pin(async move { into_body(client.create_replica(request).await).map(drop) }))
     }
 
     fn transfer_leadership(
@@ -209,7 +213,7 @@ impl OtherNodes for Transport {
         request: TransferLeadershipRequest,
     ) -> Asked<TransferLeadershipResponse> {
         let mut client = self.dial_node(node)?;
-        Ok(Box::pin(async move { answered(client.transfer_leadership(request).await) }))
+        Ok(Box::pin(async move { into_body(client.transfer_leadership(request).await) }))
     }
 
     fn outdated(&self, problem: String) {
@@ -217,7 +221,7 @@ impl OtherNodes for Transport {
     }
 }
 
-/// Returns the answer of another node, or the message of its refusal.
-fn answered<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
-    answer.map(Response::into_inner).map_err(|status| status.message().to_owned())
+/// Returns the body of a response, or the message of its error.
+fn into_body<T>(response: Result<Response<T>, Status>) -> Result<T, String> {
+    response.map(Response::into_inner).map_err(|status| status.message().to_owned())
 }

@@ -1,4 +1,9 @@
-//! The calling side of an open stream: keeps the calls that wait, and delivers their answers.
+//! The client side of one stream to a peer: tracks the requests in flight, and delivers each
+//! response to its caller by message ID.
+//!
+//! A stream carries single requests (votes, heartbeats, forwarded client operations) and
+//! *sessions*. A session is the ordered sequence of append requests from one leader to one
+//! follower. [`Conn`] queues messages for the [`Outbox`], which packs them into frames.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,18 +23,19 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::credits::{Credits, SESSION_CREDITS};
 use super::outbox::{
-    Envelope, Item, Lazy, OUTBOX_ITEMS_MAX, Outbox, OutboxOptions, SessionOut, weight,
+    Envelope, HeartbeatBatch, Item, OUTBOX_ITEMS_MAX, Outbox, OutboxOptions, SessionOut,
+    message_bytes,
 };
 use super::pieces::Assembly;
 use super::window::Window;
 
-/// Bytes of clients' operations that may wait for a stream. More would only wait longer.
+/// Limit on the bytes of forwarded operations in a stream's queue. More would only add latency.
 const FORWARD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-type Answer = Result<Body, PeerError>;
+type Reply = Result<Body, PeerError>;
 type SessionKey = (RangeId, ReplicaId, ReplicaId);
 
-/// Whether a call may wait to share a frame with others.
+/// Whether a request may wait to share a frame with others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// Goes out at once.
@@ -38,28 +44,28 @@ pub(super) enum Urgency {
     Batched,
 }
 
-/// One stream that is open or opening. When it breaks, everything that waits fails with it.
+/// One stream that is open or opening. When it breaks, all its requests and sessions fail.
 #[derive(Debug)]
 pub(super) struct Conn {
     class: Class,
     items: mpsc::Sender<Item>,
-    lazy: Lazy,
+    heartbeats: HeartbeatBatch,
     next_id: AtomicU64,
-    /// Bytes of clients' operations that wait to be sent.
+    /// Bytes of forwarded operations that wait to be sent.
     forward_bytes: AtomicUsize,
-    /// Bytes of the requests of all replication sessions that wait for their answers.
+    /// Bytes of unacknowledged requests, summed over all sessions.
     session_bytes: Arc<AtomicUsize>,
     window: Arc<Window>,
     // Only the reader of the stream takes it.
     pieces: Mutex<Assembly>,
-    // At most two tasks meet here (a caller and the reader of the stream), for one map operation.
-    waiting: Mutex<Waiting>,
+    // At most two tasks contend (a caller and the reader of the stream), for one map operation.
+    waiting: Mutex<InFlight>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct InFlight {
     broken: Option<PeerError>,
-    calls: BTreeMap<u64, oneshot::Sender<Answer>>,
+    requests: BTreeMap<u64, oneshot::Sender<Reply>>,
     sessions: BTreeMap<u64, SessionIn>,
     by_key: BTreeMap<SessionKey, u64>,
 }
@@ -71,7 +77,7 @@ struct SessionIn {
     credits: Arc<Credits>,
 }
 
-impl Waiting {
+impl InFlight {
     fn remove_session(&mut self, id: u64) -> Option<SessionIn> {
         let session = self.sessions.remove(&id)?;
         if self.by_key.get(&session.key) == Some(&id) {
@@ -82,37 +88,37 @@ impl Waiting {
     }
 }
 
-/// Removes a waiting call when its caller drops it, and cancels it if it is a read.
+/// Unregisters a request when its caller drops it. A read is also cancelled at the peer.
 #[derive(Debug)]
-struct Forget {
+struct RequestGuard {
     conn: Arc<Conn>,
     id: u64,
 }
 
-impl Drop for Forget {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let is_unanswered = self.conn.waiting.lock().calls.remove(&self.id).is_some();
-        if is_unanswered && self.conn.class == Class::Read {
+        let is_in_flight = self.conn.waiting.lock().requests.remove(&self.id).is_some();
+        if is_in_flight && self.conn.class == Class::Read {
             let body = Some(Body::SessionEnd(SessionEnd::default()));
             // If the outbox is full, the read stops at its deadline.
-            self.conn.post(Message { id: self.id, body, ..Message::default() }, Urgency::Now);
+            self.conn.enqueue(Message { id: self.id, body, ..Message::default() }, Urgency::Now);
         }
     }
 }
 
-/// A message that was handed to the stream; dropping this gives up the answer.
+/// The response to a queued request. Dropping this abandons the request.
 #[derive(Debug)]
-pub(super) struct Asked {
-    answer: oneshot::Receiver<Answer>,
-    _forget: Forget,
+pub(super) struct PendingResponse {
+    reply: oneshot::Receiver<Reply>,
+    _guard: RequestGuard,
 }
 
-impl Asked {
-    /// Returns the answer; waits for it at most `limit`.
-    pub(super) async fn answer(self, limit: Duration) -> Answer {
-        let Self { answer, _forget } = self;
-        match holdfast_runtime::timeout(limit, answer).await {
-            Ok(Ok(answer)) => answer,
+impl PendingResponse {
+    /// Waits for the response, at most for `limit`.
+    pub(super) async fn wait(self, limit: Duration) -> Reply {
+        let Self { reply, _guard } = self;
+        match holdfast_runtime::timeout(limit, reply).await {
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(PeerError::Broken("the stream was closed".into())),
             Err(_) => Err(PeerError::Timeout),
         }
@@ -127,20 +133,20 @@ impl Conn {
         clock: Arc<dyn Clock>,
     ) -> (Arc<Self>, Outbox) {
         let (items, receiver) = mpsc::channel(OUTBOX_ITEMS_MAX);
-        let lazy = Lazy::default();
+        let heartbeats = HeartbeatBatch::default();
         let class = hello.class();
         let window = Arc::new(Window::new(clock));
-        let outbox = Outbox::new(receiver, lazy.clone(), hello, window.clone(), options);
+        let outbox = Outbox::new(receiver, heartbeats.clone(), hello, window.clone(), options);
         let conn = Self {
             class,
             items,
-            lazy,
+            heartbeats,
             next_id: AtomicU64::new(1),
             forward_bytes: AtomicUsize::new(0),
             session_bytes: Arc::default(),
             window,
             pieces: Mutex::default(),
-            waiting: Mutex::new(Waiting::default()),
+            waiting: Mutex::new(InFlight::default()),
         };
         (Arc::new(conn), outbox)
     }
@@ -160,7 +166,7 @@ impl Conn {
     /// [`PeerError::Unreachable`].
     pub(super) fn open_session(&self, to: &PeerAddress) -> Result<Session, PeerError> {
         let (requests_in, requests) = mpsc::channel(SESSION_REQUESTS_MAX);
-        // Room for the answer to every credit and for one error.
+        // Capacity for the response to every request in flight, and for one error.
         let (responses, responses_out) = mpsc::channel(SESSION_CREDITS + 1);
         let credits = Arc::new(Credits::new(self.session_bytes.clone()));
         let envelope = self.envelope(to);
@@ -182,22 +188,22 @@ impl Conn {
         Ok(Session { requests: requests_in, responses: responses_out })
     }
 
-    /// Sends `body` and waits at most `limit` for its answer.
+    /// Sends `body` and waits at most `limit` for its response.
     pub(super) fn call(
         self: &Arc<Self>,
         to: &PeerAddress,
         body: Body,
         urgency: Urgency,
         limit: Duration,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, Reply> {
         let message = self.envelope(to).message(body);
-        match self.ask(message, urgency) {
-            Ok(asked) => Box::pin(asked.answer(limit)),
+        match self.send(message, urgency) {
+            Ok(pending) => Box::pin(pending.wait(limit)),
             Err(error) => Box::pin(async { Err(error) }),
         }
     }
 
-    /// Sends a client's operation to be answered within `limit`; see [`Asked::answer`].
+    /// Forwards a client's operation, whose deadline is `limit` from now.
     ///
     /// # Errors
     /// The operation was certainly not sent.
@@ -205,59 +211,63 @@ impl Conn {
         self: &Arc<Self>,
         request: ForwardRequest,
         limit: Duration,
-    ) -> Result<Asked, PeerError> {
+    ) -> Result<PendingResponse, PeerError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let range_id = request.range_id;
         let body = Some(Body::Forward(Box::new(request)));
         let message = Message { range_id, id, body, ..Message::default() };
-        let asked = self.expect(id)?;
+        let pending = self.register(id)?;
         let waiting = Forward::new(self, message, limit);
         let waiting_bytes = self.forward_bytes.load(Ordering::Relaxed);
         if waiting_bytes > FORWARD_BYTES_MAX || self.items.try_send(Item::Forward(waiting)).is_err()
         {
             return Err(PeerError::Unreachable("the stream is overloaded".into()));
         }
-        Ok(asked)
+        Ok(pending)
     }
 
-    fn ask(self: &Arc<Self>, message: Message, urgency: Urgency) -> Result<Asked, PeerError> {
-        let asked = self.expect(message.id)?;
-        if !self.post(message, urgency) {
+    fn send(
+        self: &Arc<Self>,
+        message: Message,
+        urgency: Urgency,
+    ) -> Result<PendingResponse, PeerError> {
+        let pending = self.register(message.id)?;
+        if !self.enqueue(message, urgency) {
             return Err(PeerError::Unreachable("the stream is overloaded".into()));
         }
-        Ok(asked)
+        Ok(pending)
     }
 
-    /// Registers a call that waits for the answer to message `id`, until the result is dropped.
-    fn expect(self: &Arc<Self>, id: u64) -> Result<Asked, PeerError> {
-        let (sender, answer) = oneshot::channel();
+    /// Registers a caller for the response to message `id`, until the result is dropped.
+    fn register(self: &Arc<Self>, id: u64) -> Result<PendingResponse, PeerError> {
+        let (sender, reply) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
             if let Some(error) = waiting.broken.clone() {
                 return Err(error);
             }
-            waiting.calls.insert(id, sender);
+            waiting.requests.insert(id, sender);
         }
-        Ok(Asked { answer, _forget: Forget { conn: self.clone(), id } })
+        Ok(PendingResponse { reply, _guard: RequestGuard { conn: self.clone(), id } })
     }
 
-    fn post(&self, message: Message, urgency: Urgency) -> bool {
+    fn enqueue(&self, message: Message, urgency: Urgency) -> bool {
         if urgency == Urgency::Now {
             return self.items.try_send(Item::Message(message)).is_ok();
         }
-        let mut lazy = self.lazy.lock();
-        if lazy.len() >= OUTBOX_ITEMS_MAX {
+        let mut heartbeats = self.heartbeats.lock();
+        if heartbeats.len() >= OUTBOX_ITEMS_MAX {
             return false;
         }
-        lazy.push(message);
+        heartbeats.push(message);
         // Only the first one needs to start the timer; the others travel with it.
-        lazy.len() > 1 || self.items.try_send(Item::Lazy).is_ok()
+        heartbeats.len() > 1 || self.items.try_send(Item::HeartbeatBatch).is_ok()
     }
 
-    /// Processes a frame: delivers its answers, and notes the bytes that the peer has received.
+    /// Processes a frame: delivers its responses, and records the bytes that it acknowledges.
     pub(super) fn take(&self, frame: Frame) {
         if let Some(hello) = frame.hello {
-            self.window.greeted(hello.reads_pieces);
+            self.window.set_acknowledging(hello.reads_pieces);
         }
         if frame.arrived_bytes > 0 {
             self.window.arrived(frame.arrived_bytes);
@@ -265,7 +275,7 @@ impl Conn {
         frame.messages.into_iter().for_each(|message| self.deliver(message));
     }
 
-    /// Delivers an answer to its caller; drops it if the caller has gone.
+    /// Delivers a response to its caller, or drops it if the caller has gone.
     pub(super) fn deliver(&self, message: Message) {
         let Some(body) = message.body else { return };
         match body {
@@ -273,25 +283,26 @@ impl Conn {
             Body::SessionEnded(end) => {
                 let session = self.waiting.lock().remove_session(message.id);
                 if let Some(session) = session.filter(|_| !end.reason.is_empty()) {
-                    // A full channel means that the replica has not even read the earlier answers.
+                    // A full channel means that the replica has not even read the earlier
+                    // responses.
                     let _ = session.responses.try_send(Err(PeerError::Refused(end.reason)));
                 }
             }
             Body::Refusal(refusal) => {
-                self.answer(message.id, Err(PeerError::Refused(refusal.reason)));
+                self.complete(message.id, Err(PeerError::Refused(refusal.reason)));
             }
             Body::Piece(piece) => {
                 let Some(whole) = self.pieces.lock().add(&piece) else { return };
-                self.answer(message.id, whole.map_err(PeerError::Broken));
+                self.complete(message.id, whole.map_err(PeerError::Broken));
             }
-            body => self.answer(message.id, Ok(body)),
+            body => self.complete(message.id, Ok(body)),
         }
     }
 
-    fn answer(&self, id: u64, answer: Answer) {
-        if let Some(caller) = self.waiting.lock().calls.remove(&id) {
+    fn complete(&self, id: u64, reply: Reply) {
+        if let Some(caller) = self.waiting.lock().requests.remove(&id) {
             // The caller may have gone at this moment.
-            let _ = caller.send(answer);
+            let _ = caller.send(reply);
         }
     }
 
@@ -299,7 +310,7 @@ impl Conn {
         let mut waiting = self.waiting.lock();
         let Some(session) = waiting.sessions.get(&id) else { return };
         if session.responses.try_send(Ok(response)).is_ok() {
-            session.credits.give();
+            session.credits.release();
         } else {
             // The replica has dropped the session or does not read it, so the session ends.
             waiting.remove_session(id);
@@ -323,7 +334,7 @@ impl Conn {
             let next_id = self.next_id.load(Ordering::Relaxed);
             holdfast_runtime::sleep(period).await;
             let mut waiting = self.waiting.lock();
-            let is_idle = waiting.calls.is_empty() && waiting.sessions.is_empty();
+            let is_idle = waiting.requests.is_empty() && waiting.sessions.is_empty();
             if is_idle && next_id == self.next_id.load(Ordering::Relaxed) {
                 waiting.broken = Some(PeerError::Broken("the stream was closed".into()));
                 return;
@@ -331,11 +342,11 @@ impl Conn {
         }
     }
 
-    /// Fails all waiting and all later calls and sessions with `error`, because the stream is gone.
+    /// Fails all current and future requests and sessions with `error`, because the stream is gone.
     pub(super) fn fail(&self, error: &PeerError) {
-        let broken = Waiting { broken: Some(error.clone()), ..Waiting::default() };
+        let broken = InFlight { broken: Some(error.clone()), ..InFlight::default() };
         let mut waiting = std::mem::replace(&mut *self.waiting.lock(), broken);
-        for (_, caller) in std::mem::take(&mut waiting.calls) {
+        for (_, caller) in std::mem::take(&mut waiting.requests) {
             let _ = caller.send(Err(error.clone()));
         }
         for (_, session) in std::mem::take(&mut waiting.sessions) {
@@ -357,26 +368,28 @@ pub(super) struct Forward {
 
 impl Forward {
     fn new(conn: &Arc<Conn>, message: Message, limit: Duration) -> Self {
-        let bytes = weight(&message);
+        let bytes = message_bytes(&message);
         conn.forward_bytes.fetch_add(bytes, Ordering::Relaxed);
         let deadline = Deadline::after(limit);
         Self { conn: Arc::downgrade(conn), message, bytes, limit, deadline }
     }
 
-    /// Returns the message when its turn to be sent comes, with the time it has left; `None` if its
-    /// caller has gone.
+    /// Returns the message to send, with its deadline updated; `None` if its caller has gone.
     ///
-    /// An operation that has used up half of its time is refused: behind so long a queue every
-    /// answer would come too late, and the link would carry only useless messages.
-    pub(super) fn leave(mut self) -> Option<Message> {
+    /// An operation that has spent half of its time in the queue is rejected. Behind so long a
+    /// queue, every response would come too late, and the link would carry only useless messages.
+    pub(super) fn dequeue(mut self) -> Option<Message> {
         let conn = self.conn.upgrade()?;
         let id = self.message.id;
-        if !conn.waiting.lock().calls.contains_key(&id) {
+        if !conn.waiting.lock().requests.contains_key(&id) {
             return None;
         }
         let left = self.deadline.remaining();
         if left < self.limit / 2 {
-            conn.answer(id, Err(PeerError::Refused("the stream to the node is overloaded".into())));
+            conn.complete(
+                id,
+                Err(PeerError::Refused("the stream to the node is overloaded".into())),
+            );
             return None;
         }
         if let Some(Body::Forward(request)) = &mut self.message.body {
@@ -442,8 +455,8 @@ mod tests {
             conn.deliver(Message { body: Some(Body::VoteResponse(body.into())), ..message });
         }
         for (call, expected) in [(first, false), (second, true)] {
-            let Ok(Body::VoteResponse(answer)) = call.await else { panic!("no vote") };
-            assert_eq!(answer.granted, expected);
+            let Ok(Body::VoteResponse(reply)) = call.await else { panic!("no vote") };
+            assert_eq!(reply.granted, expected);
         }
     }
 
@@ -452,7 +465,7 @@ mod tests {
         let (conn, _outbox) = conn().await;
         let call = conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Now, LIMIT);
         assert_eq!(call.await, Err(PeerError::Timeout));
-        assert!(conn.waiting.lock().calls.is_empty());
+        assert!(conn.waiting.lock().requests.is_empty());
     }
 
     fn operation(bytes: usize) -> ForwardRequest {
@@ -498,19 +511,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_forwarded_operation_behind_a_queue_that_is_too_long_is_turned_away() {
         let (conn, mut outbox) = conn().await;
-        let mut asked = Vec::new();
+        let mut pending = Vec::new();
         let refused = loop {
             match conn.forward(operation(100_000), LIMIT) {
-                Ok(one) => asked.push(one),
+                Ok(one) => pending.push(one),
                 Err(error) => break error,
             }
         };
         assert!(matches!(refused, PeerError::Unreachable(_)));
-        assert!((30..50).contains(&asked.len()), "{} wait", asked.len());
+        assert!((30..50).contains(&pending.len()), "{} wait", pending.len());
         holdfast_runtime::sleep(LIMIT * 2 / 3).await;
         assert_eq!(outbox.next().await, Some(Frame::default()));
-        for one in asked {
-            assert!(matches!(one.answer(LIMIT).await, Err(PeerError::Refused(_))));
+        for one in pending {
+            assert!(matches!(one.wait(LIMIT).await, Err(PeerError::Refused(_))));
         }
         conn.forward(operation(1), LIMIT).unwrap();
     }

@@ -1,7 +1,9 @@
-//! Credits: the limit on the unanswered requests of a replication session.
+//! Credit-based flow control for a replication session, which carries the append requests from one
+//! leader to one follower.
 //!
-//! The receiver has room for exactly that many, so a slow replica never delays the others on the
-//! same stream: its session waits for credit while the stream goes on.
+//! Each request takes a credit, and its response returns the credit. The receiver's queue holds
+//! exactly [`SESSION_CREDITS`] requests. A slow replica therefore never blocks the stream that it
+//! shares with others: only its own session waits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,42 +13,42 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use holdfast_env::lock::Mutex;
 
-/// Maximum number of unanswered requests of one session.
+/// Maximum number of requests in flight in one session.
 pub(super) const SESSION_CREDITS: usize = 64;
-/// Unanswered bytes after which a session sends no further request. This limits what is sent to a
-/// replica whose disk does not answer.
+/// A session sends no further request while this many bytes are in flight. This limits what is sent
+/// to a replica whose disk hangs.
 const SESSION_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Unanswered bytes of all sessions of one stream after which each session has only one request in
-/// flight: a node whose disk does not answer keeps the requests of all its ranges in memory. No
-/// session waits for another one's answers.
+/// While all sessions of a stream have this many bytes in flight, each is limited to one request. A
+/// node whose disk hangs keeps the requests of all its ranges in memory. One request is always
+/// allowed, so that no session waits for another one's responses.
 const STREAM_BYTES_MAX: usize = 4 * SESSION_BYTES_MAX;
 
 /// The credit of one session, shared by its sending and its receiving side.
 #[derive(Debug)]
 pub(super) struct Credits {
-    // Taken by the sending task, given back by the task that reads the answers.
-    unanswered: Mutex<Unanswered>,
-    /// Unanswered bytes of all sessions of the stream.
+    // Locked by the sending task, and by the task that reads the responses.
+    in_flight: Mutex<InFlight>,
+    /// Bytes in flight in all sessions of the stream.
     stream_bytes: Arc<AtomicUsize>,
     is_cancelled: AtomicBool,
     waker: AtomicWaker,
 }
 
-/// Requests that wait for their answers, which come in the same order.
+/// The sizes of the requests in flight, oldest first. Responses arrive in the same order.
 #[derive(Debug, Default)]
-struct Unanswered {
+struct InFlight {
     requests: VecDeque<usize>,
     bytes: usize,
 }
 
-impl Unanswered {
+impl InFlight {
     fn has_credit(&self, stream_bytes: usize) -> bool {
         let is_within = self.requests.len() < SESSION_CREDITS && self.bytes < SESSION_BYTES_MAX;
         self.requests.is_empty() || is_within && stream_bytes < STREAM_BYTES_MAX
     }
 }
 
-/// The decision on the sending side's next step.
+/// The sender's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Grant {
     /// One more request may be sent.
@@ -60,7 +62,7 @@ impl Credits {
     /// `stream_bytes`.
     pub(super) fn new(stream_bytes: Arc<AtomicUsize>) -> Self {
         Self {
-            unanswered: Mutex::default(),
+            in_flight: Mutex::default(),
             stream_bytes,
             is_cancelled: AtomicBool::new(false),
             waker: AtomicWaker::new(),
@@ -69,39 +71,39 @@ impl Credits {
 
     /// Waits until a request may be sent; does not take the credit.
     pub(super) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Grant> {
-        if let Some(grant) = self.look() {
+        if let Some(grant) = self.grant() {
             return Poll::Ready(grant);
         }
         self.waker.register(context.waker());
         // A credit may have come back between the check and the registration.
-        self.look().map_or(Poll::Pending, Poll::Ready)
+        self.grant().map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn look(&self) -> Option<Grant> {
+    fn grant(&self) -> Option<Grant> {
         if self.is_cancelled() {
             return Some(Grant::End);
         }
         let stream_bytes = self.stream_bytes.load(Ordering::Relaxed);
-        self.unanswered.lock().has_credit(stream_bytes).then_some(Grant::Go)
+        self.in_flight.lock().has_credit(stream_bytes).then_some(Grant::Go)
     }
 
     /// Takes credit for a request of `bytes`. Call it only after [`Grant::Go`]: since only one task
     /// takes credit, the grant still holds.
     pub(super) fn take(&self, bytes: usize) {
-        let mut unanswered = self.unanswered.lock();
+        let mut in_flight = self.in_flight.lock();
         // The stream's limit is left out: other sessions may have reached it since the grant.
-        assert!(unanswered.has_credit(0), "credit taken without a grant");
+        assert!(in_flight.has_credit(0), "credit taken without a grant");
         self.stream_bytes.fetch_add(bytes, Ordering::Relaxed);
-        unanswered.requests.push_back(bytes);
-        unanswered.bytes += bytes;
+        in_flight.requests.push_back(bytes);
+        in_flight.bytes += bytes;
     }
 
-    /// Gives back the credit of the oldest request, which was answered.
-    pub(super) fn give(&self) {
+    /// Returns the credit of the oldest request, whose response has arrived.
+    pub(super) fn release(&self) {
         {
-            let mut unanswered = self.unanswered.lock();
-            let bytes = unanswered.requests.pop_front().unwrap_or(0);
-            unanswered.bytes -= bytes;
+            let mut in_flight = self.in_flight.lock();
+            let bytes = in_flight.requests.pop_front().unwrap_or(0);
+            in_flight.bytes -= bytes;
             self.stream_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         self.waker.wake();
@@ -121,7 +123,7 @@ impl Credits {
 
 impl Drop for Credits {
     fn drop(&mut self) {
-        self.stream_bytes.fetch_sub(self.unanswered.lock().bytes, Ordering::Relaxed);
+        self.stream_bytes.fetch_sub(self.in_flight.lock().bytes, Ordering::Relaxed);
     }
 }
 
@@ -142,7 +144,7 @@ mod tests {
             credits.take(1);
         }
         assert_eq!(credits.poll_ready(&mut context), Poll::Pending);
-        credits.give();
+        credits.release();
         assert_eq!(credits.poll_ready(&mut context), Poll::Ready(Grant::Go));
     }
 
@@ -154,7 +156,7 @@ mod tests {
             credits.take(SESSION_BYTES_MAX - 1);
         }
         assert_eq!(credits.poll_ready(&mut context), Poll::Pending);
-        credits.give();
+        credits.release();
         assert_eq!(credits.poll_ready(&mut context), Poll::Ready(Grant::Go));
     }
 
@@ -173,7 +175,7 @@ mod tests {
         let bytes_max = STREAM_BYTES_MAX + sessions.len() * REQUEST;
         assert!(stream_bytes.load(Ordering::Relaxed) <= bytes_max);
         let last = sessions.last().unwrap();
-        last.give();
+        last.release();
         assert_eq!(last.poll_ready(&mut context), Poll::Ready(Grant::Go), "others do not matter");
         drop(sessions);
         assert_eq!(stream_bytes.load(Ordering::Relaxed), 0);

@@ -1,4 +1,8 @@
-//! The interface between the transport and the replicas of this node.
+//! The interface through which the transport delivers messages from peers to this node's replicas.
+//!
+//! A *replication session* is the ordered sequence of append requests from one leader to one
+//! follower, with their responses. The transport also reads the state of the local disk here, and
+//! reports it to the peers.
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -21,15 +25,15 @@ pub struct Route {
     pub from: ReplicaId,
     /// The receiving replica.
     pub to: ReplicaId,
-    /// The sending node, as its connection has proved.
+    /// The sending node, as verified by the handshake of its connection.
     pub node: NodeId,
 }
 
-/// The receiving half of a replication session: requests in, answers out, both in order.
+/// The receiving half of a replication session: requests in, responses out, both in order.
 pub struct InboundSession {
     /// Takes requests; dropping it ends the session.
     pub requests: mpsc::Sender<Box<AppendRequest>>,
-    /// One answer per request; ends when the replica has ended the session. The replica takes
+    /// One response per request; ends when the replica has closed the session. The replica takes
     /// requests only while this is polled.
     pub responses: BoxStream<'static, AppendResponse>,
 }
@@ -42,11 +46,11 @@ pub trait InboundHandler: Send + Sync + 'static {
     /// A [`Refusal`] that is sent back.
     fn session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal>;
 
-    /// Serves a heartbeat, vote, transfer or read-index request, or a shared heartbeat, which is
-    /// for no replica in particular; the answer may be a refusal.
+    /// Serves a heartbeat, vote, leadership transfer or read-index request, or a shared heartbeat,
+    /// which covers many ranges. The response may be a [`Refusal`].
     fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body>;
 
-    /// Returns which parts of a snapshot are here already, and ends a running transfer of it.
+    /// Returns the files of a snapshot that have already arrived, and aborts its running transfer.
     fn offer(
         &self,
         node: NodeId,
@@ -60,39 +64,38 @@ pub trait InboundHandler: Send + Sync + 'static {
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, Refusal>>;
 
-    /// Whether this node has too little disk space for an import, for the other nodes.
+    /// Whether this node has too little disk space for an import.
     fn refuses_imports(&self) -> bool {
         false
     }
 
-    /// Whether inodes limit the room on the disk of this node, for the other nodes.
+    /// Whether the disk is short of inodes rather than of bytes.
     fn lacks_inodes(&self) -> bool {
         false
     }
 
-    /// Returns the room on the disk of this node, for the other nodes.
+    /// Returns the level of free disk space.
     fn room(&self) -> Room {
         Room::Unspecified
     }
 
-    /// Whether that disk hangs or the logs stand still, for the other nodes.
+    /// Whether the disk hangs, or replication is stalled because the journal is full.
     fn does_disk_hang(&self) -> bool {
         false
     }
 
-    /// Whether the node cannot flush, for the other nodes.
+    /// Whether the node cannot flush its memtables.
     fn do_flushes_fail(&self) -> bool {
         false
     }
 
-    /// Returns the syncs of the node's journal so far: snapshots slow down if they delay them.
-    /// Cost: a look at every replica.
+    /// Returns the journal's sync statistics. Snapshots are throttled if they slow the syncs down.
+    /// Cost: visits every replica.
     fn syncs(&self) -> SyncTotals {
         SyncTotals::default()
     }
 
-    /// Reports that a client of this node is about to have the leader of `range` do something on
-    /// another node.
+    /// Reports that this node is about to forward a client's request for `range` to another node.
     fn forwarding(&self, _range: RangeId) {}
 
     /// Returns the position below which the node's journal is durable; it only grows.
@@ -101,7 +104,7 @@ pub trait InboundHandler: Send + Sync + 'static {
     /// Reports that the connection to `node` broke, or that it was silent for three heartbeats.
     fn peer_lost(&self, node: NodeId);
 
-    /// Reports that `node` answers again.
+    /// Reports that `node` is reachable again.
     fn peer_back(&self, node: NodeId);
 }
 

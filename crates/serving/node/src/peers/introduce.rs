@@ -1,30 +1,37 @@
-//! The introduction of nodes to each other, and the exclusion of a node that is not accepted.
+//! The handshake by which nodes *introduce* themselves, and exclude a node that has lost data.
 //!
-//! A node whose disk was rolled back has forgotten votes it gave and entries it acknowledged. If it
-//! took part again, writes acknowledged with its help could be lost. It cannot detect this by
-//! itself, so its peers must. After every start a node introduces itself to all nodes it knows
-//! before it takes part in anything, and both sides of every introduction report the starts of
-//! every other node they know. A node that learns of a later start of its own, or that any node
-//! refuses, stops: [`PeerVerdict::Refused`] is stored until an operator clears it. Nodes of another
-//! copy of the cluster are no witnesses (`identity/copies.rs`).
+//! A node whose disk was rolled back has forgotten its votes and the entries that it acknowledged.
+//! If it participated again, acknowledged writes could be lost. It cannot detect this by itself, so
+//! its peers must.
 //!
-//! A copy of a disk that was taken while the node ran has the latest start, but has still forgotten
-//! everything after the copy. So every frame that a node sends reports how far its journal is
-//! durable, which is at least as far as what the frame acknowledges, and introductions report where
-//! the journal ended at each of the latest starts. A node whose journal ended before a position
-//! that any peer knows is refused as well. The journal never goes back by itself: a torn
-//! tail was never durable, and a journal that has lost durable records to damage reports it.
+//! A *start* is one run of a node's process. After every start, a node introduces itself to all
+//! nodes it knows before it participates in anything. Both sides report the latest start of every
+//! node they know. A node stops if it learns of a later start of its own, or if any peer refuses
+//! it. [`PeerVerdict::Refused`] is stored until an operator clears it. Reports from a clone of the
+//! cluster do not count (`identity/copies.rs`).
 //!
-//! The guarantee: a node takes part (votes, acknowledges, leads, serves) only after every node it
-//! knows has accepted it or was silent for the patience given to [`Transport::introduce`], and it
-//! exchanges nothing with a node that has not accepted it. A start that its disk has forgotten is
-//! known, durably, to every node it dealt with in that start, and to every node that was connected
-//! to one of those since. What it did in its latest start is known to the same nodes: in memory at
-//! once, durably as soon as the connection to it breaks, and every [`STORE_KNOWN`] before that. So
-//! a restored copy goes unnoticed only by nodes that lost power themselves within this time of
-//! learning what came after the copy. A rolled-back node is refused if any of the others can be
-//! reached when it starts, or as soon as one can. Waiting for *all* of them, however long they are
-//! silent, would guarantee more, but at too high a price: a cluster with one node down could not
+//! A copy of a running node's disk has the latest start, but lacks later writes. So every frame
+//! carries the position up to which the sender's journal is durable, which covers all that the
+//! frame acknowledges. An introduction reports where the journal ended at each recent start. A node
+//! whose journal ended before a position that any peer knows is refused too. The journal never goes
+//! back by itself: a torn tail was never durable, and a journal that has lost durable records to
+//! corruption reports that.
+//!
+//! Example: B acknowledges a write to A in a frame with position 900. B is then restored from a
+//! volume snapshot that ends at 850. Its next introduction reports 850, so A refuses it.
+//!
+//! Guarantees:
+//! * A node participates (votes, acknowledges, leads, serves) only after every node it knows has
+//!   accepted it, or was unreachable for the timeout of [`Transport::introduce`]. It exchanges
+//!   nothing with a node that has not accepted it.
+//! * A start is known durably to every node that the node dealt with during that start, and to
+//!   every node that has been connected to one of those since.
+//! * The same nodes know its latest journal position: in memory at once, and durably every
+//!   [`STORE_INTERVAL`] and as soon as the connection breaks. A node misses a rollback only if it
+//!   lost power itself within that interval of learning the position.
+//!
+//! So a rolled-back node is refused as soon as it reaches any of these nodes. Waiting for *all*
+//! peers without a timeout would guarantee more, but a cluster with one node down could then not
 //! restart another.
 
 use std::collections::BTreeMap;
@@ -53,20 +60,20 @@ use crate::identity::{IdentityError, Introduction};
 
 /// The version that nodes without version ranges report, and that they require of others.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
-/// Wait before a silent node is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// Delay before a failed introduction is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval at which the reported positions of connected nodes' journals are stored.
-const STORE_KNOWN: Duration = Duration::from_secs(10);
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The other nodes' verdict on this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PeerVerdict {
-    /// They have not been asked, or have not answered.
+    /// They have not been asked, or have not responded.
     #[default]
     Unknown,
-    /// No node that answered objects: this node takes part.
+    /// No node that responded has objected, so this node participates.
     Accepted,
-    /// Its program does not support the version that the cluster is at.
+    /// This binary does not support the cluster's version.
     Outdated(String),
     /// Another node knows that this node's data was lost or rolled back; the text names that node
     /// and the reason. Final for this process.
@@ -79,37 +86,37 @@ impl Transport {
         self.inner.verdict.subscribe()
     }
 
-    /// Records that the program of this node is too old for the cluster, and why.
+    /// Records that this binary is too old for the cluster, and why.
     pub(crate) fn outdated(&self, problem: String) {
         self.inner.outdated(problem);
     }
 
     /// Introduces this node once to whichever nodes are at `addresses`, so that they can refuse it.
-    /// It waits for silent ones at most `patience`, and not at all if no process listens there.
-    pub async fn introduce_at(&self, addresses: &[String], patience: Duration) {
+    /// It waits at most `wait_max` for a response, and not at all if no process listens there.
+    pub async fn introduce_at(&self, addresses: &[String], wait_max: Duration) {
         let inner = &self.inner;
         let Some((cluster, _)) = inner.identity.membership() else { return };
         let own = &inner.description.peer_address;
-        let asked = addresses.iter().filter(|address| *address != own).map(|address| async move {
-            let mut client = inner.dial(address)?;
-            shake_at(inner, &mut client, address, cluster, NodeId(0)).await.map(drop)
-        });
-        // The verdict says whether one refuses.
-        let _ = holdfast_runtime::timeout(patience, join_all(asked)).await;
+        let handshakes =
+            addresses.iter().filter(|address| *address != own).map(|address| async move {
+                let mut client = inner.dial(address)?;
+                handshake_at(inner, &mut client, address, cluster, NodeId(0)).await.map(drop)
+            });
+        // A refusal is recorded in the verdict.
+        let _ = holdfast_runtime::timeout(wait_max, join_all(handshakes)).await;
     }
 
-    /// Introduces this node to `nodes`, so that it may take part: once all have accepted it, or
-    /// once `patience` is over and none has refused it. Later calls report to `nodes` once
-    /// more where this node is.
-    pub async fn introduce(&self, nodes: &BTreeMap<NodeId, String>, patience: Duration) {
+    /// Introduces this node to `nodes`. It may participate once all have accepted it, or once
+    /// `wait_max` has passed and none has refused it. Later calls send this node's address again.
+    pub async fn introduce(&self, nodes: &BTreeMap<NodeId, String>, wait_max: Duration) {
         let inner = &self.inner;
         let own = inner.identity.membership();
         if let Some((cluster, own)) = own {
             let is_peer = |id: NodeId| id != own && !inner.identity.fence().refuses(id);
             let others = nodes.iter().filter(|(id, _)| is_peer(**id));
-            let asked = others.map(|(id, address)| inner.accepted_by(cluster, *id, address));
-            // A silent node is asked again when the streams to it come up.
-            let _ = holdfast_runtime::timeout(patience, join_all(asked)).await;
+            let handshakes = others.map(|(id, address)| inner.accepted_by(cluster, *id, address));
+            // An unreachable node is asked again when the streams to it are opened.
+            let _ = holdfast_runtime::timeout(wait_max, join_all(handshakes)).await;
         }
         inner.verdict.send_if_modified(|verdict| {
             let is_open = *verdict == PeerVerdict::Unknown;
@@ -127,18 +134,18 @@ impl Inner {
     async fn accepted_by(self: &Arc<Self>, cluster: ClusterId, node: NodeId, address: &str) {
         let Ok(mut client) = self.dial_promptly(address) else { return };
         loop {
-            match shake_at(self, &mut client, address, cluster, node).await {
+            match handshake_at(self, &mut client, address, cluster, node).await {
                 Ok(_) => return,
                 Err(problem) => tracing::debug!(%node, problem, "not introduced"),
             }
-            holdfast_runtime::sleep(ASK_AGAIN).await;
+            holdfast_runtime::sleep(RETRY_DELAY).await;
             if *self.verdict.borrow() != PeerVerdict::Unknown {
                 return;
             }
         }
     }
 
-    /// Returns once this node may take part; never returns if it is refused.
+    /// Returns once this node may participate; never returns if it is refused.
     pub(super) async fn accepted(&self) {
         let mut verdict = self.verdict.subscribe();
         if verdict.wait_for(|verdict| *verdict == PeerVerdict::Accepted).await.is_err() {
@@ -146,7 +153,7 @@ impl Inner {
         }
     }
 
-    /// Returns why nothing in `response` counts, if it is from a node that was declared lost.
+    /// Returns the reason to ignore `response`, if a recovery has declared its sender lost.
     pub(super) fn lost_responder(&self, response: &HandshakeResponse) -> Option<String> {
         let is_member = ClusterId::from_bytes(&response.cluster_id) == Some(self.cluster());
         self.identity.fence().refusal(NodeId(response.node_id)).filter(|_| is_member)
@@ -164,14 +171,14 @@ impl Inner {
         });
     }
 
-    /// Records that the program of this node is too old for the cluster, and why.
+    /// Records that this binary is too old for the cluster, and why.
     fn outdated(&self, problem: String) {
         self.verdict.send_if_modified(|verdict| {
-            let is_news = matches!(verdict, PeerVerdict::Unknown | PeerVerdict::Accepted);
-            if is_news {
+            let is_changed = matches!(verdict, PeerVerdict::Unknown | PeerVerdict::Accepted);
+            if is_changed {
                 *verdict = PeerVerdict::Outdated(problem);
             }
-            is_news
+            is_changed
         });
     }
 
@@ -181,8 +188,8 @@ impl Inner {
         peer: Introduction,
         heard: Vec<KnownNode>,
     ) -> Result<(), IdentityError> {
-        let claims = self.identity.claims(&peer, &heard)?;
-        if claims.is_empty() {
+        let starts_to_verify = self.identity.starts_to_verify(&peer, &heard)?;
+        if starts_to_verify.is_empty() {
             return self.store_peer(peer, heard).await;
         }
         // A peer that is starting may give up before an abandoned address has timed out. So the
@@ -190,7 +197,7 @@ impl Inner {
         let inner = self.clone();
         let checked = holdfast_runtime::spawn(async move {
             let met = async {
-                inner.check_claims(peer.node, claims).await?;
+                inner.verify_starts(peer.node, starts_to_verify).await?;
                 inner.store_peer(peer, heard).await
             };
             inner.tasks.stop_signal().or(met).await
@@ -215,7 +222,8 @@ impl Inner {
         {
             self.refused(node, &error.to_string());
         }
-        // A witness that has moved does not introduce itself to a node that it knows as outdated.
+        // A peer that has moved does not introduce itself to a node that it knows as outdated, so
+        // addresses that were learned second-hand are tried too.
         for moved in self.identity.known_addresses().iter().filter(|one| !before.contains(one)) {
             self.node(moved.0).iter().for_each(|node| node.note_address(&moved.1));
         }
@@ -223,10 +231,10 @@ impl Inner {
     }
 }
 
-/// Stores what is known of other nodes: when one is lost, every [`STORE_KNOWN`], and at the end.
+/// Stores the records of other nodes: when one is lost, every [`STORE_INTERVAL`], and at shutdown.
 pub(super) async fn store_known(inner: Arc<Inner>, stop: Stop) {
     while !stop.is_wanted() {
-        let lost = holdfast_runtime::timeout(STORE_KNOWN, inner.lost.notified());
+        let lost = holdfast_runtime::timeout(STORE_INTERVAL, inner.lost.notified());
         let _ = stop.or(lost).await;
         let identity = inner.identity.clone();
         let kept = inner.identity_pool.run(move || identity.keep_heard()).await;
@@ -236,38 +244,39 @@ pub(super) async fn store_known(inner: Arc<Inner>, stop: Stop) {
     }
 }
 
-/// Adds to a frame how far this node's journal is durable. Call it when the frame is sent: nothing
-/// in it was acknowledged later than that.
-pub(super) fn signed(frame: Frame, inbound: &dyn InboundHandler) -> Frame {
+/// Adds to a frame how far this node's journal is durable. Call it when the frame is sent, so that
+/// the position covers everything that the frame acknowledges.
+pub(super) fn with_journal_end(frame: Frame, inbound: &dyn InboundHandler) -> Frame {
     Frame { journal_end: inbound.journal_end(), ..frame }
 }
 
-/// A stream of frames, each of them [`signed`].
-pub(super) struct Signed<S> {
+/// A stream that applies [`with_journal_end`] to each frame.
+pub(super) struct WithJournalEnd<S> {
     frames: S,
     inbound: Arc<dyn InboundHandler>,
 }
 
-impl<S> Signed<S> {
+impl<S> WithJournalEnd<S> {
     pub(super) fn new(frames: S, inbound: Arc<dyn InboundHandler>) -> Self {
         Self { frames, inbound }
     }
 }
 
-impl<S: Stream<Item = Frame> + Unpin> Stream for Signed<S> {
+impl<S: Stream<Item = Frame> + Unpin> Stream for WithJournalEnd<S> {
     type Item = Frame;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         let Self { frames, inbound } = &mut *self;
         Pin::new(frames)
             .poll_next(context)
-            .map(|frame| frame.map(|frame| signed(frame, &**inbound)))
+            .map(|frame| frame.map(|frame| with_journal_end(frame, &**inbound)))
     }
 }
 
-/// As [`shake`], on a new connection to `address`. Unless `to` last ran there, the responder may be
-/// the original of a copy that this node has met. An older version would stop if it heard of that.
-pub(super) async fn shake_at(
+/// Like [`handshake`], on a new connection to `address`. Unless `to` last ran there, the responder
+/// is probed anonymously first. It may be the original of a clone that this node has met, and an
+/// older version would stop if it heard of that clone.
+pub(super) async fn handshake_at(
     inner: &Arc<Inner>,
     client: &mut PeerClient<Channel>,
     address: &str,
@@ -277,13 +286,13 @@ pub(super) async fn shake_at(
     if to.0 == 0 || inner.identity.address_of(to).is_some_and(|known| known != address) {
         inner.check_responder(&inner.identify(client, address).await?)?;
     }
-    shake(inner, client, cluster, to).await
+    handshake(inner, client, cluster, to).await
 }
 
-/// Introduces this node to `to` (0: any node) and checks the answer.
+/// Introduces this node to `to` (0: any node) and checks the response.
 ///
-/// Returns the answer with a reading of the other node's wall clock.
-pub(super) async fn shake(
+/// Returns the response with a reading of the other node's wall clock.
+pub(super) async fn handshake(
     inner: &Arc<Inner>,
     client: &mut PeerClient<Channel>,
     cluster: ClusterId,
@@ -318,7 +327,7 @@ pub(super) async fn shake(
     Ok((response, reading))
 }
 
-/// Returns why the node that answered is not node `to` of this cluster; `None` if it is.
+/// Returns why the responder is not node `to` of this cluster; `None` if it is.
 pub(super) fn mismatch(
     response: &HandshakeResponse,
     cluster: ClusterId,

@@ -1,11 +1,20 @@
-//! The streams to a node that open on demand, and close when they are unused.
+//! The streams to a peer that open on demand, and close when they are unused.
 //!
-//! A *lane* is the set of ranges whose IDs have the same remainder. The number of lanes is a
-//! multiple of both nodes' numbers of reactors, so a lane has one reactor at each end.
+//! There is one stream for each lane and class:
+//! * A *lane* is the set of ranges whose IDs have the same remainder. The number of lanes is a
+//!   multiple of both nodes' numbers of reactors (the threads that run replicas), so a lane has one
+//!   reactor at each end. Nodes with 2 and 3 reactors have 6 lanes.
+//! * The *class* is the kind of traffic: control (votes and heartbeats), replication, forwarded
+//!   commands, or forwarded reads.
+//!
+//! The control stream of lane 0 is the *lead stream*. It performs the handshake and is always kept
+//! open, by `link.rs`.
+//!
 //! Invariants:
-//! * Votes and heartbeats never wait for a connection: they take the lead stream meanwhile.
-//! * While a stream cannot be opened, as without free file descriptors, the lead stream carries its
-//!   entries and commands. Otherwise heartbeats would keep a leader that cannot replicate.
+//! * Votes and heartbeats never wait for a connection: they use the lead stream meanwhile.
+//! * While a stream cannot be opened, for example without free file descriptors, the lead stream
+//!   carries its entries and commands. Otherwise heartbeats would keep a leader in office that
+//!   cannot replicate.
 //! * Opening needs no handshake, and thus no disk. Instead, nothing is sent unless the responder is
 //!   the process that the lead stream has checked.
 

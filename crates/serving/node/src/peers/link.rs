@@ -1,4 +1,9 @@
-//! Opening and reading a stream to a node, and keeping the [lead stream](is_lead) open.
+//! Opens and reads the streams to one peer, and holds what is known about that peer.
+//!
+//! One stream to each peer, the *lead stream*, is always kept open. It begins with the handshake,
+//! shows whether the peer is reachable, and carries the state of the peer's disk.
+//! [`keep_connected`] reopens it with exponential backoff. All other streams open on demand
+//! (`lanes.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -21,24 +26,25 @@ use tonic::{Request, Status, Streaming};
 use super::addresses::Addresses;
 use super::agreement::own_ahead_ms;
 use super::conn::Conn;
-use super::introduce::{Signed, shake, shake_at};
+use super::introduce::{WithJournalEnd, handshake, handshake_at};
 use super::lanes::Lanes;
 use super::outbox::Outbox;
 use super::round_trips::{self, RoundTrips};
 use super::silence;
 use super::transport::Inner;
 use super::walls::{PeerWall, Reading};
-use crate::identity::HeardEnd;
+use crate::identity::JournalEnd;
 
 /// Wait before the second attempt to connect.
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
-/// Failed attempts before a warning: nodes that start or are founded together need a few.
+/// Failed attempts before a warning. Nodes that start or bootstrap together need a few.
 const ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// Interval between two comparisons of wall clocks on an open connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between them while the other clock is not known yet.
-const MEASURE_AGAIN: Duration = Duration::from_secs(1);
-/// Silences of [`super::TransportOptions::silent_after`] after which a stream is given up.
+const MEASURE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A stream is closed after this many periods of [`super::TransportOptions::silent_after`] without
+/// a frame.
 const SILENCES_MAX: u32 = 4;
 /// The error of a stream that is closed for that reason.
 pub(super) const TIMED_OUT: &str = "the peer has not responded for too long";
@@ -54,28 +60,28 @@ pub(super) static ROUND_TRIP_BOUNDS: [Duration; 16] = {
     bounds
 };
 
-/// A node this node talks to.
+/// The state of one peer.
 #[derive(Debug)]
 pub(super) struct PeerNode {
     pub(super) id: NodeId,
-    /// They take effect with the next connection.
+    /// Changes take effect with the next connection.
     pub(super) addresses: Mutex<Addresses>,
     /// The lead stream; empty while it is down.
     pub(super) lead: ArcSwapOption<Conn>,
     pub(super) lanes: Lanes,
-    /// The start of the node that the last handshake of the lead stream has accepted.
+    /// Identifies the process that the last handshake of the lead stream has accepted.
     pub(super) boot_id: AtomicU64,
-    /// Whether it answers.
+    /// Whether the peer is reachable.
     pub(super) is_present: AtomicBool,
-    /// Time at which it last began or ceased to answer, milliseconds of the monotonic clock.
+    /// Time of the last change of `is_present`, in milliseconds of the monotonic clock.
     pub(super) changed_at_ms: AtomicU64,
-    /// Whether inodes limit its room, as last reported.
+    /// Whether its disk is short of inodes, as last reported.
     pub(super) lacks_inodes: AtomicBool,
     /// Whether it has too little disk space for an import, as last reported.
     pub(super) refuses_imports: AtomicBool,
-    /// The room on its disk, as last reported: a [`Room`].
+    /// Its level of free disk space, as last reported: a [`Room`].
     pub(super) room: AtomicI32,
-    /// Whether that disk does not answer, as last reported.
+    /// Whether its disk hangs, as last reported.
     pub(super) disk_hangs: AtomicBool,
     /// Whether it cannot flush, as last reported.
     pub(super) flushes_fail: AtomicBool,
@@ -87,7 +93,7 @@ pub(super) struct PeerNode {
     pub(super) sizes: Mutex<Vec<RangeSize>>,
     /// Revision of range 0 that its copy of the map shows, as last reported.
     pub(super) map_revision: AtomicU64,
-    /// The number of times it fell silent; watched by calls that wait for its answer.
+    /// The number of times it stopped responding. Requests in flight watch this to fail early.
     pub(super) silences: watch::Sender<u64>,
     /// Closes the other streams when the node has restarted, or the lead stream times out. They
     /// cannot detect that only their requests are lost, because they still receive pings.
@@ -124,22 +130,22 @@ impl PeerNode {
         self.introduced.notify_waiters();
     }
 
-    /// Returns the room on its disk, as last reported.
+    /// Returns its level of free disk space, as last reported.
     pub(super) fn room(&self) -> Room {
         Room::try_from(self.room.load(Ordering::Relaxed)).unwrap_or_default()
     }
 }
 
-/// Whether this stream between two nodes is the one that shows whether they answer.
+/// Whether this is the lead stream, which shows whether the peer is reachable.
 pub(super) fn is_lead(lane: usize, class: Class) -> bool {
     lane == 0 && class == Class::Control
 }
 
-/// Keeps the lead stream open, from when this node may take part until the node's tasks stop.
-pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
+/// Keeps the lead stream open, from when the peers have accepted this node until its tasks stop.
+pub(super) async fn keep_connected(inner: Arc<Inner>, node: Arc<PeerNode>) {
     let stop = node.tasks.stop_signal();
     let mut backoff = reconnect_backoff(&inner);
-    let mut trouble = Trouble::default();
+    let mut failure_log = FailureLog::default();
     if stop.or(inner.accepted()).await.is_none() {
         return;
     }
@@ -148,7 +154,7 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
             None => break,
             Some(Ok((conn, opened))) => {
                 backoff.reset();
-                trouble = Trouble::default();
+                failure_log = FailureLog::default();
                 node.lead.store(Some(conn.clone()));
                 tracing::info!(node = %node.id, "connected to the node");
                 inner.set_present(&node, true);
@@ -168,7 +174,7 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
             }
             Some(Err(problem)) => {
                 node.addresses.lock().fail();
-                trouble.note(node.id, problem);
+                failure_log.note(node.id, problem);
             }
         }
         node.failures.fetch_add(1, Ordering::Relaxed);
@@ -180,14 +186,14 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
     }
 }
 
-/// Logs one line per kind of lasting trouble, not one per attempt.
+/// Logs one line when the same error keeps recurring, instead of one per attempt.
 #[derive(Debug, Default)]
-struct Trouble {
+struct FailureLog {
     problem: String,
     attempts: u32,
 }
 
-impl Trouble {
+impl FailureLog {
     fn note(&mut self, node: NodeId, problem: String) {
         if problem != self.problem {
             *self = Self { problem, attempts: 0 };
@@ -212,15 +218,15 @@ async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Open
     let mut client = inner.dial_promptly(&address)?;
     let (cluster, _) =
         inner.identity.membership().ok_or("this node does not belong to a cluster")?;
-    let shaken = silence::step(shake_at(inner, &mut client, &address, cluster, node.id));
-    let (answer, reading) = shaken.await.map_err(|problem| format!("{address}: {problem}"))?;
+    let attempt = silence::step(handshake_at(inner, &mut client, &address, cluster, node.id));
+    let (response, reading) = attempt.await.map_err(|problem| format!("{address}: {problem}"))?;
     node.addresses.lock().confirm(&address);
-    *node.ports.lock() = answer.ports;
-    *node.sizes.lock() = answer.sizes;
-    node.map_revision.store(answer.map_revision, Ordering::Relaxed);
+    *node.ports.lock() = response.ports;
+    *node.sizes.lock() = response.sizes;
+    node.map_revision.store(response.map_revision, Ordering::Relaxed);
     note_clock(inner, node, reading);
-    node.lanes.fit(answer.reactors as usize);
-    if node.boot_id.swap(answer.boot_id, Ordering::Relaxed) != answer.boot_id {
+    node.lanes.fit(response.reactors as usize);
+    if node.boot_id.swap(response.boot_id, Ordering::Relaxed) != response.boot_id {
         node.reset.notify_waiters();
     }
     let (conn, outbox) = prepare(inner, node, 0, Class::Control);
@@ -249,13 +255,13 @@ pub(super) async fn open(
     let (release, released) = oneshot::channel::<Outbox>();
     let rest = released.map(stream::iter).flatten_stream().flatten();
     let hello = outbox.next().await;
-    let requests = Signed::new(stream::iter(hello).chain(rest), inbound);
-    let greeted = async {
+    let requests = WithJournalEnd::new(stream::iter(hello).chain(rest), inbound);
+    let hello_exchange = async {
         let mut frames = client.exchange(Request::new(requests)).await?.into_inner();
         Ok::<_, Status>((frames.message().await?, frames))
     };
     let (first, frames) =
-        silence::step(greeted.map_err(|status| silence::problem(&status))).await?;
+        silence::step(hello_exchange.map_err(|status| silence::problem(&status))).await?;
     let first = first.ok_or("the peer closed the stream")?;
     let boot_id = node.boot_id.load(Ordering::Relaxed);
     if first.hello.as_ref().is_none_or(|hello| hello.boot_id != boot_id) {
@@ -269,28 +275,29 @@ pub(super) async fn open(
 async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Channel>) -> String {
     loop {
         let is_known = node.wall.ahead_ms().is_some();
-        holdfast_runtime::sleep(if is_known { MEASURE_INTERVAL } else { MEASURE_AGAIN }).await;
+        holdfast_runtime::sleep(if is_known { MEASURE_INTERVAL } else { MEASURE_RETRY_INTERVAL })
+            .await;
         let Some((cluster, _)) = inner.identity.membership() else {
             return "this node does not belong to a cluster".into();
         };
-        let shaken = shake(inner, &mut client, cluster, node.id);
-        match holdfast_runtime::timeout(MEASURE_INTERVAL, shaken).await {
-            Ok(Ok((answer, reading))) => {
+        let attempt = handshake(inner, &mut client, cluster, node.id);
+        match holdfast_runtime::timeout(MEASURE_INTERVAL, attempt).await {
+            Ok(Ok((response, reading))) => {
                 node.round_trips.count(reading.round_trip);
-                *node.sizes.lock() = answer.sizes;
-                node.map_revision.store(answer.map_revision, Ordering::Relaxed);
+                *node.sizes.lock() = response.sizes;
+                node.map_revision.store(response.map_revision, Ordering::Relaxed);
                 note_clock(inner, node, reading);
             }
             Ok(Err(problem)) => return problem,
-            // The streams notice silence.
+            // Reading the stream detects an unresponsive peer.
             Err(_) => {}
         }
     }
 }
 
 fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
-    let most = millis(inner.options.clock_offset_max);
-    if let Some(offset_ms) = node.wall.note(reading, own_ahead_ms(&*inner.clock), most) {
+    let offset_max_ms = millis(inner.options.clock_offset_max);
+    if let Some(offset_ms) = node.wall.note(reading, own_ahead_ms(&*inner.clock), offset_max_ms) {
         tracing::error!(
             node = %node.id,
             offset_ms,
@@ -316,7 +323,7 @@ pub(super) fn hello(inner: &Inner, to: NodeId, lane: usize, class: Class) -> Hel
     }
 }
 
-/// Delivers answers until the stream breaks; returns why it did.
+/// Delivers responses until the stream breaks, and returns why it did.
 pub(super) async fn read(
     inner: &Inner,
     node: &PeerNode,
@@ -325,13 +332,14 @@ pub(super) async fn read(
     is_lead: bool,
 ) -> String {
     // The other streams may be idle for longer: only a longer silence shows that they are broken.
-    let (wait, silences_max) = match is_lead {
-        true => (inner.options.silent_after, SILENCES_MAX),
-        false => (inner.options.silent_after * SILENCES_MAX, 1),
+    let (wait, silences_max) = if is_lead {
+        (inner.options.silent_after, SILENCES_MAX)
+    } else {
+        (inner.options.silent_after * SILENCES_MAX, 1)
     };
     let mut frames = stream::iter([Ok(opened.first)]).chain(opened.frames);
     let mut silences = 0;
-    let mut heard = HeardEnd::default();
+    let mut heard = JournalEnd::default();
     loop {
         match holdfast_runtime::timeout(wait, frames.try_next()).await {
             Ok(Ok(Some(mut frame))) => {

@@ -1,19 +1,28 @@
 //! The transport between nodes.
 //!
-//! Owns: the streams, one per node pair, lane and class, that multiplex all ranges, the
-//! introduction of nodes to each other, forwarding, snapshots, and the notice that a node is lost.
+//! A node hosts replicas of many ranges, so a connection per Raft group would not scale. Instead, a
+//! few long-lived gRPC *streams* to each peer multiplex the messages of all ranges. Messages that
+//! are ready together are sent in one *frame*. Each node opens its own streams for its requests,
+//! and the responses come back on the same stream.
+//!
+//! For example, a leader's append request takes this path:
+//! 1. `transport` finds the peer, and `lanes` picks the stream. It runs on the same thread as the
+//!    range's replica, at both ends.
+//! 2. `outbox` packs the request into a frame, within the flow control of `credits` and `window`.
+//! 3. On the peer, `serve` passes it to the replica through [`InboundHandler`], and sends the
+//!    response.
+//! 4. `link` reads that frame, and `conn` delivers the response to the leader.
+//!
+//! Owns: the streams, the handshake between nodes, forwarding, snapshots, and the detection of
+//! unreachable nodes.
 //! Must never know: openraft, what an entry or a command means, placement.
 //! Invariants:
-//! * No connection is made per call; messages that are ready together travel together.
+//! * No connection is made per request; messages that are ready together travel together.
 //! * Nothing is exchanged with a node of another cluster, with a wiped or a rolled-back one, or
-//!   before this node was introduced itself ([`PeerVerdict`]).
-//! * A replica that does not take its requests delays no other replica's.
-//! * Every wait ends: with an answer, at a limit, or when its stream breaks.
-//! * A connection is closed for silence, never for being slow (`silence.rs`).
-//!
-//! A stream multiplexes requests and answers: each node opens its own streams for its requests, and
-//! the answers come back on the same stream. A stream runs on the reactor of the replicas it
-//! carries, at both ends (`lanes.rs`).
+//!   before the peers have accepted this node ([`PeerVerdict`]).
+//! * A replica that does not consume its requests delays no other replica's.
+//! * Every wait ends: with a response, at a timeout, or when its stream breaks.
+//! * A connection is closed when nothing arrives, never for being slow (`silence.rs`).
 
 mod addresses;
 mod agreement;

@@ -1,8 +1,8 @@
-//! Looks for the original of a node that may run on a copy of its data directory.
+//! Probes an address to detect a clone: a node that runs on a copy of another's data directory.
 //!
-//! A node that has moved and a copy introduce themselves alike. Only a process that still responds
-//! at the previous address shows the difference. The requests here are anonymous, so the responder
-//! stores nothing and concludes nothing from them, whichever version it runs.
+//! A clone and a node that has moved send the same handshake. The difference is that a clone's
+//! *original* still responds at the previous address. Probes are anonymous, so the responder stores
+//! nothing and concludes nothing from them, whichever version it runs.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_model::{NodeId, StoreId};
@@ -13,10 +13,10 @@ use tonic::transport::Channel;
 use super::introduce::introduction;
 use super::silence;
 use super::transport::{Inner, Transport};
-use crate::identity::{Claim, IdentityError, Introduction};
+use crate::identity::{IdentityError, Introduction, UnverifiedStart};
 
-/// Addresses asked at once.
-const ASKED_AT_ONCE: usize = 64;
+/// Maximum number of addresses that are probed concurrently.
+const PROBES_MAX: usize = 64;
 
 impl Transport {
     /// Returns the node of this cluster, or of a copy of it, that responds at `address`.
@@ -34,9 +34,9 @@ impl Inner {
     ) -> Result<HandshakeResponse, String> {
         let own = introduction(self, NodeId(0));
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
-        let asked =
+        let probe =
             async { client.handshake(request).await.map_err(|status| silence::problem(&status)) };
-        let response = silence::step(asked).await;
+        let response = silence::step(probe).await;
         Ok(response.map_err(|problem| format!("{address}: {problem}"))?.into_inner())
     }
 
@@ -64,22 +64,23 @@ impl Inner {
         }
     }
 
-    /// Checks that no running original refutes the `claims` of `peer`.
-    pub(super) async fn check_claims(
+    /// Checks that none of the `starts` that `peer` reports is a clone's, whose original still
+    /// runs.
+    pub(super) async fn verify_starts(
         &self,
         peer: NodeId,
-        claims: Vec<Claim>,
+        starts: Vec<UnverifiedStart>,
     ) -> Result<(), IdentityError> {
-        let checks = stream::iter(claims).map(|claim| async move {
-            match self.node_at(&claim.address).await {
-                Some(responder) => claim.check(&responder),
-                None if claim.is_of_peer() && self.is_connected_to_any(peer) => {
+        let checks = stream::iter(starts).map(|unverified| async move {
+            match self.node_at(&unverified.address).await {
+                Some(responder) => unverified.check(&responder),
+                None if unverified.is_of_peer() && self.is_connected_to_any(peer) => {
                     Err(IdentityError::StillConnected(peer))
                 }
                 None => Ok(()),
             }
         });
-        checks.buffer_unordered(ASKED_AT_ONCE).try_collect().await
+        checks.buffer_unordered(PROBES_MAX).try_collect().await
     }
 
     async fn node_at(&self, address: &str) -> Option<Introduction> {

@@ -1,11 +1,12 @@
-//! The sending half of a stream: everything that is ready when it wakes goes into one frame.
+//! The sending half of a stream to a peer. It batches all messages that are ready into one frame.
 //!
-//! No timer fills a frame: messages that queue up during one write make up the next frame. Only
+//! There is no batching delay: messages that queue up during one write make up the next frame. Only
 //! heartbeats may wait, at most [`OutboxOptions::heartbeat_batch`], and they join any frame that is
 //! sent before that.
 //!
-//! Replication sessions take turns. A request larger than a frame is cut into pieces, so that other
-//! sessions get their turn in between, and sessions wait while the link has enough bytes in flight.
+//! A *session* carries the append requests from one leader to one follower. Sessions are served
+//! round-robin. A request larger than a frame is sent in *pieces*, so that other sessions can send
+//! in between. All sessions wait while the stream's [`Window`] of bytes in flight is full.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -36,8 +37,8 @@ use super::window::Window;
 pub(super) const FRAME_BYTES: usize = 1024 * 1024;
 /// Maximum number of single messages that may wait for a stream.
 pub(super) const OUTBOX_ITEMS_MAX: usize = 8_192;
-/// Items that a frame takes before the task's budget counts. The receiver dispatches several frames
-/// in one turn, and these must stay below its limit of requests.
+/// Items that a frame takes before tokio's cooperative budget applies. The receiver dispatches
+/// several frames in one poll, and together they must stay below its limit of requests in flight.
 const EAGER_ITEMS_MAX: usize = 512;
 /// Bytes counted for a message besides its payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -48,21 +49,21 @@ fn timer(wait: Duration) -> Timer {
     Box::pin(holdfast_runtime::sleep(wait))
 }
 
-/// The items handed to a stream.
+/// An entry in the queue of a stream.
 #[derive(Debug)]
 pub(super) enum Item {
     /// Goes out at once.
     Message(Message),
-    /// Goes out at once, if its caller still waits for the answer then.
+    /// Goes out at once, unless its caller has gone by then.
     Forward(Forward),
-    /// Starts the timer: the first heartbeat waits in [`Lazy`].
-    Lazy,
+    /// Starts the timer: the first heartbeat waits in [`HeartbeatBatch`].
+    HeartbeatBatch,
     /// A replication session begins.
     Session(SessionOut),
 }
 
 /// Heartbeats that wait to share a frame.
-pub(super) type Lazy = Arc<Mutex<Vec<Message>>>;
+pub(super) type HeartbeatBatch = Arc<Mutex<Vec<Message>>>;
 
 /// The ids and addresses that all messages of a session carry. A whole message would take several
 /// times as much memory in each session, and a node has sessions for all of its ranges.
@@ -75,7 +76,7 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Returns that of `message`.
+    /// Returns the envelope of `message`.
     pub(super) fn of(message: &Message) -> Self {
         let Message { range_id, from_replica, to_replica, id, .. } = *message;
         Self { range_id, from_replica, to_replica, id }
@@ -114,7 +115,7 @@ impl SessionOut {
     /// Returns the request, or the first piece of it.
     fn request(&mut self, request: Box<AppendRequest>) -> Message {
         let message = self.message(Body::Append(request));
-        let bytes = weight(&message);
+        let bytes = message_bytes(&message);
         self.credits.take(bytes);
         match self.window.piece_bytes(bytes) {
             None => message,
@@ -176,13 +177,13 @@ pub(super) struct OutboxOptions {
 /// The stream of frames that gRPC sends.
 pub(super) struct Outbox {
     items: mpsc::Receiver<Item>,
-    lazy: Lazy,
+    heartbeats: HeartbeatBatch,
     sessions: FairStreams<SessionOut>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
     hello: Option<Hello>,
     window: Arc<Window>,
-    lazy_timer: Option<Timer>,
+    heartbeat_timer: Option<Timer>,
     ping_timer: Timer,
     has_sent_since_ping: bool,
     options: OutboxOptions,
@@ -191,27 +192,27 @@ pub(super) struct Outbox {
 impl Outbox {
     pub(super) fn new(
         items: mpsc::Receiver<Item>,
-        lazy: Lazy,
+        heartbeats: HeartbeatBatch,
         hello: Hello,
         window: Arc<Window>,
         options: OutboxOptions,
     ) -> Self {
         Self {
             items,
-            lazy,
+            heartbeats,
             sessions: FairStreams::default(),
             ready: VecDeque::new(),
             hello: Some(hello),
             window,
-            lazy_timer: None,
+            heartbeat_timer: None,
             ping_timer: options.ping.tick(),
             has_sent_since_ping: false,
             options,
         }
     }
 
-    fn poll_items(&mut self, context: &mut Context<'_>, frame: &mut Filling) -> Poll<()> {
-        // A task's budget ends after 128 items, which would cut a batch for more ranges in pieces.
+    fn poll_items(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) -> Poll<()> {
+        // Tokio makes a task yield after 128 items, which would split a batch for more ranges.
         let mut eager = 0..EAGER_ITEMS_MAX;
         while !frame.is_full() {
             let next = std::future::poll_fn(|context| self.items.poll_recv(context));
@@ -222,13 +223,13 @@ impl Outbox {
             match item {
                 Some(Item::Message(message)) => self.put(frame, message),
                 Some(Item::Forward(forward)) => {
-                    if let Some(message) = forward.leave() {
+                    if let Some(message) = forward.dequeue() {
                         self.put(frame, message);
                     }
                 }
-                Some(Item::Lazy) => {
-                    if self.lazy_timer.is_none() {
-                        self.lazy_timer = Some(timer(self.options.heartbeat_batch));
+                Some(Item::HeartbeatBatch) => {
+                    if self.heartbeat_timer.is_none() {
+                        self.heartbeat_timer = Some(timer(self.options.heartbeat_batch));
                     }
                 }
                 Some(Item::Session(session)) => {
@@ -242,8 +243,8 @@ impl Outbox {
         Poll::Pending
     }
 
-    fn poll_sessions(&mut self, context: &mut Context<'_>, frame: &mut Filling) {
-        if self.sessions.is_empty() || self.window.poll_room(context).is_pending() {
+    fn poll_sessions(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
+        if self.sessions.is_empty() || self.window.poll_capacity(context).is_pending() {
             return;
         }
         while !frame.is_full() {
@@ -254,26 +255,26 @@ impl Outbox {
         }
     }
 
-    fn put(&mut self, frame: &mut Filling, message: Message) {
+    fn put(&mut self, frame: &mut FrameBuilder, message: Message) {
         if let Some(message) = frame.put(message) {
             self.ready.push_back(message);
         }
     }
 
-    fn poll_timers(&mut self, context: &mut Context<'_>, frame: &mut Filling) {
-        let is_due = match &mut self.lazy_timer {
+    fn poll_timers(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
+        let is_due = match &mut self.heartbeat_timer {
             Some(timer) => timer.as_mut().poll(context).is_ready(),
             None => false,
         };
         if is_due || !frame.is_empty() {
-            self.lazy_timer = None;
-            let waiting = std::mem::take(&mut *self.lazy.lock());
+            self.heartbeat_timer = None;
+            let waiting = std::mem::take(&mut *self.heartbeats.lock());
             for message in waiting {
                 self.put(frame, message);
             }
         }
         while self.ping_timer.as_mut().poll(context).is_ready() {
-            frame.must_go |= !self.has_sent_since_ping;
+            frame.is_forced |= !self.has_sent_since_ping;
             self.has_sent_since_ping = false;
             self.ping_timer = self.options.ping.tick();
         }
@@ -288,7 +289,7 @@ impl Stream for Outbox {
         if let Some(hello) = this.hello.take() {
             return Poll::Ready(Some(Frame { hello: Some(hello.into()), ..Frame::default() }));
         }
-        let mut frame = Filling::new(this.window.frame_bytes());
+        let mut frame = FrameBuilder::new(this.window.frame_bytes());
         while let Some(message) = this.ready.pop_front() {
             if let Some(message) = frame.put(message) {
                 this.ready.push_front(message);
@@ -313,26 +314,26 @@ impl Stream for Outbox {
 
 /// A frame that is being filled.
 #[derive(Debug)]
-pub(super) struct Filling {
+pub(super) struct FrameBuilder {
     messages: Vec<Message>,
     bytes: usize,
     bytes_max: usize,
-    must_go: bool,
-    was_refused: bool,
+    is_forced: bool,
+    has_overflowed: bool,
 }
 
-impl Filling {
+impl FrameBuilder {
     /// Creates a frame that is closed at `bytes_max`.
     pub(super) fn new(bytes_max: usize) -> Self {
         let (messages, bytes) = (Vec::new(), 0);
-        Self { messages, bytes, bytes_max, must_go: false, was_refused: false }
+        Self { messages, bytes, bytes_max, is_forced: false, has_overflowed: false }
     }
 
-    /// Adds `message`, or returns it if it belongs into the next frame.
+    /// Adds `message`, or returns it if it must wait for the next frame.
     pub(super) fn put(&mut self, message: Message) -> Option<Message> {
-        let bytes = weight(&message);
+        let bytes = message_bytes(&message);
         if !self.messages.is_empty() && self.bytes + bytes > self.bytes_max {
-            self.was_refused = true;
+            self.has_overflowed = true;
             return Some(message);
         }
         self.bytes += bytes;
@@ -342,7 +343,7 @@ impl Filling {
 
     /// Whether nothing more should be added.
     pub(super) fn is_full(&self) -> bool {
-        self.was_refused || self.bytes >= self.bytes_max
+        self.has_overflowed || self.bytes >= self.bytes_max
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -351,17 +352,17 @@ impl Filling {
 
     /// Makes the frame go out even if it is empty.
     pub(super) fn force(&mut self) {
-        self.must_go = true;
+        self.is_forced = true;
     }
 
     pub(super) fn finish(self) -> Option<Frame> {
-        let goes = self.must_go || !self.messages.is_empty();
-        goes.then_some(Frame { messages: self.messages, ..Frame::default() })
+        let is_due = self.is_forced || !self.messages.is_empty();
+        is_due.then_some(Frame { messages: self.messages, ..Frame::default() })
     }
 }
 
-/// Returns the bytes that a message counts in a frame or a queue.
-pub(super) fn weight(message: &Message) -> usize {
+/// Returns the approximate size of a message, for the limits of frames and queues.
+pub(super) fn message_bytes(message: &Message) -> usize {
     let payload = match &message.body {
         Some(Body::Append(append)) => {
             let entries = append.entries.iter().map(|e| e.payload.len() + MESSAGE_OVERHEAD_BYTES);
@@ -395,24 +396,24 @@ mod tests {
 
     struct Rig {
         items: mpsc::Sender<Item>,
-        lazy: Lazy,
+        heartbeats: HeartbeatBatch,
         outbox: Outbox,
         window: Arc<Window>,
     }
 
     async fn rig() -> Rig {
         let (items, receiver) = mpsc::channel(OUTBOX_ITEMS_MAX);
-        let lazy = Lazy::default();
+        let heartbeats = HeartbeatBatch::default();
         let options = OutboxOptions {
             heartbeat_batch: Duration::from_millis(20),
             ping: Cadence::new(Duration::from_millis(250)),
         };
         let window = Arc::new(Window::new(Arc::new(SimClock::new(SimTime::new()))));
-        window.greeted(true);
-        let (waiting, hello) = (lazy.clone(), Hello::default());
+        window.set_acknowledging(true);
+        let (waiting, hello) = (heartbeats.clone(), Hello::default());
         let mut outbox = Outbox::new(receiver, waiting, hello, window.clone(), options);
         assert!(outbox.next().await.unwrap().hello.is_some());
-        Rig { items, lazy, outbox, window }
+        Rig { items, heartbeats, outbox, window }
     }
 
     fn numbered(id: u64) -> Message {
@@ -457,7 +458,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_frame_is_bounded_and_a_large_message_travels_alone_to_who_reads_no_pieces() {
         let mut rig = rig().await;
-        rig.window.greeted(false);
+        rig.window.set_acknowledging(false);
         let (sender, _) = session(&rig);
         sender.try_send(append(10)).unwrap();
         sender.try_send(append(2 * FRAME_BYTES)).unwrap();
@@ -542,7 +543,7 @@ mod tests {
         let (other, _) = session(&rig);
         other.try_send(append(1)).unwrap();
         assert_eq!(rig.outbox.next().await.unwrap().messages.len(), 2);
-        credits.give();
+        credits.release();
         assert_eq!(rig.outbox.next().await.unwrap().messages.len(), 1);
     }
 
@@ -556,14 +557,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn heartbeats_wait_for_company_but_not_for_long() {
         let mut rig = rig().await;
-        rig.lazy.lock().extend([numbered(1), numbered(2)]);
-        rig.items.try_send(Item::Lazy).unwrap();
+        rig.heartbeats.lock().extend([numbered(1), numbered(2)]);
+        rig.items.try_send(Item::HeartbeatBatch).unwrap();
         assert!(poll_immediate(rig.outbox.next()).await.is_none());
         let started = Deadline::after(HOUR);
         assert_eq!(rig.outbox.next().await.unwrap().messages.len(), 2);
         assert!(since(started) <= Duration::from_millis(21));
-        rig.lazy.lock().push(numbered(3));
-        rig.items.try_send(Item::Lazy).unwrap();
+        rig.heartbeats.lock().push(numbered(3));
+        rig.items.try_send(Item::HeartbeatBatch).unwrap();
         rig.items.try_send(Item::Message(numbered(4))).unwrap();
         assert_eq!(poll_immediate(rig.outbox.next()).await.unwrap().unwrap().messages.len(), 2);
     }

@@ -1,69 +1,70 @@
-//! The pace of snapshots: at most the configured rate, and less while it delays the log.
+//! Throttles Raft snapshot transfers, so that they do not slow down the writes of clients.
 //!
-//! Snapshots and the log of all ranges share the disk. While clients write, the syncs of the log
-//! show how much they suffer: if a sync takes longer than with few snapshots, the rate falls to a
-//! fraction of the configured one, and rises again step by step.
+//! Snapshots share the disk with the journal, the log of all ranges. [`Pace`] samples the latency
+//! of the journal's syncs. It first measures a *baseline* at the lowest rate. It then raises the
+//! rate step by step, and halves it whenever syncs take 1.5 times as long as the baseline.
 //!
-//! The snapshots that a node sends and those that it receives share one [`Pace`]. With two of them,
-//! each would take syncs that the other delays for undisturbed ones, and both would rise in turn.
-//! Backups follow it too, in proportion to their own configured rate.
+//! Example: with 64 MiB/s configured, syncs take 1 ms at 8 MiB/s. The rate grows by 4 MiB/s with
+//! each sample. At 32 MiB/s, syncs take 2 ms, so the rate drops to 16 MiB/s.
 //!
-//! A snapshot holds back the log of its sender, and is given up once that is too long. So once the
-//! log fills its space, the snapshot takes the configured rate at both ends, and all others give
-//! way to it.
+//! Outgoing and incoming snapshots share one [`Pace`]. With two, each would measure its baseline
+//! while the other slows the disk, and both rates would keep rising. Backups follow it too, in
+//! proportion to their own configured rate.
 //!
-//! The configured rate also applies once no range has applied a command for 5 s, apart from range
-//! 0, which records the moves themselves. That does not hold while a sync takes half a second or
-//! longer, because clients may be waiting for it.
+//! The full configured rate applies in two cases:
+//! * The sender's journal is filling up. A snapshot prevents log truncation, and is aborted once
+//!   the log is too long. Such a snapshot is *urgent* at both ends, and all others yield to it.
+//! * No range has applied a command for 5 s, apart from range 0, which records the moves
+//!   themselves. This does not hold while a sync takes half a second or longer, because clients may
+//!   be waiting for it.
 
 use std::time::Duration;
 
 use holdfast_env::TokenBucket;
 
-/// Shortest time between two looks at the syncs.
-const LOOK: Duration = Duration::from_millis(250);
-/// Number of syncs that tell something. With fewer, a look counts only after [`PATIENCE`].
+/// Shortest time between two samples of the sync latency.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of syncs that make a sample meaningful. With fewer, it lasts for [`SAMPLE_DURATION_MAX`].
 const SYNCS_MIN: u64 = 20;
-/// Time in which fewer syncs than [`SYNCS_MIN`] mean that hardly anyone waits for them.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// A pause after which the duration of undisturbed syncs is measured again.
-const REST: Duration = Duration::from_secs(3);
-/// It is also measured again after this time: clients may write more than before, or less.
-const VALID: Duration = Duration::from_secs(20);
-/// The lowest rate, as a part of the configured one. A replica must still catch up with clients
-/// that write.
-const SLOWEST: u64 = 8;
+/// Fewer than [`SYNCS_MIN`] syncs in this time mean that hardly any client waits for the disk.
+const SAMPLE_DURATION_MAX: Duration = Duration::from_secs(1);
+/// The baseline is measured again after a gap of this length between samples.
+const SAMPLE_GAP_MAX: Duration = Duration::from_secs(3);
+/// It is also measured again at this age, since the clients' load may have changed.
+const BASELINE_AGE_MAX: Duration = Duration::from_secs(20);
+/// The lowest rate is the configured one divided by this. A replica must still catch up with
+/// clients that write.
+const SLOWDOWN_MAX: u64 = 8;
 /// The lowest rate is not below this, unless the configured one is.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Number of steps from nothing to the configured rate.
 const STEPS: u64 = 16;
-/// Longer syncs than undisturbed ones by less than this are no reason to slow down.
+/// Syncs must exceed the threshold by this much before the rate is lowered.
 const SLACK: Duration = Duration::from_micros(100);
-/// A sync that takes this long is late on any disk.
-const LATE: Duration = Duration::from_millis(500);
+/// A sync that takes this long is slow on any disk.
+const SLOW_SYNC: Duration = Duration::from_millis(500);
 
-/// The syncs of a node's log so far.
+/// The cumulative sync statistics of a node's journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncTotals {
     /// Number of syncs.
     pub count: u64,
-    /// Sum of their durations, with that of the one under way so far.
+    /// Sum of their latencies, including the elapsed time of a sync in progress.
     pub took: Duration,
-    /// Whether the log fills its space. The snapshots that this node sends hold it back, and are
-    /// given up once it is too long: slower ones might never end.
+    /// Whether the journal is filling up. Outgoing snapshots prevent its truncation, and are
+    /// aborted once it is too long, so slower ones might never finish.
     pub is_filling: bool,
-    /// Whether clients have written nothing lately. The syncs are those of the moves themselves
-    /// then, and slower snapshots would only make the moves longer.
+    /// Whether clients have written nothing lately. The syncs then belong to the replica moves, and
+    /// slower snapshots would only prolong those.
     pub is_quiet: bool,
 }
 
-/// The schedule of the snapshots that go in one direction, on the monotonic clock: each chunk books
-/// its share of time.
+/// The rate limiters of the snapshots in one direction, outgoing or incoming.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// Limits all chunks to the configured rate.
     all: TokenBucket,
-    /// Limits the chunks that hold back no full log to the current, adapted rate.
+    /// Limits the chunks that are not urgent to the current, adapted rate.
     adapted: TokenBucket,
 }
 
@@ -72,18 +73,18 @@ pub(super) struct Schedule {
 pub(super) struct Pace {
     /// The configured rate.
     bytes_per_second: u64,
-    /// The present rate.
+    /// The current rate.
     rate: u64,
-    /// Time of the last look at the syncs, whether or not it counted.
-    asked: Duration,
-    /// Time of the last look that counted, and what it saw.
-    looked: (Duration, SyncTotals),
-    /// Mean duration of a sync that few snapshots disturb.
-    undisturbed: Option<Duration>,
-    /// Time at which the measurement of this duration began.
-    measured: Duration,
-    /// Whether a snapshot has taken the configured rate since the last look, whatever it delays.
-    is_hurried: bool,
+    /// Time of the last call of [`Pace::adapt`], even if it had too few syncs for a sample.
+    polled_at: Duration,
+    /// The end of the last sample, and the totals at that time.
+    last_sample: (Duration, SyncTotals),
+    /// Mean latency of a sync while snapshots run at the lowest rate.
+    baseline: Option<Duration>,
+    /// Time at which the measurement of the baseline began.
+    baseline_at: Duration,
+    /// Whether an urgent snapshot has used the full rate since the last sample.
+    had_urgent_chunk: bool,
 }
 
 impl Pace {
@@ -93,16 +94,16 @@ impl Pace {
         Self {
             bytes_per_second,
             rate: bytes_per_second,
-            asked: Duration::ZERO,
-            looked: (Duration::ZERO, SyncTotals::default()),
-            undisturbed: None,
-            measured: Duration::ZERO,
-            is_hurried: false,
+            polled_at: Duration::ZERO,
+            last_sample: (Duration::ZERO, SyncTotals::default()),
+            baseline: None,
+            baseline_at: Duration::ZERO,
+            had_urgent_chunk: false,
         }
     }
 
-    /// Books `bytes` in `schedule` at `now`; returns how long the caller must wait before it goes
-    /// on. `log_fills` says whether the log of the sender fills its space.
+    /// Charges `bytes` to `schedule` at `now`, and returns how long the caller must wait.
+    /// `log_fills` says whether the sender's journal is filling up, which makes the chunk urgent.
     pub(super) fn book(
         &mut self,
         schedule: &mut Schedule,
@@ -112,60 +113,61 @@ impl Pace {
     ) -> Duration {
         let wait = book(&mut schedule.all, now, bytes, self.bytes_per_second);
         if log_fills {
-            self.is_hurried = true;
+            self.had_urgent_chunk = true;
             return wait;
         }
         wait.max(book(&mut schedule.adapted, now, bytes, self.rate))
     }
 
-    /// Returns the present rate in percent of the configured one.
+    /// Returns the current rate in percent of the configured one.
     pub(super) fn percent(&self) -> u64 {
         (u128::from(self.rate) * 100).div_ceil(u128::from(self.bytes_per_second)) as u64
     }
 
-    /// Whether the log of this node filled its space at the last look.
+    /// Whether this node's journal was filling up at the last sample.
     pub(super) fn is_log_filling(&self) -> bool {
-        self.looked.1.is_filling
+        self.last_sample.1.is_filling
     }
 
     /// Whether it is time to [`Pace::adapt`] the rate.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        now.saturating_sub(self.asked) >= LOOK
+        now.saturating_sub(self.polled_at) >= SAMPLE_INTERVAL
     }
 
-    /// Adapts the rate to the syncs of the log since the last look.
+    /// Adapts the rate to the journal's syncs since the last sample.
     pub(super) fn adapt(&mut self, now: Duration, syncs: SyncTotals) {
-        self.asked = now;
-        let (at, before) = self.looked;
-        let passed = now.saturating_sub(at);
+        self.polled_at = now;
+        let (at, before) = self.last_sample;
+        let elapsed = now.saturating_sub(at);
         let count = syncs.count.saturating_sub(before.count);
-        if count < SYNCS_MIN && passed < PATIENCE {
+        if count < SYNCS_MIN && elapsed < SAMPLE_DURATION_MAX {
             return;
         }
-        self.looked = (now, syncs);
-        let lowest = (self.bytes_per_second / SLOWEST).max(BYTES_PER_SECOND_MIN);
+        self.last_sample = (now, syncs);
+        let lowest = (self.bytes_per_second / SLOWDOWN_MAX).max(BYTES_PER_SECOND_MIN);
         let lowest = lowest.min(self.bytes_per_second);
-        let per_second = u128::from(count) * 1_000 / passed.as_millis().max(1);
+        let per_second = u128::from(count) * 1_000 / elapsed.as_millis().max(1);
         let took = syncs.took.saturating_sub(before.took);
         let mean = took / u32::try_from(count).unwrap_or(u32::MAX).max(1);
-        let is_late = mean >= LATE;
-        // A disk that is busy enough lets only few syncs end, however many clients wait for them.
-        let is_idle = per_second < u128::from(SYNCS_MIN) && took < passed / 4;
-        let is_old = passed >= REST || now.saturating_sub(self.measured) >= VALID;
-        // Clients may have paused while it was measured: snapshots are fast again since then.
-        let is_missing = self.undisturbed.is_none() && self.rate > lowest;
-        let is_hurried = std::mem::take(&mut self.is_hurried);
+        let is_slow = mean >= SLOW_SYNC;
+        // A saturated disk completes only few syncs, however many clients wait for them.
+        let is_idle = per_second < u128::from(SYNCS_MIN) && took < elapsed / 4;
+        let is_old =
+            elapsed >= SAMPLE_GAP_MAX || now.saturating_sub(self.baseline_at) >= BASELINE_AGE_MAX;
+        // Clients may have paused during the measurement, which restored the full rate.
+        let is_missing = self.baseline.is_none() && self.rate > lowest;
+        let had_urgent_chunk = std::mem::take(&mut self.had_urgent_chunk);
         // While clients wait for a late sync, nothing is applied, and they only seem to be quiet.
-        if is_idle || (syncs.is_quiet && !is_late) {
+        if is_idle || (syncs.is_quiet && !is_slow) {
             self.rate = self.bytes_per_second;
-        } else if is_old || is_missing || is_hurried {
-            // Hardly anything disturbs the syncs until the next look, unless a log waits.
-            (self.undisturbed, self.measured) = (None, now);
+        } else if is_old || is_missing || had_urgent_chunk {
+            // Measure the baseline. Only urgent snapshots disturb the next sample.
+            (self.baseline, self.baseline_at) = (None, now);
             self.rate = lowest;
         } else {
-            let undisturbed = self.undisturbed.map_or(mean, |known| mean.min(known));
-            self.undisturbed = Some(undisturbed);
-            self.rate = if is_late || mean > undisturbed + undisturbed / 2 + SLACK {
+            let baseline = self.baseline.map_or(mean, |known| mean.min(known));
+            self.baseline = Some(baseline);
+            self.rate = if is_slow || mean > baseline + baseline / 2 + SLACK {
                 (self.rate / 2).max(lowest)
             } else {
                 (self.rate + self.bytes_per_second / STEPS).min(self.bytes_per_second)
@@ -209,7 +211,7 @@ mod tests {
     impl Log {
         /// Lets a look's time pass, with as many syncs as clients ask for; returns the rate.
         fn pass(&mut self, pace: &mut Pace, syncs: u32, disturbed: bool) -> u64 {
-            self.now += LOOK;
+            self.now += SAMPLE_INTERVAL;
             self.totals.count += u64::from(syncs);
             let share = u32::try_from(pace.rate * 100 / FULL).unwrap();
             let factor = if disturbed { 100 + 4 * share } else { 100 };
@@ -240,8 +242,8 @@ mod tests {
         log.totals.count = 1_000_000;
         let rates: Vec<u64> = (0..400).map(|_| log.pass(&mut pace, 100, true)).collect();
         let mean = rates.iter().sum::<u64>() / 400;
-        assert!((FULL / SLOWEST..FULL / 3).contains(&mean), "{mean}: {rates:?}");
-        assert!(rates.iter().all(|rate| *rate >= FULL / SLOWEST), "{rates:?}");
+        assert!((FULL / SLOWDOWN_MAX..FULL / 3).contains(&mean), "{mean}: {rates:?}");
+        assert!(rates.iter().all(|rate| *rate >= FULL / SLOWDOWN_MAX), "{rates:?}");
         // Once the clients have gone, nothing holds it back.
         let rates: Vec<u64> = (0..8).map(|_| log.pass(&mut pace, 0, true)).collect();
         assert_eq!(rates.last(), Some(&FULL));
@@ -259,18 +261,18 @@ mod tests {
     fn undisturbed_syncs_are_measured_beside_few_snapshots_only() {
         let (mut pace, mut log) = (Pace::new(FULL), log());
         log.totals.count = 1_000_000;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWEST);
+        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
         // The clients pause before anything is measured.
         let rates: Vec<u64> = (0..4).map(|_| log.pass(&mut pace, 0, true)).collect();
         assert_eq!(rates.last(), Some(&FULL));
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWEST);
+        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
     }
 
     #[test]
     fn a_snapshot_for_which_a_log_waits_gives_way_to_nothing_and_others_give_way_to_it() {
         let (mut pace, mut log) = (Pace::new(FULL), log());
         log.totals.count = 1_000_000;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWEST);
+        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
         let (now, mut schedule) = (log.now, Schedule::default());
         let mut book = |log_fills| pace.book(&mut schedule, now, 1 << 20, log_fills);
         assert_eq!(book(false), Duration::ZERO);
@@ -278,9 +280,9 @@ mod tests {
         assert_eq!(book(false), SECOND / 8);
         for _ in 0..8 {
             pace.book(&mut schedule, log.now, 1, true);
-            assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWEST);
+            assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
         }
-        assert_eq!(pace.undisturbed, None, "it disturbs all syncs");
+        assert_eq!(pace.baseline, None, "it disturbs all syncs");
     }
 
     #[test]
@@ -292,7 +294,7 @@ mod tests {
             log.now += SECOND;
             log.totals.took += SECOND;
             pace.adapt(log.now, log.totals);
-            assert_eq!(pace.rate, FULL / SLOWEST);
+            assert_eq!(pace.rate, FULL / SLOWDOWN_MAX);
         }
     }
 
@@ -303,7 +305,7 @@ mod tests {
         let rates: Vec<u64> = (0..16).map(|_| log.pass(&mut pace, 100, true)).collect();
         assert!(rates.iter().all(|rate| *rate == FULL), "{rates:?}");
         log.totals.is_quiet = false;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWEST);
+        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
     }
 
     #[test]
@@ -311,7 +313,7 @@ mod tests {
         let (mut pace, mut log) = (Pace::new(1_000), log());
         log.totals.count = 1_000_000;
         for _ in 0..20 {
-            log.now += LOOK;
+            log.now += SAMPLE_INTERVAL;
             log.totals.count += 100;
             log.totals.took += SECOND * 100;
             pace.adapt(log.now, log.totals);

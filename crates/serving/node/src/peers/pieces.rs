@@ -1,4 +1,5 @@
-//! Large messages travel in pieces, so that small ones can pass them.
+//! Splits large messages between nodes into pieces and reassembles them, so that small messages on
+//! the same stream need not wait behind them.
 
 use std::collections::VecDeque;
 
@@ -44,7 +45,7 @@ impl Backlog {
     }
 }
 
-/// The pieces of a message that have arrived.
+/// The buffer in which the pieces of one message are reassembled.
 #[derive(Debug, Default)]
 pub(super) struct Assembly(Vec<u8>);
 
@@ -52,7 +53,8 @@ impl Assembly {
     /// Adds a piece. After the last one, returns the body of the message or why it is invalid.
     pub(super) fn add(&mut self, piece: &Piece) -> Option<Result<Body, String>> {
         if self.0.is_empty() {
-            // The message keeps this buffer, and one that grows ends up to twice as long.
+            // The message keeps this buffer, and one that grows by doubling wastes up to half of
+            // it.
             self.0.reserve_exact(announced_bytes(&piece.bytes).min(PEER_MESSAGE_BYTES_MAX));
         }
         self.0.extend_from_slice(&piece.bytes);

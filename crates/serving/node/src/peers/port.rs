@@ -1,4 +1,7 @@
-//! The HTTP/2 connections of the peer port. Each request carries its connection's [`Affinity`].
+//! Accepts the HTTP/2 connections of the peer port.
+//!
+//! Each request carries its connection's [`Affinity`], with which the handler moves the connection
+//! to the reactor thread that runs the replicas it serves.
 
 use std::pin::pin;
 
@@ -51,7 +54,7 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
-        // As many calls as can exist may be cancelled at once.
+        // The peer may cancel all of its requests at once.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_local_error_reset_streams(None)
         .keep_alive_interval(PING_INTERVAL)

@@ -1,8 +1,9 @@
-//! Measures the round trips to a node on its lead stream.
+//! Measures the round-trip time to a peer, on the stream that is always open (the lead stream).
 //!
-//! The probe is a shared heartbeat for no range, which a node answers without its disk. It is sent
-//! when the reactor wakes up for its pings. TCP hides a lost packet behind a retransmission of
-//! 200 ms or more, so a high percentile shows packet loss although most round trips are fast.
+//! The probe is an empty batch of heartbeats, to which the peer responds without using its disk. It
+//! is sent when the thread wakes up for its pings anyway. TCP hides a lost packet behind a
+//! retransmission of 200 ms or more, so a high percentile shows packet loss although most round
+//! trips are fast.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::recent::Recent;
 
 /// Interval between two probes.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Longest wait for an answer. Nodes before version 0.3.0 send none.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for a response. Nodes before version 0.3.0 send none.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Samples of 15 seconds.
 const SAMPLES: usize = 30;
 /// Samples above the 80th percentile.
@@ -39,7 +40,7 @@ pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) ->
         inner.pings.every(INTERVAL).tick().await;
         let began = inner.clock.monotonic();
         let probe = Body::SharedHeartbeat(SharedHeartbeat::default());
-        if conn.call(&to, probe, Urgency::Now, ANSWER_MAX).await.is_ok() {
+        if conn.call(&to, probe, Urgency::Now, PROBE_TIMEOUT).await.is_ok() {
             node.recent_round_trips.lock().push(inner.clock.monotonic().saturating_sub(began));
         }
     }

@@ -1,8 +1,11 @@
-//! The answering side of one stream: requests in, answers out, in one task.
+//! The server side of one stream from a peer: reads frames of requests, and yields frames of
+//! responses.
 //!
-//! The response stream reads the requests itself whenever it is polled, so a request that can be
-//! answered at once costs no hop between tasks. It also drives the replication sessions of all
-//! replicas: the entries of a frame reach them in one turn, and so do the answers after a sync.
+//! [`Serve`] is the response stream, and reads the requests itself whenever it is polled. A request
+//! that completes at once therefore needs no switch between tasks. It also drives all replication
+//! *sessions*, each of which carries the append requests from one leader to one follower. The
+//! entries of a frame reach their replicas in one poll, and after a sync their responses are
+//! collected in one poll.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -32,33 +35,33 @@ use super::cadence::Cadence;
 use super::credits::SESSION_CREDITS;
 use super::inbound::{InboundHandler, Route, busy};
 use super::link::is_lead;
-use super::outbox::{Envelope, FRAME_BYTES, Filling, weight};
+use super::outbox::{Envelope, FRAME_BYTES, FrameBuilder, message_bytes};
 use super::pieces::{Assembly, Backlog, PIECE_BYTES};
 
 /// Requests of one stream that may be in progress at once.
 const REQUESTS_MAX: usize = 8_192;
-/// Largest answer to an operation, bytes; the rest is for the fields around it in its frame.
-const ANSWER_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
-/// Frames read before answers get a turn.
-const FRAMES_PER_TURN: usize = 8;
-/// The same on a stream for reads. On a congested link, a turn lasts as long as it takes to send a
-/// piece, and the small reads that arrive meanwhile must not pile up.
-const READ_FRAMES_PER_TURN: usize = 1_024;
-/// Ping intervals without a frame of the caller, after which it gets no more pings on the stream
-/// that shows whether nodes answer. It sends one at least every second interval. If only its
-/// packets are lost, pings would make it believe that its requests arrive.
+/// Size limit of the response to a forwarded operation. The margin is for the fields of its frame.
+const RESPONSE_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
+/// Frames that are read in one poll, before responses are sent.
+const FRAMES_PER_POLL: usize = 8;
+/// The same on a stream for reads. On a congested link, the next poll comes only after a piece of a
+/// large response has been sent, and the small reads that arrive meanwhile must not pile up.
+const READ_FRAMES_PER_POLL: usize = 1_024;
+/// After this many ping intervals without a frame from the peer, the lead stream stops sending
+/// pings. The peer sends a frame at least every second interval. If only its packets are lost,
+/// pings would make it believe that its requests arrive.
 const UNHEARD_PINGS_MAX: u32 = 4;
 
 type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The answers of one replication session.
-struct Answers {
+/// The responses of one replication session.
+struct SessionResponses {
     envelope: Envelope,
     /// `None` once they have ended, since they hold the replica.
     responses: Option<BoxStream<'static, AppendResponse>>,
 }
 
-impl Stream for Answers {
+impl Stream for SessionResponses {
     type Item = Message;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Message>> {
@@ -75,12 +78,12 @@ impl Stream for Answers {
     }
 }
 
-/// Returns the answer. One that is too large for a message is replaced by the error that it was
-/// lost, so that the stream goes on.
-fn fitting(answer: ForwardResponse) -> ForwardResponse {
-    let bytes = answer.encoded_len();
-    if bytes <= ANSWER_BYTES_MAX {
-        return answer;
+/// Replaces a response that is too large for a message with an "outcome unknown" error, so that the
+/// stream does not break.
+fn limit_size(response: ForwardResponse) -> ForwardResponse {
+    let bytes = response.encoded_len();
+    if bytes <= RESPONSE_BYTES_MAX {
+        return response;
     }
     let reason =
         format!("the response of {bytes} bytes exceeds the size limit for messages between nodes");
@@ -89,7 +92,7 @@ fn fitting(answer: ForwardResponse) -> ForwardResponse {
 }
 
 /// The requests of one replication session.
-struct Requests {
+struct SessionRequests {
     sender: mpsc::Sender<Box<AppendRequest>>,
     /// The part received of a request that is sent in pieces.
     pieces: Assembly,
@@ -101,8 +104,8 @@ pub(super) struct Serve<S> {
     inbound: Arc<dyn InboundHandler>,
     forward: Arc<dyn ForwardHandler>,
     node: NodeId,
-    sessions: BTreeMap<u64, Requests>,
-    answers: FairStreams<Answers>,
+    sessions: BTreeMap<u64, SessionRequests>,
+    session_responses: FairStreams<SessionResponses>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
     ready: VecDeque<Message>,
     /// Whether the stream carries reads, whose large responses are sent in pieces.
@@ -118,7 +121,8 @@ pub(super) struct Serve<S> {
     has_sent_since_ping: bool,
     /// Ping intervals that have ended since the last frame of the caller.
     unheard_pings: u32,
-    /// Whether this stream shows whether nodes answer. On the others, one frame may take seconds.
+    /// Whether this is the lead stream, by which the peer detects that this node is reachable. On
+    /// the others, one frame may take seconds.
     is_lead: bool,
 }
 
@@ -126,7 +130,7 @@ impl<S> Serve<S>
 where
     S: Stream<Item = Result<Frame, Status>> + Unpin,
 {
-    /// Serves `frames` of `node`; answers begin with `hello`.
+    /// Serves the `frames` of `node`. The first response frame carries `hello`.
     pub(super) fn new(
         frames: S,
         (inbound, forward): (Arc<dyn InboundHandler>, Arc<dyn ForwardHandler>),
@@ -140,7 +144,7 @@ where
             forward,
             node,
             sessions: BTreeMap::new(),
-            answers: FairStreams::default(),
+            session_responses: FairStreams::default(),
             requests: FuturesUnordered::new(),
             ready: VecDeque::new(),
             is_for_reads: hello.class() == Class::Read,
@@ -158,7 +162,7 @@ where
 
     /// Reads the frames that have arrived; `Ready` once the caller's half is over.
     fn poll_frames(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let frames_max = if self.is_for_reads { READ_FRAMES_PER_TURN } else { FRAMES_PER_TURN };
+        let frames_max = if self.is_for_reads { READ_FRAMES_PER_POLL } else { FRAMES_PER_POLL };
         for _ in 0..frames_max {
             match Pin::new(&mut self.frames).poll_next(context) {
                 Poll::Pending => return Poll::Pending,
@@ -170,7 +174,7 @@ where
                 Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(()),
             }
         }
-        // More frames may have arrived, but answers get a turn first.
+        // More frames may have arrived, but responses are sent first.
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -199,7 +203,7 @@ where
                 self.request(message, |this| this.inbound.request(route, body));
             }
             Body::Forward(request) => self.request(message, |this| this.forward(*request)),
-            // Answers never arrive in this direction; those of a peer that sends them are ignored.
+            // Responses are not valid in this direction, and are ignored.
             _ => {}
         }
     }
@@ -207,11 +211,12 @@ where
     fn open(&mut self, route: Route, envelope: Message) {
         match self.inbound.session(route, SESSION_CREDITS) {
             Ok(session) => {
-                let requests = Requests { sender: session.requests, pieces: Assembly::default() };
+                let requests =
+                    SessionRequests { sender: session.requests, pieces: Assembly::default() };
                 self.sessions.insert(envelope.id, requests);
                 let envelope = Envelope::of(&envelope);
                 let responses = Some(session.responses);
-                self.answers.push(Answers { envelope, responses });
+                self.session_responses.push(SessionResponses { envelope, responses });
             }
             Err(refusal) => self.end(envelope, refusal.reason),
         }
@@ -221,7 +226,7 @@ where
         let Some(session) = self.sessions.get(&envelope.id) else { return };
         let taken = session.sender.try_send(request);
         if let Err(mpsc::error::TrySendError::Full(_)) = taken {
-            // The channel has room for all of the session's credit: the sender broke the protocol.
+            // The channel can hold all of the session's credits, so the sender broke the protocol.
             self.sessions.remove(&envelope.id);
             self.end(
                 envelope,
@@ -249,8 +254,8 @@ where
     }
 
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, Body> {
-        let answer = self.forward.forward(request);
-        Box::pin(async move { Body::ForwardResponse(Box::new(fitting(answer.await))) })
+        let response = self.forward.forward(request);
+        Box::pin(async move { Body::ForwardResponse(Box::new(limit_size(response.await))) })
     }
 
     fn request(
@@ -263,18 +268,18 @@ where
             self.ready.push_back(Message { body, ..envelope });
             return;
         }
-        let answer = serve(self);
+        let response = serve(self);
         if self.is_for_reads {
-            let (answer, cancel) = abortable(answer);
+            let (response, cancel) = abortable(response);
             self.reads.insert(envelope.id, cancel);
-            let response = async move { Message { body: answer.await.ok(), ..envelope } };
+            let response = async move { Message { body: response.await.ok(), ..envelope } };
             return self.requests.push(Box::pin(response));
         }
         self.requests
-            .push(Box::pin(async move { Message { body: Some(answer.await), ..envelope } }));
+            .push(Box::pin(async move { Message { body: Some(response.await), ..envelope } }));
     }
 
-    fn fill(&mut self, context: &mut Context<'_>, frame: &mut Filling) {
+    fn fill(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
         while let Some(message) = self.ready.pop_front() {
             if let Some(message) = frame.put(message) {
                 self.ready.push_front(message);
@@ -284,12 +289,12 @@ where
         while !frame.is_full() && !self.backlog.is_full() {
             let Poll::Ready(Some(message)) = self.requests.poll_next_unpin(context) else { break };
             match self.reads.remove(&message.id) {
-                Some(_) if weight(&message) > PIECE_BYTES => self.backlog.push(&message),
+                Some(_) if message_bytes(&message) > PIECE_BYTES => self.backlog.push(&message),
                 _ => self.put(frame, message),
             }
         }
         while !frame.is_full() {
-            match Pin::new(&mut self.answers).poll_next(context) {
+            match Pin::new(&mut self.session_responses).poll_next(context) {
                 Poll::Ready(Some(message)) => {
                     if matches!(message.body, Some(Body::SessionEnded(_))) {
                         self.sessions.remove(&message.id);
@@ -301,7 +306,7 @@ where
         }
     }
 
-    fn put(&mut self, frame: &mut Filling, message: Message) {
+    fn put(&mut self, frame: &mut FrameBuilder, message: Message) {
         if let Some(message) = frame.put(message) {
             self.ready.push_back(message);
         }
@@ -317,7 +322,7 @@ where
         Frame { room, disk_hangs, flushes_fail, ..frame }
     }
 
-    fn poll_ping(&mut self, context: &mut Context<'_>, frame: &mut Filling) {
+    fn poll_ping(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
         while self.ping_timer.as_mut().poll(context).is_ready() {
             self.unheard_pings = self.unheard_pings.saturating_add(1);
             let is_unheard = self.is_lead && self.unheard_pings > UNHEARD_PINGS_MAX;
@@ -348,7 +353,8 @@ where
         if this.poll_frames(context).is_ready() {
             return Poll::Ready(None);
         }
-        let mut frame = Filling::new(if this.is_for_reads { PIECE_BYTES } else { FRAME_BYTES });
+        let mut frame =
+            FrameBuilder::new(if this.is_for_reads { PIECE_BYTES } else { FRAME_BYTES });
         this.fill(context, &mut frame);
         let piece = this.backlog.next_piece();
         if this.arrived_bytes > 0 || piece.is_some() {
@@ -390,11 +396,11 @@ mod tests {
     impl InboundHandler for Prompt {
         fn session(&self, _: Route, capacity: usize) -> Result<InboundSession, Refusal> {
             let (requests, taken) = mpsc::channel(capacity);
-            let answer = |request: Box<AppendRequest>| AppendResponse {
+            let response = |request: Box<AppendRequest>| AppendResponse {
                 log_id: request.prev,
                 ..AppendResponse::default()
             };
-            let responses = ReceiverStream::new(taken).map(answer).boxed();
+            let responses = ReceiverStream::new(taken).map(response).boxed();
             Ok(InboundSession { requests, responses })
         }
 
@@ -455,14 +461,14 @@ mod tests {
         let mut serve =
             Serve::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
         assert!(serve.next().await.unwrap().unwrap().hello.is_some());
-        let answers = serve.next().now_or_never().expect("no other task has to run");
-        let mut answers = answers.unwrap().unwrap().messages;
-        answers.sort_by_key(|message| message.id);
+        let session_responses = serve.next().now_or_never().expect("no other task has to run");
+        let mut session_responses = session_responses.unwrap().unwrap().messages;
+        session_responses.sort_by_key(|message| message.id);
         let expected = (0..RANGES).map(|id| {
             let response = AppendResponse { log_id: at(id), ..AppendResponse::default() };
             message(id, Body::AppendResponse(response))
         });
-        assert_eq!(answers, expected.collect::<Vec<_>>());
+        assert_eq!(session_responses, expected.collect::<Vec<_>>());
     }
 
     #[tokio::test]
@@ -488,8 +494,8 @@ mod tests {
             resume_key: Some(Bytes::from(vec![0; bytes])),
             ..ForwardResponse::default()
         };
-        assert_eq!(fitting(of(1_000)), of(1_000));
-        let lost = fitting(of(PEER_MESSAGE_BYTES_MAX)).error.unwrap();
+        assert_eq!(limit_size(of(1_000)), of(1_000));
+        let lost = limit_size(of(PEER_MESSAGE_BYTES_MAX)).error.unwrap();
         assert_eq!(lost.code(), ErrorCode::OutcomeUnknown);
     }
 }

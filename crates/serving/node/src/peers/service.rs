@@ -1,4 +1,9 @@
 //! The gRPC service on the peer port, which serves the requests of other nodes.
+//!
+//! A peer first calls `handshake`, in which both nodes check each other's identity and history. It
+//! then calls `exchange` to open the streams that carry Raft messages and forwarded operations. The
+//! other methods check the sender, and delegate to the handlers of the replicas, the gateway or the
+//! cluster's control loops.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -49,8 +54,8 @@ impl PeerService {
     /// Serves `listener` on every reactor until the tasks stop.
     pub fn serve(self, listener: Arc<dyn Listener>, tasks: &Tasks) {
         let reactors = self.inner.reactors.clone();
-        let kept = introduce::store_known(self.inner.clone(), tasks.stop_signal());
-        tasks.spawn_on(reactors.handle(0), kept);
+        let storing = introduce::store_known(self.inner.clone(), tasks.stop_signal());
+        tasks.spawn_on(reactors.handle(0), storing);
         for reactor in 0..reactors.len() {
             let listener = Box::new(SharedListener(listener.clone()));
             let served = port::accept(listener, self.clone());
@@ -88,8 +93,8 @@ impl PeerService {
         )))
     }
 
-    /// Checks a node that claims to be of the same cluster, and stores it. Returns why it must
-    /// not take part; empty if it may.
+    /// Checks a node that claims to be of the same cluster, and stores it. Returns why it is
+    /// refused, or an empty string if it is accepted.
     async fn check_introduction(&self, request: &wire::HandshakeRequest) -> Result<String, Status> {
         let own = self.check_cluster(&request.cluster_id)?;
         if request.to_node != 0 && request.to_node != own.0 {
@@ -134,7 +139,7 @@ impl PeerService {
         }
     }
 
-    /// Whether this node may take part.
+    /// Checks that the peers have accepted this node.
     fn check_accepted(&self) -> Result<(), Status> {
         match *self.inner.verdict.borrow() {
             PeerVerdict::Accepted => Ok(()),
@@ -176,18 +181,16 @@ impl Peer for PeerService {
         let versions = &self.inner.versions;
         let mismatch = versions.mismatch(AnnouncedVersions::from(&request));
         if let Some(problem) = mismatch.as_ref().filter(|_| request.newest_version == 0) {
-            // Only nodes that report no versions get an error. The others see from the answer that
-            // they are not accepted, and why.
+            // Only nodes that report no versions get an error. The others see from the response
+            // that they are not accepted, and why.
             return Err(Status::failed_precondition(problem.as_str()));
         }
         let membership = self.inner.identity.membership();
         // A caller that belongs to no cluster only asks for this node's identity, and gets it.
         let is_member = !request.cluster_id.is_empty() && membership.is_some();
         let is_member = is_member && mismatch.is_none();
-        let refusal = match is_member {
-            true => self.check_introduction(&request).await?,
-            false => String::new(),
-        };
+        let refusal =
+            if is_member { self.check_introduction(&request).await? } else { String::new() };
         let node_id = membership.map_or(0, |(_, node)| node.0);
         let announced = versions.announced();
         let settings = self.system.bootstrap_settings();
@@ -238,7 +241,7 @@ impl Peer for PeerService {
         let inbound = inbound.ok_or_else(|| Status::unavailable("this node is starting"))?;
         let lane = hello.from_reactor as usize;
         affinity.move_to(self.inner.reactors.handle(lane)).await;
-        let answer = link::hello(&self.inner, node, lane, class);
+        let own_hello = link::hello(&self.inner, node, lane, class);
         let handlers = (inbound.clone(), self.forward.clone());
         let heard = self.inner.identity.hear(node, hello.boot_id);
         let arrival = link::is_lead(lane, class).then(|| self.inner.note_arrival(node));
@@ -253,13 +256,13 @@ impl Peer for PeerService {
             Ok(frame)
         });
         let ping = self.inner.ping(lane, class);
-        let served = Serve::new(frames, handlers, node, answer, ping);
+        let served = Serve::new(frames, handlers, node, own_hello, ping);
         let reporter = link::is_lead(lane, class).then(|| self.inner.clone());
         let served = served.map_ok(move |frame| {
             let reach = reporter.as_ref().map(|inner| inner.own_reach());
-            introduce::signed(wire::Frame { reach, ..frame }, &*inbound)
+            introduce::with_journal_end(wire::Frame { reach, ..frame }, &*inbound)
         });
-        // A signal of its own, because every poll locks it.
+        // Each stream has its own stop signal, because every poll locks it.
         let stop = self.inner.tasks.child().stop_signal();
         Ok(Response::new(Box::pin(served.take_until(async move { stop.wanted().await }))))
     }
@@ -355,8 +358,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::DigestStream>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
-        let answers = self.system.digest(request);
-        Ok(Response::new(answers.map_err(Status::failed_precondition).boxed()))
+        let responses = self.system.digest(request);
+        Ok(Response::new(responses.map_err(Status::failed_precondition).boxed()))
     }
 
     async fn create_replica(

@@ -1,7 +1,8 @@
-//! Connections between nodes end when they fall silent, never because they are slow.
+//! Detects dead connections between nodes. A connection is closed when no byte arrives for a while,
+//! and never because it is slow.
 //!
 //! An idle end sends a ping, so something arrives on every connection that works. The response to
-//! that ping is not required, because the ping may wait behind megabytes on a narrow link. Any byte
+//! that ping is not required, because the ping may wait behind megabytes on a slow link. Any byte
 //! counts, such as the data itself or an update of the flow control window.
 
 use std::error::Error;
@@ -23,13 +24,13 @@ use tonic::transport::Uri;
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// Time without an incoming byte after which a connection is closed.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Time limit for the response to a ping, which hyper insists on. [`Monitored`] takes its place.
+/// Time limit for the response to a ping. Hyper requires one, but [`Monitored`] does this job.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// Longest wait for one step of a peer whose connection works. A few syncs take far less, so its
-/// disk hangs.
+/// Longest wait for one step of a peer, such as a handshake, while its connection works. A step
+/// needs only a few syncs, so a longer wait means that the peer's disk hangs.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(30);
 
-/// The problem of a node that is silent, or does not finish a step.
+/// The error for a peer that sends nothing, or does not finish a step.
 const NOT_RESPONDING: &str = "the node is not responding";
 
 /// A connection that fails once it has been silent for [`SILENCE_MAX`]. One task must drive both
@@ -62,8 +63,8 @@ impl Monitored {
         self.alarm.poll(context, || limit).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Monitors an `output`, since HTTP/2 may read nothing while it waits for one. One that
-    /// continues after a wait shows that the other end has taken bytes.
+    /// Monitors the result of an `output`, since HTTP/2 may read nothing while it waits for one. If
+    /// a blocked output continues, the other end has consumed bytes and is alive.
     fn written<T>(
         &mut self,
         context: &mut Context<'_>,

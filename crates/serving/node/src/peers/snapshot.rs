@@ -1,7 +1,11 @@
-//! Snapshots between nodes: read from disk in chunks, rate-limited, few at a time.
+//! Transfers Raft snapshots between nodes, in rate-limited chunks and only a few at a time.
 //!
-//! Like the entries of a stream, chunks wait for room in a [`Window`], so that on a narrow link
-//! they do not queue in front of heartbeats.
+//! The sender first *offers* the snapshot's header, and the receiver responds with the files that
+//! it has from an earlier attempt. The sender then streams the header, the missing data and an end
+//! marker. The receiver responds once it has installed the snapshot.
+//!
+//! A [`Window`] limits the bytes in flight, so that chunks do not queue in front of heartbeats on a
+//! slow link.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +28,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::inbound::{InboundHandler, SnapshotSink};
-use super::introduce::shake;
+use super::introduce::handshake;
 use super::link::PeerNode;
 use super::pace::{Pace, Schedule};
 use super::silence::{self, STEP_MAX};
@@ -32,28 +36,28 @@ use super::transport::{Inner, TransportOptions};
 use super::window::{COUNTS_MAX, Window};
 use holdfast_model::NodeId;
 
-/// Bytes of one chunk, unless the link is narrow.
+/// Size of one chunk. Chunks are smaller on a slow link.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
-/// Time to verify and install a received snapshot, besides that of a slow disk to read it.
+/// Time to verify and install a received snapshot, in addition to its [`read_time`].
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes that even a slow disk reads in a second.
 const DISK_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
 /// The limits that all snapshot transfers of the node share.
 #[derive(Debug)]
-pub(super) struct Sending {
+pub(super) struct SnapshotLimits {
     pub(super) slots: Arc<Semaphore>,
     pub(super) receiving: Arc<Semaphore>,
     pace: Mutex<Pace>,
     sent: Mutex<Schedule>,
-    /// The schedule of everything that arrives: several nodes may send at once, each at its own
-    /// pace.
+    /// Incoming snapshots are limited too, because several nodes may send at once, each at its own
+    /// rate.
     received: Mutex<Schedule>,
 }
 
-impl Sending {
+impl SnapshotLimits {
     pub(super) fn new(options: &TransportOptions) -> Self {
         Self {
             slots: Arc::new(Semaphore::new(options.snapshots_out_max)),
@@ -68,35 +72,35 @@ impl Sending {
 impl super::Transport {
     /// Returns the percentage of their configured rates that snapshots and backups may use now.
     pub(crate) fn background_percent(&self) -> u64 {
-        look_at_log(&self.inner);
-        self.inner.sending.pace.lock().percent()
+        sample_journal(&self.inner);
+        self.inner.snapshot_limits.pace.lock().percent()
     }
 }
 
-/// Adapts the pace to the syncs of this node's log, if that is due. Returns whether the log fills
-/// its space.
-fn look_at_log(inner: &Inner) -> bool {
+/// Adapts the rate to the journal's sync latency, if that is due. Returns whether the journal is
+/// filling up.
+fn sample_journal(inner: &Inner) -> bool {
     let now = inner.clock.monotonic();
     {
-        let pace = inner.sending.pace.lock();
+        let pace = inner.snapshot_limits.pace.lock();
         if !pace.is_due(now) {
             return pace.is_log_filling();
         }
     }
     // Without the lock, since this asks the journal and every replica.
     let syncs = inner.inbound.get().map(|inbound| inbound.syncs());
-    let mut pace = inner.sending.pace.lock();
+    let mut pace = inner.snapshot_limits.pace.lock();
     if let Some(syncs) = syncs {
         pace.adapt(now, syncs);
     }
     pace.is_log_filling()
 }
 
-/// Books `bytes` in `schedule`, and waits until they are due: sooner if the log of their sender
-/// fills its space (`log_fills`), because it waits for them.
-async fn keep_pace(inner: &Inner, schedule: &Mutex<Schedule>, bytes: usize, log_fills: bool) {
+/// Charges `bytes` to `schedule`, and waits as long as the rate requires. The wait is shorter if
+/// the sender's journal is filling up (`log_fills`), because its truncation waits for the snapshot.
+async fn throttle(inner: &Inner, schedule: &Mutex<Schedule>, bytes: usize, log_fills: bool) {
     let now = inner.clock.monotonic();
-    let wait = inner.sending.pace.lock().book(&mut schedule.lock(), now, bytes, log_fills);
+    let wait = inner.snapshot_limits.pace.lock().book(&mut schedule.lock(), now, bytes, log_fills);
     if !wait.is_zero() {
         holdfast_runtime::sleep(wait).await;
     }
@@ -112,17 +116,17 @@ pub(super) async fn send(
 ) -> Result<SnapshotResult, PeerError> {
     let address = node.address();
     let mut client = inner.dial(&address).map_err(PeerError::Unreachable)?;
-    let shaken = shake(inner, &mut client, inner.cluster(), node.id);
-    silence::step(shaken).await.map_err(PeerError::Unreachable)?;
+    let attempt = handshake(inner, &mut client, inner.cluster(), node.id);
+    silence::step(attempt).await.map_err(PeerError::Unreachable)?;
     let offer = client.offer_snapshot(header.clone());
     let offer = holdfast_runtime::timeout(STEP_MAX, offer).await;
     let offer = offer.map_err(|_| PeerError::Timeout)?.map_err(|status| refused(&status))?;
     source.resume(offer.into_inner().files);
-    let installed_in = INSTALL_TIMEOUT + reading(&header) + STEP_MAX;
+    let install_timeout = INSTALL_TIMEOUT + read_time(&header) + STEP_MAX;
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let first = SnapshotChunk { body: Some(Body::Header(header)) };
     let window = Window::new(inner.clock.clone());
-    window.greeted(true);
+    window.set_acknowledging(true);
     let (counts, unconfirmed) = mpsc::channel(COUNTS_MAX);
     let confirming = confirm(client.clone(), unconfirmed, &window);
     let pump = async {
@@ -133,13 +137,14 @@ pub(super) async fn send(
         }
     };
     let call = client.send_snapshot(ReceiverStream::new(receiver));
-    Ok(until_one_fails(pump, call, installed_in).await?.into_inner())
+    Ok(until_one_fails(pump, call, install_timeout).await?.into_inner())
 }
 
-/// Tells `window` when the bytes up to each of `counts` have arrived, until `counts` ends.
+/// Reports to `window` when the bytes up to each of `counts` have arrived, until `counts` ends.
 ///
-/// The receiver acknowledges no chunk. But a request on the same connection queues behind the
-/// chunks, so its response does. Every release refuses an empty request for a report at once.
+/// The receiver does not acknowledge chunks. But a request on the same connection queues behind
+/// them, so its response serves as an acknowledgement. Every release rejects an empty report
+/// request at once.
 async fn confirm(client: PeerClient<Channel>, counts: mpsc::Receiver<u64>, window: &Window) {
     let echo = |count| {
         let mut client = client.clone();
@@ -155,25 +160,25 @@ async fn confirm(client: PeerClient<Channel>, counts: mpsc::Receiver<u64>, windo
     }
 }
 
-/// Returns the time that a slow disk needs to read a snapshot again that has arrived.
-fn reading(header: &SnapshotHeader) -> Duration {
+/// Returns the time that a slow disk needs to reread a received snapshot.
+fn read_time(header: &SnapshotHeader) -> Duration {
     Duration::from_secs(header.total_bytes / DISK_BYTES_PER_SECOND)
 }
 
-/// Waits for the answer of `call`, to which `pump` sends. A receiver that accepts nothing any more
-/// would not answer either: the call ends if the pump gives up, or if there is no answer `patience`
-/// after everything was sent.
+/// Waits for the response of `call`, to which `pump` sends. A receiver that has stopped reading
+/// would not respond either. So this fails if the pump does, or if there is no response within
+/// `wait_max` after everything was sent.
 async fn until_one_fails<T>(
     pump: impl Future<Output = Result<(), PeerError>>,
     call: impl Future<Output = Result<T, Status>>,
-    patience: Duration,
+    wait_max: Duration,
 ) -> Result<T, PeerError> {
     let mut call = pin!(async { call.await.map_err(|status| refused(&status)) });
     tokio::select! {
-        answer = &mut call => return answer,
+        response = &mut call => return response,
         sent = pump => sent?,
     }
-    holdfast_runtime::timeout(patience, call).await.unwrap_or(Err(PeerError::Timeout))
+    holdfast_runtime::timeout(wait_max, call).await.unwrap_or(Err(PeerError::Timeout))
 }
 
 fn refused(status: &Status) -> PeerError {
@@ -210,7 +215,7 @@ async fn pump(
         if count > 0 && counts.send(count).await.is_err() {
             return Ok(());
         }
-        poll_fn(|context| window.poll_room(context)).await;
+        poll_fn(|context| window.poll_capacity(context)).await;
         let bytes_max = window.frame_bytes().min(CHUNK_BYTES);
         let (back, chunk) = inner
             .pool
@@ -226,8 +231,8 @@ async fn pump(
         let body = match chunk {
             None => Body::End(SnapshotEnd {}),
             Some(data) => {
-                let log_fills = look_at_log(inner);
-                keep_pace(inner, &inner.sending.sent, data.bytes.len(), log_fills).await;
+                let log_fills = sample_journal(inner);
+                throttle(inner, &inner.snapshot_limits.sent, data.bytes.len(), log_fills).await;
                 Body::Data(SnapshotData { log_fills, ..data })
             }
         };
@@ -242,7 +247,7 @@ pub(super) async fn receive(
     mut chunks: Streaming<SnapshotChunk>,
     check: impl FnOnce(&SnapshotHeader) -> Result<(), Status>,
 ) -> Result<SnapshotResult, Status> {
-    let Ok(_slot) = inner.sending.receiving.clone().try_acquire_owned() else {
+    let Ok(_slot) = inner.snapshot_limits.receiving.clone().try_acquire_owned() else {
         return Err(Status::resource_exhausted("too many snapshots are being received"));
     };
     let Some(Body::Header(header)) = next(&mut chunks).await? else {
@@ -250,9 +255,9 @@ pub(super) async fn receive(
     };
     check(&header)?;
     let node = NodeId(header.from_node);
-    let reading = reading(&header);
+    let read_time = read_time(&header);
     let refusal = |r: holdfast_wire::peer::v1::Refusal| Status::failed_precondition(r.reason);
-    // A disk that hangs may block its own transfer, but not the slots of others at both ends.
+    // A disk that hangs may block its own transfer, but must not hold the slots at both ends.
     let late = |_| Status::deadline_exceeded("timed out writing a snapshot chunk to disk");
     let begun = holdfast_runtime::timeout(STEP_MAX, inbound.snapshot(node, header));
     let mut sink = begun.await.map_err(late)?.map_err(refusal)?;
@@ -263,9 +268,10 @@ pub(super) async fn receive(
                 let writing = write(&inner.pool, sink, data);
                 let written = holdfast_runtime::timeout(STEP_MAX, writing);
                 sink = written.await.map_err(late)??;
-                look_at_log(inner);
-                // The sender notices it: the window of its stream stays full meanwhile.
-                keep_pace(inner, &inner.sending.received, bytes, log_fills).await;
+                sample_journal(inner);
+                // This slows the sender down, because the window of its stream stays full
+                // meanwhile.
+                throttle(inner, &inner.snapshot_limits.received, bytes, log_fills).await;
             }
             Some(Body::End(_)) => break,
             Some(Body::Header(_)) | None => {
@@ -273,10 +279,8 @@ pub(super) async fn receive(
             }
         }
     }
-    let time = match holdfast_env::defect!(INSTALL_GIVEN_UP_EARLY) {
-        true => INSTALL_TIMEOUT / 100,
-        false => INSTALL_TIMEOUT + reading,
-    };
+    let is_early = holdfast_env::defect!(INSTALL_GIVEN_UP_EARLY);
+    let time = if is_early { INSTALL_TIMEOUT / 100 } else { INSTALL_TIMEOUT + read_time };
     holdfast_runtime::timeout(time, sink.finish())
         .await
         .map_err(|_| Status::deadline_exceeded("timed out installing the snapshot"))?

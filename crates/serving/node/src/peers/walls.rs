@@ -1,82 +1,82 @@
-//! Estimates of the wall clocks of other nodes.
+//! Estimates the wall clock of a peer from handshakes.
 //!
-//! A node reports its wall clock when it is asked, and may have read it at any moment between the
-//! question and the answer, so the reading is uncertain by half of that time. An answer that was
-//! delayed for seconds says nothing about the clock, and must not make a correct clock look wrong.
+//! The peer may have read its clock at any moment between the request and the response, so a
+//! reading is uncertain by half of the round-trip time. A response that was delayed for seconds
+//! says nothing about the clock, and must not make a correct clock look wrong.
 
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
 use holdfast_model::millis;
 
-/// The lead of a wall clock over this node's monotonic one, as measured by one call.
+/// The offset of a peer's wall clock from this node's monotonic clock, measured by one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reading {
-    /// Milliseconds, at the middle of the call.
+    /// The offset, assuming that the peer read its clock halfway through the round trip.
     pub(super) ahead_ms: i64,
-    /// The largest error in either direction: half of the call's duration, in milliseconds.
-    doubt_ms: u64,
-    /// The duration of the call.
+    /// The largest error in either direction: half of the round-trip time.
+    uncertainty_ms: u64,
     pub(super) round_trip: Duration,
 }
 
 impl Reading {
-    /// Creates the reading of a call that lasted from `before` to `after` by this node's monotonic
-    /// clock and returned `wall_ms`.
+    /// Creates the reading of a request that lasted from `before` to `after` by this node's
+    /// monotonic clock and returned `wall_ms`.
     pub(super) fn new(before: Duration, after: Duration, wall_ms: u64) -> Self {
         let middle_ms = i64::try_from(((before + after) / 2).as_millis()).unwrap_or(i64::MAX);
         let round_trip = after.saturating_sub(before);
         Self {
             ahead_ms: i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(middle_ms),
-            doubt_ms: millis(round_trip / 2),
+            uncertainty_ms: millis(round_trip / 2),
             round_trip,
         }
     }
 
-    /// Whether it is too uncertain to compare clocks that may differ by `most_ms`.
-    fn is_vague(&self, most_ms: u64) -> bool {
-        self.doubt_ms > most_ms / 2
+    /// Whether it is too uncertain to compare clocks that may differ by `offset_max_ms`.
+    fn is_too_uncertain(&self, offset_max_ms: u64) -> bool {
+        self.uncertainty_ms > offset_max_ms / 2
     }
 }
 
 /// The latest estimate of one node's wall clock.
 #[derive(Debug, Default)]
-pub(super) struct PeerWall(Mutex<Known>);
+pub(super) struct PeerWall(Mutex<Estimate>);
 
 #[derive(Debug, Default)]
-struct Known {
-    /// Its lead over our monotonic clock, milliseconds. With it, a step of our own wall clock shows
-    /// at once, not only when clocks are compared next.
+struct Estimate {
+    /// Its offset from our monotonic clock. Measured this way, a jump of our own wall clock shows
+    /// at once, not only at the next comparison.
     ahead_ms: Option<i64>,
     /// Whether it was found to be wrong, and not found to be right since.
     is_wrong: bool,
 }
 
 impl PeerWall {
-    /// Returns its lead over our monotonic clock, milliseconds; `None` if that is not known.
+    /// Returns its offset from our monotonic clock; `None` if that is not known.
     pub(super) fn ahead_ms(&self) -> Option<i64> {
         self.0.lock().ahead_ms
     }
 
     /// Records a reading, while our own wall clock is `own_ms` ahead of our monotonic one and both
-    /// may differ by `most_ms`. Returns the difference if it has become certainly too large.
-    pub(super) fn note(&self, reading: Reading, own_ms: i64, most_ms: u64) -> Option<i64> {
-        let mut known = self.0.lock();
-        if reading.is_vague(most_ms) {
+    /// may differ by `offset_max_ms`. Returns the difference if it has become certainly too large.
+    pub(super) fn note(&self, reading: Reading, own_ms: i64, offset_max_ms: u64) -> Option<i64> {
+        let mut estimate = self.0.lock();
+        if reading.is_too_uncertain(offset_max_ms) {
             // It may still prove that the earlier estimate, itself uncertain, no longer holds.
-            let most = reading.doubt_ms.saturating_add(most_ms / 2);
-            known.ahead_ms = known.ahead_ms.filter(|a| a.abs_diff(reading.ahead_ms) <= most);
+            let limit_ms = reading.uncertainty_ms.saturating_add(offset_max_ms / 2);
+            estimate.ahead_ms =
+                estimate.ahead_ms.filter(|a| a.abs_diff(reading.ahead_ms) <= limit_ms);
             return None;
         }
-        known.ahead_ms = Some(reading.ahead_ms);
+        estimate.ahead_ms = Some(reading.ahead_ms);
         let offset_ms = reading.ahead_ms.saturating_sub(own_ms);
-        let was_wrong = known.is_wrong;
-        if offset_ms.unsigned_abs() <= most_ms {
-            known.is_wrong = false;
-        } else if offset_ms.unsigned_abs() - reading.doubt_ms > most_ms {
-            known.is_wrong = true;
+        let was_wrong = estimate.is_wrong;
+        if offset_ms.unsigned_abs() <= offset_max_ms {
+            estimate.is_wrong = false;
+        } else if offset_ms.unsigned_abs() - reading.uncertainty_ms > offset_max_ms {
+            estimate.is_wrong = true;
         }
-        (known.is_wrong && !was_wrong).then_some(offset_ms)
+        (estimate.is_wrong && !was_wrong).then_some(offset_ms)
     }
 }
 

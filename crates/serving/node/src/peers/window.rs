@@ -1,9 +1,13 @@
-//! The window of a stream: the limit on its bytes in flight.
+//! The congestion window of a stream to a peer: the limit on its bytes in flight.
 //!
-//! The buffers between two nodes hold megabytes. On a slow link they delay every later message by
-//! seconds. So the sender counts the bytes it sends, the receiver acknowledges the count that has
-//! arrived, and the sender keeps only as many bytes in flight as arrive within [`QUEUED_MAX`] of
-//! the time that an empty link takes. Everything else waits at the sender, where ranges take turns.
+//! The buffers between two nodes hold megabytes. On a slow link, full buffers delay every later
+//! message by seconds. So the sender counts the bytes it sends, and the receiver acknowledges the
+//! count that has arrived. The sender compares each acknowledgement's round trip with the fastest
+//! one. The window shrinks if the difference exceeds [`QUEUED_MAX`], and grows if it is small.
+//! Everything beyond the window waits at the sender, which serves ranges round-robin.
+//!
+//! Example: the fastest round trip took 20 ms, and one now takes 320 ms. Bytes have been queued for
+//! 300 ms, so the window shrinks by a quarter.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,13 +27,13 @@ const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 /// Maximum number of bytes in flight: as many as the stream's HTTP/2 window.
 const WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Bytes after which the next acknowledgement is requested.
-const ASK_EVERY_BYTES: u64 = 64 * 1024;
+const ACK_INTERVAL_BYTES: u64 = 64 * 1024;
 /// Counts that can wait for their acknowledgement at once.
-pub(super) const COUNTS_MAX: usize = (WINDOW_BYTES_MAX / ASK_EVERY_BYTES) as usize + 1;
-/// Frames that fill a window: at least as many turns for other ranges.
+pub(super) const COUNTS_MAX: usize = (WINDOW_BYTES_MAX / ACK_INTERVAL_BYTES) as usize + 1;
+/// Frames that fill a window. Other ranges can send between any two of them.
 const FRAMES_PER_WINDOW: u64 = 4;
 
-/// The window of one stream, shared by its sending half and the reader of its answers.
+/// The window of one stream, shared by its sending half and the reader of its responses.
 pub(super) struct Window {
     clock: Arc<dyn Clock>,
     // The two halves are different tasks; held for a few additions.
@@ -48,23 +52,24 @@ impl Window {
         Self { clock, state: Mutex::new(WindowState::default()), waker: AtomicWaker::new() }
     }
 
-    /// Records whether the peer acknowledges counts and reads pieces. Until then there is no room.
-    pub(super) fn greeted(&self, answers: bool) {
-        self.state.lock().answers = Some(answers);
+    /// Records whether the peer acknowledges counts and reads pieces. Nothing may be sent until
+    /// then.
+    pub(super) fn set_acknowledging(&self, is_acknowledging: bool) {
+        self.state.lock().is_acknowledging = Some(is_acknowledging);
         self.waker.wake();
     }
 
-    /// Waits until there is room for another frame.
-    pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.state.lock().has_room() {
+    /// Waits until the window allows another frame.
+    pub(super) fn poll_capacity(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.state.lock().has_capacity() {
             return Poll::Ready(());
         }
         self.waker.register(context.waker());
         // An acknowledgement may have come between the check and the registration.
-        if self.state.lock().has_room() { Poll::Ready(()) } else { Poll::Pending }
+        if self.state.lock().has_capacity() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Returns the bytes of one frame, few enough for ranges to take turns often.
+    /// Returns the size limit of one frame, small enough that no range waits long for another.
     pub(super) fn frame_bytes(&self) -> usize {
         self.state.lock().frame_bytes()
     }
@@ -74,7 +79,7 @@ impl Window {
         let state = self.state.lock();
         let piece = state.frame_bytes();
         // A message slightly larger than a frame is not worth another copy.
-        (state.answers == Some(true) && bytes > piece + piece / 4).then_some(piece)
+        (state.is_acknowledging == Some(true) && bytes > piece + piece / 4).then_some(piece)
     }
 
     /// Records that a frame of `bytes` is sent now. Returns the count to be acknowledged, or 0.
@@ -92,15 +97,15 @@ impl Window {
 #[derive(Debug)]
 struct WindowState {
     /// Whether the peer acknowledges counts; `None` until it has said so.
-    answers: Option<bool>,
+    is_acknowledging: Option<bool>,
     bytes_max: u64,
     sent: u64,
     arrived: u64,
     /// Counts that are not acknowledged yet, and when they were sent.
-    asked: VecDeque<(u64, Duration)>,
-    /// The time that an acknowledgement takes on an empty link, as far as is known.
-    quickest: Duration,
-    /// Whether the sender has waited for room since the last answer.
+    unacknowledged: VecDeque<(u64, Duration)>,
+    /// The estimated round-trip time of an empty link.
+    round_trip_min: Duration,
+    /// Whether the window has blocked the sender since the last acknowledgement.
     was_full: bool,
     /// The window shrinks again only after the acknowledgement of bytes sent after this count.
     shrunk_at: u64,
@@ -109,12 +114,12 @@ struct WindowState {
 impl Default for WindowState {
     fn default() -> Self {
         Self {
-            answers: None,
+            is_acknowledging: None,
             bytes_max: WINDOW_BYTES_MIN,
             sent: 0,
             arrived: 0,
-            asked: VecDeque::new(),
-            quickest: Duration::MAX,
+            unacknowledged: VecDeque::new(),
+            round_trip_min: Duration::MAX,
             was_full: false,
             shrunk_at: 0,
         }
@@ -122,18 +127,18 @@ impl Default for WindowState {
 }
 
 impl WindowState {
-    fn has_room(&mut self) -> bool {
-        let has_room = match self.answers {
+    fn has_capacity(&mut self) -> bool {
+        let has_capacity = match self.is_acknowledging {
             None => false,
             Some(false) => true,
             Some(true) => self.sent - self.arrived < self.bytes_max,
         };
-        self.was_full |= !has_room;
-        has_room
+        self.was_full |= !has_capacity;
+        has_capacity
     }
 
     fn frame_bytes(&self) -> usize {
-        match self.answers {
+        match self.is_acknowledging {
             Some(true) => usize::try_from(self.bytes_max / FRAMES_PER_WINDOW)
                 .unwrap_or(FRAME_BYTES)
                 .min(FRAME_BYTES),
@@ -143,38 +148,40 @@ impl WindowState {
 
     fn sent(&mut self, bytes: u64, now: Duration) -> u64 {
         self.sent += bytes;
-        let last = self.asked.back().map_or(self.arrived, |(count, _)| *count);
-        if self.answers != Some(true) || self.sent - last < ASK_EVERY_BYTES {
+        let last = self.unacknowledged.back().map_or(self.arrived, |(count, _)| *count);
+        if self.is_acknowledging != Some(true) || self.sent - last < ACK_INTERVAL_BYTES {
             return 0;
         }
-        self.asked.push_back((self.sent, now));
+        self.unacknowledged.push_back((self.sent, now));
         self.sent
     }
 
     fn arrived(&mut self, count: u64, now: Duration) {
-        let mut took = None;
-        while let Some((_, at)) = self.asked.front().filter(|(asked, _)| *asked <= count) {
-            took = Some(now.saturating_sub(*at));
-            self.asked.pop_front();
+        let mut round_trip = None;
+        while let Some((_, at)) =
+            self.unacknowledged.front().filter(|(unacknowledged, _)| *unacknowledged <= count)
+        {
+            round_trip = Some(now.saturating_sub(*at));
+            self.unacknowledged.pop_front();
         }
-        let Some(took) = took else { return };
-        let news = count.min(self.sent).saturating_sub(self.arrived);
-        self.arrived += news;
-        self.quickest = self.quickest.min(took);
-        let queued = took - self.quickest;
+        let Some(round_trip) = round_trip else { return };
+        let acknowledged = count.min(self.sent).saturating_sub(self.arrived);
+        self.arrived += acknowledged;
+        self.round_trip_min = self.round_trip_min.min(round_trip);
+        let queued = round_trip - self.round_trip_min;
         // Even a link that is never full shows whether a whole window would get through in time.
-        let windows = u32::try_from(self.bytes_max / news.max(1)).unwrap_or(u32::MAX);
-        let is_quick = took.saturating_mul(windows) < QUEUED_MAX / 2;
+        let windows = u32::try_from(self.bytes_max / acknowledged.max(1)).unwrap_or(u32::MAX);
+        let is_quick = round_trip.saturating_mul(windows) < QUEUED_MAX / 2;
         if self.bytes_max == WINDOW_BYTES_MIN && queued >= QUEUED_MAX / 2 {
             // A smaller window was no quicker: the transit time has grown, or the ends are busy.
-            self.quickest += queued / 8;
+            self.round_trip_min += queued / 8;
         } else if queued > QUEUED_MAX {
             if count > self.shrunk_at {
                 self.bytes_max = (self.bytes_max / 4 * 3).max(WINDOW_BYTES_MIN);
                 self.shrunk_at = self.sent;
             }
         } else if is_quick || self.was_full && queued < QUEUED_MAX / 2 {
-            self.bytes_max = (self.bytes_max + news).min(WINDOW_BYTES_MAX);
+            self.bytes_max = (self.bytes_max + acknowledged).min(WINDOW_BYTES_MAX);
         }
         self.was_full = false;
     }
@@ -188,17 +195,17 @@ mod tests {
     /// second, with a round trip of `way`. Returns the longest time that a byte waited in the
     /// second half of that minute, and the bytes sent in it.
     fn minute(rate: u64, way: Duration) -> (Duration, u64) {
-        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
+        let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
         let step = Duration::from_millis(1);
         let (mut now, mut free_at) = (Duration::ZERO, Duration::ZERO);
-        let mut answers = VecDeque::new();
+        let mut is_acknowledging = VecDeque::new();
         let (mut waited, mut carried) = (Duration::ZERO, 0);
         while now < Duration::from_secs(60) {
-            while let Some((_, count)) = answers.front().filter(|(at, _)| *at <= now) {
+            while let Some((_, count)) = is_acknowledging.front().filter(|(at, _)| *at <= now) {
                 state.arrived(*count, now);
-                answers.pop_front();
+                is_acknowledging.pop_front();
             }
-            while state.has_room() {
+            while state.has_capacity() {
                 let bytes = state.frame_bytes() as u64;
                 let count = state.sent(bytes, now);
                 if now > Duration::from_secs(30) {
@@ -207,7 +214,7 @@ mod tests {
                 }
                 free_at = free_at.max(now) + Duration::from_micros(bytes * 1_000_000 / rate);
                 if count > 0 {
-                    answers.push_back((free_at + way, count));
+                    is_acknowledging.push_back((free_at + way, count));
                 }
             }
             now += step;
@@ -232,10 +239,10 @@ mod tests {
 
     #[test]
     fn a_quick_link_carries_large_frames_though_it_is_never_full() {
-        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
+        let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
         for i in 0..100 {
             let now = Duration::from_secs(i);
-            let count = state.sent(ASK_EVERY_BYTES, now);
+            let count = state.sent(ACK_INTERVAL_BYTES, now);
             state.arrived(count, now + Duration::from_millis(1));
         }
         assert_eq!(state.frame_bytes(), FRAME_BYTES);
@@ -243,11 +250,11 @@ mod tests {
 
     #[test]
     fn ends_that_are_busy_leave_a_quick_link_its_window() {
-        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
+        let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
         let mut now = Duration::ZERO;
         for took_ms in std::iter::once(1).chain(std::iter::repeat_n(300, 200)) {
             let mut count = 0;
-            while state.has_room() {
+            while state.has_capacity() {
                 count = state.sent(state.frame_bytes() as u64, now);
             }
             now += Duration::from_millis(took_ms);
@@ -259,9 +266,9 @@ mod tests {
     #[test]
     fn a_peer_that_answers_nothing_has_all_the_room() {
         let mut state = WindowState::default();
-        assert!(!state.has_room(), "nothing is known of it");
-        state.answers = Some(false);
+        assert!(!state.has_capacity(), "nothing is known of it");
+        state.is_acknowledging = Some(false);
         assert_eq!(state.sent(WINDOW_BYTES_MAX, Duration::ZERO), 0);
-        assert!(state.has_room());
+        assert!(state.has_capacity());
     }
 }

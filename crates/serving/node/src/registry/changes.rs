@@ -1,13 +1,17 @@
-//! Creation and destruction of replicas.
+//! Creates and destroys the replicas of this node, at the request of the cluster.
+//!
+//! Requests can be delayed, repeated or abandoned by their callers, so each change runs in a task
+//! of its own, under a lock for its range.
 //!
 //! Owns: the lock of each range, which serializes the changes of its replica.
 //! Invariants:
-//! * A change that has begun runs to its end, whether or not its caller waits: a replica abandoned
-//!   halfway would keep running unknown to the registry.
+//! * A change that has begun runs to completion, whether or not its caller waits: a replica
+//!   abandoned halfway would keep running unknown to the registry.
 //! * A change that hangs delays only changes of its own range.
-//! * A destroyed replica is not created again by a call that began before its destruction, and one
-//!   that was noted as removed is never created again.
-//! * No creation or destruction begins once a recovery has, except those of the recovery itself.
+//! * A destroyed replica is not created again by a request that began before its destruction, and
+//!   one that was recorded as removed is never created again.
+//! * No creation or destruction begins once a disaster recovery has, except those of the recovery
+//!   itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,33 +28,33 @@ use tokio::sync::Notify;
 
 use super::{OPENING_MAX, Registry, RegistryError, parent_of, parsed};
 
-/// Longest wait for a destruction. It then continues without its caller, who may ask again.
-const DESTROY_PATIENCE: Duration = Duration::from_secs(30);
+/// Longest wait for a destruction. It then continues in the background, and the caller may retry.
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The locks of the ranges whose replica is being created, seeded or destroyed.
 #[derive(Debug, Default)]
 pub(super) struct RangeLocks {
     taken: Mutex<BTreeSet<RangeId>>,
-    given_back: Notify,
+    released: Notify,
     creations: Mutex<Creations>,
 }
 
-/// The number of calls that create replicas, and the replicas destroyed since the first of them
+/// The number of creation requests in flight, and the replicas destroyed since the first of them
 /// began. If one of those were created again, it would never be destroyed a second time.
 #[derive(Debug, Default)]
 struct Creations {
-    under_way: usize,
+    in_flight: usize,
     destroyed: BTreeSet<GroupId>,
 }
 
-/// A call that creates replicas; it ends when this is dropped.
+/// A guard that counts one creation request as in flight until it is dropped.
 pub struct Creation(Arc<RangeLocks>);
 
 impl Drop for Creation {
     fn drop(&mut self) {
         let mut creations = self.0.creations.lock();
-        creations.under_way -= 1;
-        if creations.under_way == 0 {
+        creations.in_flight -= 1;
+        if creations.in_flight == 0 {
             creations.destroyed.clear();
         }
     }
@@ -65,31 +69,31 @@ pub(super) struct RangeLock {
 impl Drop for RangeLock {
     fn drop(&mut self) {
         self.locks.taken.lock().remove(&self.range);
-        self.locks.given_back.notify_waiters();
+        self.locks.released.notify_waiters();
     }
 }
 
 impl RangeLocks {
     pub(super) async fn take(self: &Arc<Self>, range: RangeId) -> RangeLock {
         loop {
-            // Registered before the check, so that a lock given back after it wakes this task.
-            let given_back = self.given_back.notified();
+            // Registered before the check, so that a release after the check wakes this task.
+            let released = self.released.notified();
             if self.taken.lock().insert(range) {
                 return RangeLock { locks: self.clone(), range };
             }
-            given_back.await;
+            released.await;
         }
     }
 
     fn begin_creation(self: &Arc<Self>) -> Creation {
-        self.creations.lock().under_way += 1;
+        self.creations.lock().in_flight += 1;
         Creation(self.clone())
     }
 
     /// Records that `group` was destroyed. Must be called while its range's lock is held.
     fn note_destroyed(&self, group: GroupId) {
         let mut creations = self.creations.lock();
-        if creations.under_way > 0 {
+        if creations.in_flight > 0 {
             creations.destroyed.insert(group);
         }
     }
@@ -157,10 +161,10 @@ impl Registry {
     /// Checks that no recovery is in progress, or has begun since the record of `attempt`.
     fn check_no_recovery_since(&self, attempt: u64) -> Result<(), RegistryError> {
         let record = self.inner.deps.identity.fence().record();
-        match record.fence.is_none() && record.attempt == attempt {
-            true => Ok(()),
-            false => Err(RegistryError::Recovering),
+        if record.fence.is_some() || record.attempt != attempt {
+            return Err(RegistryError::Recovering);
         }
+        Ok(())
     }
 
     pub(super) async fn create_one(
@@ -180,7 +184,7 @@ impl Registry {
         may_create(group.replica, other, removed)
             .map_err(|refusal| RegistryError::Refused(group, refusal))?;
         if let Some(hosted) = self.hosted().get(&group.range).filter(|h| h.group == group) {
-            return self.found_again(hosted, &descriptor).await;
+            return self.initialize_if_founder(hosted, &descriptor).await;
         }
         let was_begun = self.inner.store.journal.descriptor(group).is_some();
         if !was_begun || holdfast_env::defect!(CREATION_NOT_REPEATABLE) {
@@ -227,8 +231,9 @@ impl Registry {
         Ok(())
     }
 
-    /// Makes an existing replica the founder if a second request says so: the first may be gone.
-    async fn found_again(
+    /// Lets an existing replica initialize its Raft group, if a later request makes it the founder.
+    /// The replica that was first chosen as founder may be gone.
+    async fn initialize_if_founder(
         &self,
         hosted: &Hosted,
         descriptor: &ReplicaDescriptor,
@@ -240,13 +245,13 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns the highest replica of `range` that was noted as removed from this node.
+    /// Returns the highest replica id of `range` that was recorded as removed from this node.
     pub fn highest_removed(&self, range: RangeId) -> Option<ReplicaId> {
-        self.inner.noted.highest(range)
+        self.inner.tombstones.highest(range)
     }
 
-    /// Notes that a replica was removed, whether or not it exists here; the result is ready once
-    /// that is durable. This id and lower ones of the range are refused at once, and for good.
+    /// Records that a replica was removed, whether or not it exists here. The future is ready once
+    /// that is durable. This id and lower ones of the range are refused at once, and permanently.
     /// Calls made before the first result is awaited share one write.
     ///
     /// # Errors
@@ -256,10 +261,10 @@ impl Registry {
         group: GroupId,
     ) -> impl Future<Output = Result<(), RegistryError>> + Send + 'static {
         let registry = self.clone();
-        let change = self.inner.noted.note(group);
+        let change = self.inner.tombstones.note(group);
         async move {
             let pool = registry.inner.deps.pool.clone();
-            let saved = pool.run(move || registry.inner.noted.save(change)).await;
+            let saved = pool.run(move || registry.inner.tombstones.save(change)).await;
             saved.map_err(|_| RegistryError::Stopped)?.map_err(RegistryError::File)
         }
     }
@@ -284,7 +289,7 @@ impl Registry {
             };
             holdfast_runtime::spawn(destroying).await.map_err(|_| RegistryError::Stopped)?
         };
-        let destroyed = holdfast_runtime::timeout(DESTROY_PATIENCE, destroying).await;
+        let destroyed = holdfast_runtime::timeout(DESTROY_TIMEOUT, destroying).await;
         destroyed.map_err(|_| RegistryError::Slow(group))?
     }
 
@@ -315,7 +320,7 @@ impl Registry {
         let is_kept = self.inner.forked.lock().contains(&group);
         let removed = pool.run(move || registry.inner.store.remove_dir(group, is_kept));
         removed.await.map_err(|_| RegistryError::Stopped)??;
-        // Before the journal is written: on a full disk, that may need the room.
+        // Before the journal is written: on a full disk, that write may need the space.
         self.inner.removed.notify_one();
         if store.journal.groups().contains(&group) {
             store.destroy_group(group).await?;

@@ -1,4 +1,6 @@
-//! The registry as the loops of the cluster use it.
+//! Implements [`LocalReplicas`] and [`RecoveringReplicas`], through which the control loops of
+//! `holdfast-cluster` inspect, create, destroy and recover this node's replicas. The methods only
+//! delegate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,8 +58,8 @@ impl LocalReplicas for Registry {
     }
 
     fn note_removed(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
-        let noted = self.note_removed(group);
-        Box::pin(async move { noted.await.map_err(|error| error.to_string()) })
+        let saved = self.note_removed(group);
+        Box::pin(async move { saved.await.map_err(|error| error.to_string()) })
     }
 
     fn room(&self) -> Room {
@@ -95,7 +97,7 @@ impl RecoveringReplicas for Registry {
     }
 
     fn removed(&self) -> Vec<RemovedReplica> {
-        self.inner.noted.record().0.highest
+        self.inner.tombstones.record().0.highest
     }
 
     fn hold(&self) -> BoxFuture<'_, Result<(), String>> {

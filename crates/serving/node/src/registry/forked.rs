@@ -1,11 +1,17 @@
-//! The files of forked replicas, which have the last copy of writes that their range has lost.
+//! Preserves the files of forked replicas.
+//!
+//! A replica has *forked* if it committed log entries that its range's leader lacks, which can
+//! happen after another node's disk was rolled back. The replica is *retired*: it never runs again.
+//! Its files have the last copy of the writes that the range has lost, so they are kept for the
+//! operator.
 //!
 //! Invariants:
 //! * A directory with the file `FORKED` is deleted only by the operator, not when its replica is
 //!   destroyed. The node reports it as a problem until then, also after a restart.
 //! * The log is retired only after the engine has had time to flush, and that file is durable.
-//! * No copy of a forked range 0 stays in use. The node's map and users may stem from it, and only
-//!   ever move to higher revisions. So the process ends, and the next one distrusts the saved map.
+//! * No copy of a forked range 0 (the cluster's metadata) stays in use. The node's cached map and
+//!   users may stem from it, and only ever move to higher revisions. So the process exits, and the
+//!   next one distrusts the saved map.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,7 +23,7 @@ use holdfast_replica::Hosted;
 
 use super::{Registry, RegistryError};
 
-/// The file that marks a directory. It has the reason, for people.
+/// The file that marks a directory as forked. It contains the reason, for the operator.
 const MARKER: &str = "FORKED";
 const SYSTEM_RANGE: RangeId = RangeId(0);
 
@@ -106,7 +112,7 @@ impl Registry {
             }
         };
         let pool = self.inner.deps.pool.clone();
-        // If the pool is busy, the next call looks again.
+        // If the pool is busy, the next call tries again.
         holdfast_runtime::spawn(async move { pool.run_if_room(forget).await });
     }
 }

@@ -1,13 +1,14 @@
-//! Frees the space of removed replicas, and of snapshots never installed, in the background.
+//! Frees the disk space of removed replicas, and of snapshots that were never installed, in the
+//! background. Deleting large files at once would delay the syncs of the journal on the same disk.
 //!
-//! A replica counts as destroyed, and its range can return, once its directory has been renamed to
-//! `RANGE-REPLICA.gone` and the journal has dropped its log. Each step here frees 2 MiB, and is
-//! followed by a pause of the same length, but of at most 50 ms.
+//! A replica counts as destroyed, and its range can return to this node, once its directory has
+//! been renamed to `RANGE-REPLICA.gone` and the journal has dropped its log. Each step here frees 2
+//! MiB, and then pauses for as long as it took, but at most 50 ms.
 //!
 //! Invariants:
-//! * One step at a time on the whole node, without any lock of a range.
+//! * Only one step runs at a time on the whole node, without any lock of a range.
 //! * The directories on the disk are the only queue: the task finds there what a destruction, or
-//!   the last process, has left.
+//!   the previous process, has left.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,7 +50,7 @@ impl Registry {
         let registry = self.clone();
         let found = match self.on_disk(move || registry.inner.store.remains()).await {
             Ok(found) => found,
-            Err(error) => return note(failing, &self.inner.store.ranges_dir(), &error),
+            Err(error) => return log_failure(failing, &self.inner.store.ranges_dir(), &error),
         };
         failing.retain(|path| found.contains(path));
         for path in found {
@@ -57,13 +58,13 @@ impl Registry {
                 Ok(()) => {
                     failing.remove(&path);
                 }
-                Err(error) => note(failing, &path, &error),
+                Err(error) => log_failure(failing, &path, &error),
             }
         }
     }
 
-    /// Frees the space of one directory and removes it. If a step fails again, the rest is deleted
-    /// at once: its space is needed more than a quiet disk.
+    /// Frees the space of one directory and removes it. If the gradual deletion fails a second
+    /// time, the rest is deleted at once: the space matters more than the latency of syncs.
     async fn free(&self, path: &Path, has_failed: bool) -> Result<(), RegistryError> {
         let name = path.with_extension("");
         let shrunk = self.shrink(name.clone()).await;
@@ -97,8 +98,8 @@ impl Registry {
     }
 }
 
-/// Notes that the space of `path` could not be freed, and reports it the first time.
-fn note(failing: &mut BTreeSet<PathBuf>, path: &Path, error: &RegistryError) {
+/// Records that the space of `path` could not be freed, and logs that the first time.
+fn log_failure(failing: &mut BTreeSet<PathBuf>, path: &Path, error: &RegistryError) {
     if failing.insert(path.to_path_buf()) {
         tracing::warn!(
             path = %path.display(),

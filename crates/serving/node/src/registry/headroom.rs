@@ -1,8 +1,9 @@
-//! A file that holds disk space for the jobs that free disk space.
+//! The file `HEADROOM`, which reserves disk space for the flushes and compactions that free space.
 //!
-//! Deleted data leaves the disk only through a flush and a compaction, which write before they
-//! delete. The node rejects writes early enough for that, but other programs can take the last
-//! byte. The file is deleted only once there is dead data, or they would take its space too.
+//! Deleted (*dead*) data leaves the disk only through a flush and a compaction, which write before
+//! they delete. The node rejects writes early enough for that, but other programs can take the last
+//! byte. So the file is created when the disk gets close to full. It is released only once there is
+//! dead data to compact, since other programs would otherwise take its space too.
 
 use std::io;
 use std::path::Path;
@@ -37,7 +38,8 @@ pub(super) enum Headroom {
 
 impl Headroom {
     /// Returns the state to change to with `available` free bytes, if any. `before` is the last
-    /// change. The functions return the bytes of all engines, and their [`freeable_bytes`].
+    /// change. `data_bytes` and `dead_bytes` compute the size of all engines and their
+    /// [`freeable_bytes`].
     pub(super) fn next(
         before: Option<Self>,
         available: u64,
@@ -48,8 +50,8 @@ impl Headroom {
         let bytes = options.read_only_below_bytes.min(BYTES_MAX);
         let spare = available.saturating_sub(options.recover_above_bytes);
         if bytes > 0 && (2 * bytes..NEAR_BYTES).contains(&spare) {
-            let held = Some(Self::Held(bytes));
-            return held.filter(|_| before != held && data_bytes() >= DATA_BYTES_MIN);
+            let held = Self::Held(bytes);
+            return (before != Some(held) && data_bytes() >= DATA_BYTES_MIN).then_some(held);
         }
         let is_due = before != Some(Self::Released)
             && (spare >= 2 * NEAR_BYTES || available < bytes && dead_bytes() >= bytes / 2);

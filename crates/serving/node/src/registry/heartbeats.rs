@@ -1,8 +1,9 @@
-//! Shared heartbeats: one message between two reactors for all ranges that have nothing to do.
+//! Shared heartbeats: one message to a peer that replaces the Raft heartbeats of all idle ranges.
 //!
-//! Each reactor speaks for its own ranges, on the streams that their own heartbeats would take.
-//! Otherwise a reactor that hangs, or a stream that is down, would keep leaders in office that
-//! cannot be reached.
+//! An idle range *sleeps*: its leader sends no heartbeats of its own. Each *reactor* (a thread that
+//! runs replicas) sends the shared heartbeats for its own ranges, on the streams that their own
+//! heartbeats would use. Otherwise, a reactor that hangs or a stream that is down would keep
+//! unreachable leaders in office.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,21 +19,21 @@ use super::Registry;
 use crate::peers::reactor_of;
 
 impl Registry {
-    /// Shares the heartbeats of the ranges on `reactor` at every heartbeat interval, forever. Must
-    /// run there.
+    /// Sends the shared heartbeats of `reactor` at every heartbeat interval, forever. Must run on
+    /// that reactor.
     pub(super) async fn share_heartbeats(&self, reactor: usize) {
         let mut beat = holdfast_runtime::interval(self.inner.options.timings.heartbeat);
-        // Every call has a limit, so few are under way.
-        let mut calls = FuturesUnordered::new();
+        // Every request has a timeout, so few are in flight.
+        let mut requests = FuturesUnordered::new();
         loop {
             tokio::select! {
-                () = beat.tick() => calls.extend(self.beat(reactor)),
-                Some(()) = calls.next() => {}
+                () = beat.tick() => requests.extend(self.beat(reactor)),
+                Some(()) = requests.next() => {}
             }
         }
     }
 
-    /// Returns one call for each node that hosts members of calm ranges led on `reactor`.
+    /// Returns one request for each node that hosts followers of sleeping ranges led on `reactor`.
     fn beat(&self, reactor: usize) -> Vec<BoxFuture<'static, ()>> {
         let sent_at = self.inner.deps.environment.clock.monotonic();
         let reactors = self.inner.deps.reactors.len();
@@ -45,13 +46,13 @@ impl Registry {
                 nodes.entry(node).or_default().push((hosted.replica.clone(), range));
             }
         }
-        let call = |(node, told)| -> BoxFuture<'static, ()> {
-            Box::pin(tell(self.inner.deps.peers.clone(), node, told, sent_at))
+        let request = |(node, leaders)| -> BoxFuture<'static, ()> {
+            Box::pin(send(self.inner.deps.peers.clone(), node, leaders, sent_at))
         };
-        nodes.into_iter().map(call).collect()
+        nodes.into_iter().map(request).collect()
     }
 
-    /// Passes a heartbeat that `node` shares to the replicas it is for.
+    /// Passes a shared heartbeat from `node` to the local replicas that it covers.
     pub(super) fn take_heartbeat(
         &self,
         node: NodeId,
@@ -69,18 +70,20 @@ impl Registry {
     }
 }
 
-/// Sends a shared heartbeat, and passes the answer to the replicas that it speaks for. Without an
-/// answer they wake up by themselves.
-async fn tell(
+/// Sends a shared heartbeat, and passes the response to the leaders that it covers. Without a
+/// response, they wake up by themselves.
+async fn send(
     peers: Arc<dyn Peers>,
     node: NodeId,
-    told: Vec<(Replica, SleepingRange)>,
+    leaders: Vec<(Replica, SleepingRange)>,
     sent_at: Duration,
 ) {
-    let ranges = told.iter().map(|(_, range)| *range).collect();
-    let Ok(answer) = peers.shared_heartbeat(node, SharedHeartbeat { ranges }).await else { return };
-    let refused: BTreeSet<u64> = answer.refused_range_ids.into_iter().collect();
-    for (replica, range) in told {
+    let ranges = leaders.iter().map(|(_, range)| *range).collect();
+    let Ok(response) = peers.shared_heartbeat(node, SharedHeartbeat { ranges }).await else {
+        return;
+    };
+    let refused: BTreeSet<u64> = response.refused_range_ids.into_iter().collect();
+    for (replica, range) in leaders {
         replica.note_shared_heartbeat(range, sent_at, !refused.contains(&range.range_id));
     }
 }

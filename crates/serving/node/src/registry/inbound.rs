@@ -1,4 +1,5 @@
-//! Delivers peers' messages to the replicas they are for.
+//! Implements [`InboundHandler`]: delivers Raft messages and snapshots from the transport to the
+//! local replicas, and reports the state of the disk to the transport.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -57,9 +58,8 @@ async fn serve(replica: Replica, from: ReplicaId, body: Body) -> Body {
     served.unwrap_or_else(|error| Body::Refusal(busy(error.to_string())))
 }
 
-/// The registry as the transport's [`InboundHandler`]. Weak, because the registry holds the
-/// transport: a reference cycle would keep journal and engines of a dropped node in memory for
-/// good.
+/// The registry as the transport's [`InboundHandler`]. The reference is weak because the registry
+/// holds the transport: a cycle would leak the journal and the engines of a dropped node.
 struct Inbound(Weak<Inner>);
 
 impl Inbound {
@@ -71,9 +71,9 @@ impl Inbound {
         self.0.upgrade().map(|inner| Registry { inner })
     }
 
-    fn each(&self, tell: impl Fn(&Replica)) {
+    fn each(&self, notify: impl Fn(&Replica)) {
         if let Some(registry) = self.registry() {
-            registry.hosted().values().for_each(|hosted| tell(&hosted.replica));
+            registry.hosted().values().for_each(|hosted| notify(&hosted.replica));
         }
     }
 }
@@ -87,13 +87,13 @@ impl InboundHandler for Inbound {
 
     fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
         if let Body::SharedHeartbeat(shared) = &body {
-            let answer = match self.registry() {
+            let response = match self.registry() {
                 Some(registry) => {
                     Body::SharedHeartbeatResponse(registry.take_heartbeat(route.node, shared))
                 }
                 None => Body::Refusal(busy("the node has stopped")),
             };
-            return Box::pin(async { answer });
+            return Box::pin(async { response });
         }
         match self.addressed(route) {
             Ok(replica) => Box::pin(serve(replica, route.from, body)),

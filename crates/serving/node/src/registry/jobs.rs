@@ -1,11 +1,15 @@
-//! The workers that flush and compact the engines of all replicas.
+//! The background workers that flush and compact the LSM engines of all replicas.
 //!
-//! Flushes take precedence over compactions, since they free memory and journal segments, and one
-//! thread does nothing else: compactions may take minutes, or wait for their share of the disk.
-//! When all memtables together exceed their budget, the largest one is sealed. When the journal
-//! fills up, or its disk is full, the memtable that holds back the oldest segment is sealed. A
-//! flush that fails for lack of space is left to the flush thread: the others go on with
-//! compactions, which may free some. Idle workers read files again to find damage (`scrub.rs`).
+//! Flushes take precedence over compactions, since they free memory and segments of the journal
+//! (the shared write-ahead log). One thread only flushes, because compactions may take minutes or
+//! be throttled. After a flush fails for lack of space, only that thread retries it. The others
+//! continue with compactions, which may free some.
+//!
+//! The workers also *seal* memtables, which makes them immutable and due for a flush:
+//! * the largest one, when all memtables together exceed their budget;
+//! * the one that pins the oldest journal segment, when the journal or its disk fills up.
+//!
+//! Idle workers reread files to detect corruption (`scrub.rs`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,29 +29,29 @@ use super::scrub::{Engines, Scrub};
 use super::sectors::{Access, Sectors};
 use super::shortlist::Shortlist;
 
-/// Longest pause before workers look for work again: a flush may have waited for the journal.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// The same in a node that is calm.
-const CALM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a write to the journal and without a job after which a node counts as calm. Engines
-/// have noticed by then that nothing is written to them any more.
-const CALM_AFTER: Duration = Duration::from_secs(10);
+/// Longest pause before workers poll for work again: a flush may have waited for the journal.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The same in an idle node.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a journal write and without a job after which a node counts as idle. Engines have
+/// noticed by then that nothing is written to them any more.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// Pause after a job has failed for lack of space.
 const SPACE_WAIT: Duration = Duration::from_millis(500);
 /// Time without compactions in an engine after one has met a bad sector.
 const BAD_SECTOR_WAIT: Duration = Duration::from_secs(60);
 /// Shortest time between two memtables that are sealed to free journal segments.
 const JOURNAL_SEAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which memory of flushed memtables waits for the next ones, and after which a memtable
-/// that is not written to is flushed. It is longer than a memtable takes to fill up when writes are
-/// so fast that fresh memory would cost something.
+/// Time for which the memory of flushed memtables is kept for reuse, and after which a memtable
+/// without writes is flushed. Under writes so fast that new allocations would matter, a memtable
+/// fills up in less time.
 const MEMORY_KEPT: Duration = Duration::from_secs(10);
 
 /// A memtable smaller than its even share of the budget divided by this is not sealed to free
 /// memory: then something else holds the memory.
 const SHARE_PARTS: u64 = 4;
 
-/// The workers.
+/// The pool of workers.
 pub(super) struct Jobs {
     shared: Arc<JobsShared>,
     workers: Mutex<Vec<Worker>>,
@@ -59,11 +63,12 @@ struct JobsShared {
     scrub: Scrub,
     signal: Mutex<()>,
     work: Condvar,
-    /// Wakes workers that run as tasks and do not sleep at `work`.
+    /// Wakes workers that run as async tasks, and so do not wait on `work`.
     wakers: Mutex<Vec<WorkerWaker>>,
     has_work: AtomicBool,
     is_stopping: AtomicBool,
-    turn: AtomicUsize,
+    /// Rotates the engine that is asked first, so that none starves.
+    next_engine: AtomicUsize,
     sealed_for_journal_at: AtomicU64,
     memory_freed_at: AtomicU64,
     journal: Arc<Journal>,
@@ -76,7 +81,7 @@ struct JobsShared {
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,
     /// Engines whose compaction has met a bad sector, each with the time of its next attempt.
     postponed: Mutex<BTreeMap<GroupId, Duration>>,
-    /// The end of the journal at the last look.
+    /// The end of the journal at the last poll.
     journal_end: AtomicU64,
     /// Time of the last write or job, milliseconds of the monotonic clock.
     busy_at: AtomicU64,
@@ -110,7 +115,7 @@ impl Jobs {
             wakers: Mutex::default(),
             has_work: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
-            turn: AtomicUsize::new(0),
+            next_engine: AtomicUsize::new(0),
             sealed_for_journal_at: AtomicU64::new(0),
             memory_freed_at: AtomicU64::new(0),
             journal,
@@ -127,11 +132,11 @@ impl Jobs {
         let (workers, count) = workers;
         let start = |name: &str, duty| {
             let wakers = |waker| shared.wakers.lock().push(waker);
-            // Threads that answer callers take precedence over these.
+            // Threads that serve requests take precedence over these.
             workers.start(
                 name,
                 Priority::Background,
-                Looper(shared.clone(), duty, Shortlist::default()),
+                JobWorker(shared.clone(), duty, Shortlist::default()),
                 wakers,
             )
         };
@@ -158,7 +163,7 @@ impl Jobs {
         Arc::new(move || shared.wake())
     }
 
-    /// Returns why the work for an engine was given up, if it was.
+    /// Returns why an engine's files are corrupt, if a job has found that.
     pub(super) fn corrupt(&self, group: GroupId) -> Option<String> {
         self.shared.corrupt.lock().get(&group).cloned()
     }
@@ -172,7 +177,7 @@ impl Jobs {
         flushes.any(|(group, _)| self.shared.engines.lock().get(group).is_some_and(is_unflushed))
     }
 
-    /// Ends the workers after their current jobs.
+    /// Stops the workers after their current jobs.
     pub(super) fn stop(&self) {
         self.shared.is_stopping.store(true, Ordering::Release);
         self.shared.memory.lift_rewrite_limit();
@@ -184,9 +189,9 @@ impl Jobs {
 }
 
 /// One of the workers.
-struct Looper(Arc<JobsShared>, Duty, Shortlist);
+struct JobWorker(Arc<JobsShared>, Duty, Shortlist);
 
-impl Work for Looper {
+impl Work for JobWorker {
     fn step(&mut self) -> NextStep {
         self.0.step(self.1, &mut self.2)
     }
@@ -213,7 +218,7 @@ impl JobsShared {
             return NextStep::End;
         }
         self.has_work.store(false, Ordering::Release);
-        // Before every job, since compactions may follow one another for long.
+        // Checked before every job, since compactions may follow one another for a long time.
         if self.seal_for_space() | self.seal_for_replay() {
             shortlist.expire();
         }
@@ -222,16 +227,17 @@ impl JobsShared {
             self.seal_quiet();
         }
         let now = self.clock.monotonic();
-        let wait = shortlist.until_full_look(now);
+        let wait = shortlist.until_full_scan(now);
         if let Some((group, job)) = self.next(duty, shortlist, now) {
-            return self.carry_out(group, job);
+            return self.run_job(group, job);
         }
         if duty == Duty::All
             && let Some((group, error)) = self.scrub.step(&self.engines)
         {
-            match error.is_bad_sector() {
-                true => self.sectors.report(group, &error.to_string(), Access::Background),
-                false => self.give_up(group, &error),
+            if error.is_bad_sector() {
+                self.sectors.report(group, &error.to_string(), Access::Background);
+            } else {
+                self.mark_corrupt(group, &error);
             }
         }
         if wait.is_zero() { NextStep::Wait(self.pause()) } else { NextStep::Rest(wait) }
@@ -244,8 +250,8 @@ impl JobsShared {
             self.note_busy();
         }
         let busy_at = Duration::from_millis(self.busy_at.load(Ordering::Acquire));
-        let is_calm = self.clock.monotonic().saturating_sub(busy_at) >= CALM_AFTER;
-        if is_calm { CALM_LOOK_INTERVAL } else { LOOK_INTERVAL }
+        let is_idle = self.clock.monotonic().saturating_sub(busy_at) >= IDLE_AFTER;
+        if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }
     }
 
     fn note_busy(&self) {
@@ -263,12 +269,12 @@ impl JobsShared {
 
     fn next(&self, duty: Duty, shortlist: &mut Shortlist, now: Duration) -> Option<(GroupId, Job)> {
         let engines = shortlist.candidates(&self.engines.lock(), now);
-        if !shortlist.until_full_look(now).is_zero() {
+        if !shortlist.until_full_scan(now).is_zero() {
             // The search below ends at the first flush, and would not list the others.
             let due = engines.iter().filter(|(_, engine)| engine.memtable_bytes().1 > 0);
             due.for_each(|(group, _)| shortlist.add(*group));
         }
-        let first = self.turn.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
+        let first = self.next_engine.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
         let has_failed = |group| self.failing.lock().contains_key(&(group, JobKind::Flush));
         let is_postponed = |group| {
             self.postponed.lock().get(&group).is_some_and(|next| self.clock.monotonic() < *next)
@@ -285,12 +291,12 @@ impl JobsShared {
             };
             Some((*group, job?))
         };
-        let in_turn = engines.iter().cycle().skip(first).take(engines.len());
-        let jobs = in_turn.filter_map(next_of).inspect(|(group, _)| shortlist.add(*group));
+        let round_robin = engines.iter().cycle().skip(first).take(engines.len());
+        let jobs = round_robin.filter_map(next_of).inspect(|(group, _)| shortlist.add(*group));
         Job::most_urgent(jobs)
     }
 
-    fn carry_out(&self, group: GroupId, job: Job) -> NextStep {
+    fn run_job(&self, group: GroupId, job: Job) -> NextStep {
         let kind = job.kind();
         let outcome = job.run();
         self.note_busy();
@@ -312,7 +318,7 @@ impl JobsShared {
                 (self.fatal)(&format!("storage engine of range {}: {error}", group.range.0));
             }
         } else if error.is_corruption() && !error.is_bad_sector() {
-            self.give_up(group, &error);
+            self.mark_corrupt(group, &error);
         } else {
             self.note_failure(group, kind, &error);
             if error.is_bad_sector() {
@@ -350,8 +356,8 @@ impl JobsShared {
         }
     }
 
-    /// Ends all work for an engine whose files are damaged.
-    fn give_up(&self, group: GroupId, error: &holdfast_lsm::Error) {
+    /// Stops all work for an engine whose files are corrupt.
+    fn mark_corrupt(&self, group: GroupId, error: &holdfast_lsm::Error) {
         // The damage of an engine that was removed meanwhile does not matter.
         if self.engines.lock().remove(&group).is_some() {
             tracing::error!(
@@ -386,7 +392,7 @@ impl JobsShared {
         self.memory.is_replay_check_due() && Engine::limit_replay(&self.memory, &engines())
     }
 
-    /// Seals the memtables that are long enough and were hardly written to since the last call.
+    /// Seals the memtables that are large enough and were hardly written to since the last call.
     fn seal_quiet(&self) {
         let engines: Vec<_> = self.engines.lock().values().cloned().collect();
         engines.iter().for_each(|engine| engine.seal_if_quiet());
@@ -782,7 +788,7 @@ mod tests {
                 let _ = disk.remove_dir_all(Path::new("/1"));
             }
         });
-        assert_eq!(jobs.shared.carry_out(group(1), job), NextStep::Again);
+        assert_eq!(jobs.shared.run_job(group(1), job), NextStep::Again);
         disk.unwatch();
         assert!(!disk.exists(Path::new("/1")).unwrap());
         jobs.stop();
@@ -826,11 +832,11 @@ mod tests {
         disk.set_capacity(Some(0));
         let compaction = full.next_job().unwrap();
         assert_eq!(compaction.kind(), JobKind::Compaction);
-        assert_eq!(jobs.shared.carry_out(group(1), compaction), NextStep::Rest(SPACE_WAIT));
+        assert_eq!(jobs.shared.run_job(group(1), compaction), NextStep::Rest(SPACE_WAIT));
         write(&full, 100);
         full.seal();
         let flush = full.next_flush().unwrap();
-        assert_eq!(jobs.shared.carry_out(group(1), flush), NextStep::Rest(SPACE_WAIT));
+        assert_eq!(jobs.shared.run_job(group(1), flush), NextStep::Rest(SPACE_WAIT));
         jobs.add(group(1), full);
         let next = jobs
             .shared
@@ -848,7 +854,7 @@ mod tests {
         write(&full, 100);
         full.seal();
         disk.set_capacity(Some(0));
-        let failed = jobs.shared.carry_out(group(1), full.next_flush().unwrap());
+        let failed = jobs.shared.run_job(group(1), full.next_flush().unwrap());
         assert_eq!(failed, NextStep::Rest(SPACE_WAIT));
         disk.set_capacity(None);
         flush(&full, Deadline::after(PATIENCE)).unwrap();
@@ -871,18 +877,18 @@ mod tests {
             start_with(journal.clone(), memory.clone(), clock.clone(), (&Workers::Threads, 0));
         jobs.stop();
         let pause = || jobs.shared.pause();
-        assert_eq!(pause(), LOOK_INTERVAL);
-        clock.advance(CALM_AFTER);
-        assert_eq!(pause(), CALM_LOOK_INTERVAL);
+        assert_eq!(pause(), POLL_INTERVAL);
+        clock.advance(IDLE_AFTER);
+        assert_eq!(pause(), IDLE_POLL_INTERVAL);
         journal.create_group(group(1), Bytes::new(), Box::new(|_| {})).unwrap();
-        assert_eq!(pause(), LOOK_INTERVAL);
-        clock.advance(CALM_AFTER);
-        assert_eq!(pause(), CALM_LOOK_INTERVAL);
+        assert_eq!(pause(), POLL_INTERVAL);
+        clock.advance(IDLE_AFTER);
+        assert_eq!(pause(), IDLE_POLL_INTERVAL);
         let engine = engine(&disk, &memory, 1, 1);
         write(&engine, 100);
         engine.seal();
-        jobs.shared.carry_out(group(1), engine.next_flush().unwrap());
-        assert_eq!(pause(), LOOK_INTERVAL, "there may be something to compact");
+        jobs.shared.run_job(group(1), engine.next_flush().unwrap());
+        assert_eq!(pause(), POLL_INTERVAL, "there may be something to compact");
     }
 
     #[test]
@@ -893,7 +899,7 @@ mod tests {
         write(&full, 100);
         full.seal();
         disk.set_capacity(Some(0));
-        let fail = || jobs.shared.carry_out(group(1), full.next_flush().unwrap());
+        let fail = || jobs.shared.run_job(group(1), full.next_flush().unwrap());
         assert_eq!((fail(), fail()), (NextStep::Rest(SPACE_WAIT), NextStep::Rest(SPACE_WAIT)));
         assert_eq!(jobs.shared.failing.lock()[&(group(1), JobKind::Flush)], 2);
         disk.set_capacity(None);

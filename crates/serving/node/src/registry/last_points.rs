@@ -1,7 +1,8 @@
-//! The points that replicas had reached when they left this node.
+//! Remembers the read point (the applied revision and log index) that a replica had reached when it
+//! left this node.
 //!
-//! Clients may have seen everything up to there. The replica that serves them next, on another node
-//! or later on this one, may lag behind.
+//! Clients may have seen everything up to that point. The replica that serves them next, on another
+//! node or later on this one, may lag behind it, so the gateway asks for the point here.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,14 +13,14 @@ use holdfast_model::RangeId;
 
 use super::Registry;
 
-/// Most ranges remembered. Beyond that the oldest range is forgotten.
+/// Maximum number of ranges remembered. Beyond that, the oldest range is evicted.
 const RANGES_MAX: usize = 4_096;
 
 /// The newest point of the replicas of each range that have left, until it is asked for.
 #[derive(Default)]
 pub(super) struct LastPoints {
     points: Mutex<BTreeMap<RangeId, ReadPoint>>,
-    /// The number of points: most calls ask while there is none, and then need no lock.
+    /// The number of points. It is usually zero, and then a lookup needs no lock.
     count: AtomicUsize,
 }
 

@@ -1,8 +1,13 @@
-//! The replicas of this node, with the journal, engines and threads they share.
+//! The replicas of this node, with the journal, storage engines and threads that they use.
 //!
-//! Owns: the node's journal with its writer thread, the engines with their job threads, every
-//! replica pinned to its reactor, creation, seeding and destruction of replicas, the budget of
-//! in-flight bytes, the monitoring of free disk space.
+//! Each replica has its own LSM *engine*. All share the *journal*, a write-ahead log in which each
+//! replica's Raft log is a *group*. Replicas run on *reactors*, which are single-threaded async
+//! runtimes. A replica that has lost data is *retired*: it never runs again, and the cluster
+//! replaces it.
+//!
+//! Owns: the journal with its writer thread, the engines with their job threads, the creation,
+//! seeding and destruction of replicas, the budget of in-flight bytes, the monitoring of free disk
+//! space.
 //! Must never know: keyspaces, placement, permissions.
 //! Invariants:
 //! * A replica exists once its group is durable in the journal, and not before.
@@ -18,7 +23,6 @@ mod heartbeats;
 mod inbound;
 mod jobs;
 mod last_points;
-mod noted;
 mod opening;
 mod options;
 mod recovery;
@@ -30,6 +34,7 @@ mod splits;
 mod store;
 mod survey;
 mod sync_time;
+mod tombstones;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,25 +64,25 @@ use crate::peers::reactor_of;
 use crate::sealed::SealedError;
 use changes::RangeLocks;
 use last_points::LastPoints;
-use noted::Noted;
 use opening::Unopened;
 use sectors::Access;
 use space::Space;
 use splits::{Family, parent_of};
 use store::Store;
+use tombstones::Tombstones;
 
 pub(crate) use forked::has_forked_system_range;
 pub use options::{RegistryOptions, SpaceOptions};
 pub use store::Environment;
 pub use totals::EngineTotals;
 
-/// Ends the process: called when the disk can no longer be trusted.
+/// Exits the process. Called when the disk can no longer be trusted.
 pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Interval at which replicas are tended: quiet followers are parked, failed replicas removed.
+/// Interval of the replicas' maintenance: idle followers are parked, failed replicas removed.
 const TEND_INTERVAL: Duration = Duration::from_millis(100);
-/// Replicas of ranges that sleep take turns, each once in this many intervals.
-const CALM_TURNS: usize = 3;
+/// Replicas of idle ranges are maintained only once in this many intervals.
+const IDLE_TEND_TICKS: usize = 3;
 /// Replicas opened at once at the start; each waits for the disk.
 const OPENING_MAX: usize = 8;
 /// Threads that read from disk for apply, per reactor.
@@ -148,7 +153,6 @@ pub enum RegistryError {
 /// The dependencies of [`Registry`].
 #[derive(Clone)]
 pub struct RegistryDeps {
-    /// Disk, clock and randomness.
     pub environment: Environment,
     /// The node's persistent identity.
     pub identity: Arc<Identity>,
@@ -164,7 +168,6 @@ pub struct RegistryDeps {
     pub transfer_pool: Pool,
     /// The workers that write the journal, flush and compact.
     pub workers: Workers,
-    /// Ends the process.
     pub fatal: Fatal,
 }
 
@@ -192,17 +195,18 @@ struct Inner {
     replicas: ArcSwap<BTreeMap<RangeId, Arc<Hosted>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
-    /// The forked replicas whose files are kept. A lock, since any thread may ask for them.
+    /// The replicas whose history has forked, and whose files are kept (`forked.rs`).
     forked: holdfast_env::lock::Mutex<BTreeSet<GroupId>>,
-    /// Intact replicas that will run once there is room to open them.
+    /// Intact replicas that will run once there are disk space and file descriptors to open them.
     unopened: holdfast_env::lock::Mutex<BTreeMap<GroupId, Unopened>>,
     /// Children of splits that may have no log yet, each with its parent.
     empty_children: holdfast_env::lock::Mutex<BTreeMap<GroupId, GroupId>>,
     range_locks: Arc<RangeLocks>,
     /// Wakes the task that frees the space of removed replicas.
     removed: Notify,
-    noted: Noted,
-    /// The replicas that a recovery holds, each with the time at which it last heard a leader.
+    tombstones: Tombstones,
+    /// The replicas that a recovery has isolated, each with the time at which it last heard a
+    /// leader.
     held: holdfast_env::lock::Mutex<BTreeMap<GroupId, Option<Duration>>>,
     is_shut_down: AtomicBool,
     last_points: LastPoints,
@@ -216,7 +220,7 @@ struct Inner {
 pub struct Usage {
     /// Bytes of proposals in flight.
     pub in_flight_bytes: u64,
-    /// Whether growth is refused because the disk is full.
+    /// Whether writes that add data are rejected because the disk is full.
     pub is_disk_full: bool,
 }
 
@@ -232,11 +236,11 @@ impl Registry {
             (deps.environment.clone(), deps.fatal.clone(), options.clone());
         let workers = deps.workers.clone();
         let opening = deps.pool.run(move || {
-            let noted = Noted::open(environment.disk.clone(), settings.data_dir.clone())?;
+            let tombstones = Tombstones::open(environment.disk.clone(), settings.data_dir.clone())?;
             let (store, found) = Store::open(environment, &settings, &workers, fatal)?;
-            Ok::<_, RegistryError>((noted, store, found))
+            Ok::<_, RegistryError>((tombstones, store, found))
         });
-        let (noted, store, found) = opening.await.map_err(|_| RegistryError::Stopped)??;
+        let (tombstones, store, found) = opening.await.map_err(|_| RegistryError::Stopped)??;
         let (identity, (journal_end, is_whole)) = (deps.identity.clone(), found.journal_end);
         let noting = deps.pool.run(move || identity.journal_opened(journal_end, is_whole));
         noting.await.map_err(|_| RegistryError::Stopped)?.map_err(io::Error::other)?;
@@ -257,7 +261,7 @@ impl Registry {
             empty_children: holdfast_env::lock::Mutex::default(),
             range_locks: Arc::default(),
             removed: Notify::new(),
-            noted,
+            tombstones,
             held: holdfast_env::lock::Mutex::default(),
             is_shut_down: AtomicBool::new(false),
             last_points: LastPoints::default(),
@@ -408,10 +412,10 @@ impl Registry {
         }
     }
 
-    /// Tends the replicas until the node stops: parks quiet followers, takes out replicas that are
-    /// damaged or have ended by themselves, opens those that lacked room at the start, and has each
-    /// reactor send the heartbeats of its calm ranges. `visit` is called whenever a replica is
-    /// tended, and must return at once.
+    /// Maintains the replicas until the node stops: parks idle followers, retires replicas that are
+    /// corrupt or have failed, opens those that lacked resources at the start, and has each reactor
+    /// send the shared heartbeats of its idle ranges. `visit` is called whenever a replica is
+    /// maintained, and must return at once.
     pub async fn tend(self, visit: impl Fn(&Replica), stop: Stop) {
         let reactors = &self.inner.deps.reactors;
         let share = |reactor| {
@@ -422,20 +426,24 @@ impl Registry {
             })
         };
         let sharing = futures_util::future::join_all((0..reactors.len()).map(share));
-        futures_util::join!(stop.or(self.look_after(visit)), stop.or(self.open_late()), sharing);
+        futures_util::join!(
+            stop.or(self.tend_periodically(visit)),
+            stop.or(self.open_late()),
+            sharing
+        );
     }
 
-    async fn look_after(&self, visit: impl Fn(&Replica)) {
+    async fn tend_periodically(&self, visit: impl Fn(&Replica)) {
         let mut beat = holdfast_runtime::interval(TEND_INTERVAL);
-        for turn in (0..CALM_TURNS).cycle() {
+        for tick in (0..IDLE_TEND_TICKS).cycle() {
             beat.tick().await;
             self.relieve_hindered_leaders();
-            if turn == 0 {
+            if tick == 0 {
                 self.forget_deleted_forks();
             }
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
-                if hosted.replica.is_calm() && number % CALM_TURNS != turn {
+                if hosted.replica.is_calm() && number % IDLE_TEND_TICKS != tick {
                     continue;
                 }
                 hosted.replica.tend();
@@ -447,14 +455,14 @@ impl Registry {
                     hosted.replica.report_damage("its log in the journal is corrupt");
                 }
                 if let Some(failure) = hosted.replica.failure() {
-                    self.take_out(hosted, &failure);
+                    self.retire_failed(hosted, &failure);
                 }
             }
         }
     }
 
-    /// Stops routing to a replica that has ended by itself, and reports it to operators as retired.
-    fn take_out(&self, hosted: &Arc<Hosted>, failure: &Failure) {
+    /// Stops routing to a replica that has failed, and reports it to operators as retired.
+    fn retire_failed(&self, hosted: &Arc<Hosted>, failure: &Failure) {
         self.retire(hosted.group, &failure.to_string());
         self.remove(hosted.group.range);
         if !failure.is_fork {
@@ -470,9 +478,9 @@ impl Registry {
         });
     }
 
-    /// Stops all replicas at once, each handing over its leadership first, and then flushes the
-    /// engines, neither for longer than `deadline`; finally ends journal and job threads. Blocking
-    /// work runs in `stopping`, not behind the reads that wait in the node's pool.
+    /// Stops all replicas at once, each transferring its leadership first, and then flushes the
+    /// engines, neither for longer than `deadline`. Finally stops the journal and job threads.
+    /// Blocking work runs in `stopping`, not behind the reads that wait in the node's pool.
     pub async fn shutdown(&self, deadline: Deadline, stopping: &Pool) {
         // Before the others are listed: those that are still closed stay so.
         self.inner.unopened.lock().clear();

@@ -1,8 +1,8 @@
-//! The opening of the replicas that exist at the start.
+//! Opens the existing replicas when the node starts, and retries those that lack resources.
 //!
 //! Invariant: a replica that cannot be opened because the disk is full, or because there is no file
-//! descriptor left, is intact. It is opened later, and never reported as damaged: it would be
-//! replaced, and its data deleted.
+//! descriptor left, is intact. It is opened later, and never reported as corrupt: the cluster would
+//! replace it, and delete its data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use holdfast_wire::system::v1::ReplicaDescriptor;
 
 use super::{OPENING_MAX, Registry, RegistryError};
 
-/// Pause between two attempts to open the replicas that lack room.
-const OPEN_AGAIN: Duration = Duration::from_secs(5);
+/// Delay between two attempts to open the replicas that lack resources.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// An intact replica that could not be opened for lack of room.
+/// An intact replica that could not be opened for lack of disk space or file descriptors.
 pub(super) struct Unopened {
     descriptor: ReplicaDescriptor,
     reason: String,
@@ -41,13 +41,13 @@ impl Registry {
             .collect::<Vec<_>>()
             .await;
         for (group, descriptor, opened) in opened {
-            self.take_in(group, descriptor, opened)?;
+            self.register_opened(group, descriptor, opened)?;
         }
         Ok(())
     }
 
-    /// Lets a replica run that was opened, or notes why it was not.
-    fn take_in(
+    /// Registers a replica that was opened, or records why it was not.
+    fn register_opened(
         &self,
         group: GroupId,
         descriptor: ReplicaDescriptor,
@@ -59,11 +59,11 @@ impl Registry {
             Err(error @ RegistryError::Engine(holdfast_lsm::Error::Unsynced { .. })) => {
                 return Err(error);
             }
-            // The data is intact but needs a newer program.
+            // The data is intact but needs a newer binary.
             Err(error @ RegistryError::Engine(holdfast_lsm::Error::Newer { .. })) => {
                 return Err(error);
             }
-            Err(error) if is_want_of_room(&error) => {
+            Err(error) if is_lack_of_resources(&error) => {
                 let (range, replica) = (group.range, group.replica);
                 tracing::warn!(%range, %replica, %error, "cannot open a replica yet; will retry");
                 let unopened = Unopened { descriptor, reason: error.to_string() };
@@ -77,23 +77,23 @@ impl Registry {
         Ok(())
     }
 
-    /// Opens the replicas that lacked room at the start, once there is some.
+    /// Retries the replicas that lacked resources at the start, until all are open.
     pub(super) async fn open_late(&self) {
         loop {
             let unopened: Vec<GroupId> = self.inner.unopened.lock().keys().copied().collect();
             if unopened.is_empty() {
                 return;
             }
-            holdfast_runtime::sleep(OPEN_AGAIN).await;
-            // Not one after the other: each waits for the disk, and for the lock of its range.
-            let opening = unopened.into_iter().map(|group| self.clone().open_apart(group));
+            holdfast_runtime::sleep(RETRY_DELAY).await;
+            // Concurrently, since each waits for the disk, and for the lock of its range.
+            let opening = unopened.into_iter().map(|group| self.clone().open_detached(group));
             stream::iter(opening).buffer_unordered(OPENING_MAX).collect::<()>().await;
         }
     }
 
-    /// Opens a replica that lacked room. This runs to its end, whether or not the caller waits: a
+    /// Opens a replica in a task of its own, which completes whether or not the caller waits: a
     /// replica abandoned halfway would keep running.
-    async fn open_apart(self, group: GroupId) {
+    async fn open_detached(self, group: GroupId) {
         let opening = holdfast_runtime::spawn(async move {
             if let Err(error) = self.open_again(group).await {
                 (self.inner.deps.fatal)(&error.to_string());
@@ -124,9 +124,9 @@ impl Registry {
             return Ok(());
         }
         match opened {
-            // The threads that read its files have too much to do. That is no damage either.
+            // The threads that read its files are overloaded. That is not corruption either.
             Err(RegistryError::Stopped | RegistryError::Replica(Error::Stopped(_))) => Ok(()),
-            opened => self.take_in(group, descriptor, opened),
+            opened => self.register_opened(group, descriptor, opened),
         }
     }
 
@@ -139,9 +139,8 @@ impl Registry {
     }
 }
 
-/// Whether the replica is intact, and may be opened once the disk has room, or the process a file
-/// descriptor.
-pub(super) fn is_want_of_room(error: &RegistryError) -> bool {
+/// Whether the error is a lack of disk space or of file descriptors, so that the replica is intact.
+pub(super) fn is_lack_of_resources(error: &RegistryError) -> bool {
     match error {
         RegistryError::Io(error) => lacks_room(error),
         RegistryError::Engine(error)

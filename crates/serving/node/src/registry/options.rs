@@ -1,4 +1,4 @@
-//! Options of the registry.
+//! The options of the registry, which hosts the replicas of a node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use holdfast_replica::Timings;
 /// Options of [`Registry`](super::Registry).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryOptions {
-    /// The node's data directory.
     pub data_dir: PathBuf,
     /// Timings of every replica.
     pub timings: Timings,
@@ -18,7 +17,6 @@ pub struct RegistryOptions {
     pub node_bytes_max: u64,
     /// Bytes of proposals in flight, per range.
     pub range_bytes_max: u64,
-    /// Options of the journal.
     pub journal: JournalOptions,
     /// Options of the memory and caches that all engines share.
     pub memory: SharedOptions,
@@ -26,7 +24,7 @@ pub struct RegistryOptions {
     pub memtable_bytes: u64,
     /// Threads for flushes and compactions.
     pub job_threads: usize,
-    /// Bytes read again per second to find damage, 0 for none.
+    /// Rate at which files are reread to detect corruption; 0 turns this off.
     pub scrub_bytes_per_second: u64,
     /// Options of the monitoring of free disk space.
     pub space: SpaceOptions,
@@ -35,18 +33,18 @@ pub struct RegistryOptions {
 /// Options of [`Registry::watch_space`](super::Registry::watch_space).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpaceOptions {
-    /// Growth is refused below this much free space.
+    /// Writes that add data are rejected below this much free space.
     pub read_only_below_bytes: u64,
-    /// Growth is accepted again above this much free space.
+    /// They are accepted again above this much free space.
     pub recover_above_bytes: u64,
-    /// Growth is refused below this many free inodes, and accepted again at twice as many.
+    /// They are rejected below this many free inodes, and accepted again at twice as many.
     pub read_only_below_inodes: u64,
     /// Interval between two checks.
     pub check_interval: Duration,
 }
 
 impl SpaceOptions {
-    /// Returns the number of free inodes from which growth is accepted again.
+    /// Returns the number of free inodes from which writes that add data are accepted again.
     pub fn recover_above_inodes(&self) -> u64 {
         self.read_only_below_inodes.saturating_mul(2)
     }

@@ -1,17 +1,27 @@
-//! The changes of a recovery to this node's replicas: holding, forcing, creating and discarding.
+//! The steps of a disaster recovery (`holdfast cluster recover`) that change this node's replicas.
 //!
-//! A survivor gets its span and epoch from `Configure` commands among the entries that force it.
-//! Its old log may contain splits that the survey did not show, and they must not take back such a
-//! half. So the first has the epoch that the range would have reached by splitting down to the
-//! span, which a range that has split further refuses. If a split is undone, a second one raises
-//! the epoch above those of the children. It is planned for the epoch of the first, and is refused
+//! A range that has permanently lost its majority is rebuilt from one *survivor* replica:
+//! * *Hold* isolates the range's replicas behind the *fence*, which drops their Raft messages.
+//! * *Force* appends entries to the survivor's log that make it the only member of the range.
+//! * *Create* makes an empty replica for a range without a survivor.
+//! * *Discard* destroys the other replicas.
+//!
+//! For example, a range had replicas on nodes 1, 2 and 3, and nodes 2 and 3 are lost. Node 1 holds
+//! its replica and then forces it. The replica elects itself, and the cluster adds new followers.
+//!
+//! The forced entries include `Configure` commands that set the survivor's *span* (its arc of the
+//! hash ring) and *epoch* (which each split raises). Its old log may contain splits that the
+//! recovery's survey did not show, and the commands must not take back a half that was split off.
+//! So the first has the epoch that the range would have reached by splitting down to the span,
+//! which a range that has split further rejects. If a split is undone, a second command raises the
+//! epoch above those of the children. It is conditional on the epoch of the first, and is rejected
 //! with it.
 //!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and
 //!   snapshot transfers, drops the messages that it has queued, and ends the lease of a leader.
-//! * A restarted replica takes over the engine of its predecessor, with everything in it durable:
-//!   a state machine assumes that of the engine that it opens.
+//! * A restarted replica takes over the engine of its predecessor, with everything in it durable: a
+//!   state machine assumes that of the engine that it opens.
 //! * A forced replica has its new span before it serves anything, and never a wider one than its
 //!   log leaves it.
 //! * A replica that could not be restarted stays listed, and stopped, until the step is repeated.

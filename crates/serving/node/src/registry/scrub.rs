@@ -1,4 +1,6 @@
-//! Verifies the files of all engines in the background, one engine after another, at a byte rate.
+//! The scrubber: rereads the files of all storage engines in the background, to detect corruption
+//! in data that is rarely read. It visits one engine after another, in small parts, at a limited
+//! rate.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +12,7 @@ use holdfast_env::{Clock, TokenBucket};
 use holdfast_journal::GroupId;
 use holdfast_lsm::{Engine, Error, Scrubber};
 
-/// Time between two parts; each is what the rate allows in this time.
+/// Time between two parts. Each part has as many bytes as the rate allows in this time.
 const STEP: Duration = Duration::from_millis(200);
 /// The idle time that is made up for: after a pause, up to five parts are read at once.
 const BURST: Duration = STEP.saturating_mul(4);
@@ -20,22 +22,22 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The engines of the node.
 pub(super) type Engines = Mutex<BTreeMap<GroupId, Arc<Engine>>>;
 
-/// Reads the files of all engines again to find damage.
+/// The scrubber of a node, driven by its idle flush and compaction workers.
 pub(super) struct Scrub {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
-    // Held while a step reads: one thread scrubs, the others pass.
+    // Held while a step reads: one thread scrubs, and the others skip the step.
     state: Mutex<ScrubProgress>,
 }
 
 #[derive(Default)]
 struct ScrubProgress {
-    at: Option<GroupId>,
+    current: Option<GroupId>,
     scrubber: Option<Scrubber>,
     /// Each part costs one [`STEP`].
     bucket: TokenBucket,
     /// The earliest time of the next log line.
-    next_line: Duration,
+    next_log_at: Duration,
 }
 
 impl Scrub {
@@ -65,8 +67,8 @@ impl Scrub {
 
     fn read_part(&self, state: &mut ScrubProgress, engines: &Engines) -> Option<(GroupId, Error)> {
         if state.scrubber.is_none() {
-            let (group, engine) = following(&engines.lock(), state.at)?;
-            (state.at, state.scrubber) = (Some(group), Some(engine.scrubber()));
+            let (group, engine) = next_engine(&engines.lock(), state.current)?;
+            (state.current, state.scrubber) = (Some(group), Some(engine.scrubber()));
         }
         let bytes = self.bytes_per_second.saturating_mul(STEP.as_millis() as u64) / 1_000;
         let outcome = state.scrubber.as_mut()?.step(bytes);
@@ -74,23 +76,23 @@ impl Scrub {
             Ok(step) if !step.is_round_done => {}
             Err(error) if error.is_fatal() => self.log_unreadable(state, &error),
             // The replica runs until it is replaced, so its other files are still read.
-            Err(error) if error.is_bad_sector() => return state.at.zip(Some(error)),
+            Err(error) if error.is_bad_sector() => return state.current.zip(Some(error)),
             // The engine is done, damaged or destroyed, or cannot be read for now.
             outcome => {
                 state.scrubber = None;
-                return state.at.zip(outcome.err().filter(Error::is_corruption));
+                return state.current.zip(outcome.err().filter(Error::is_corruption));
             }
         }
         None
     }
 
-    /// Reports an error of a disk that has also failed its probe. It does not end the process,
-    /// since no request depends on this read. Nor does it retire the replica: a disk that is gone
-    /// for a while would lose all.
+    /// Logs a read error of a disk that has also failed its health probe. The process does not
+    /// exit, since no request depends on this read. Nor is the replica retired: a disk that is only
+    /// temporarily gone would lose all its replicas.
     fn log_unreadable(&self, state: &mut ScrubProgress, error: &Error) {
         let now = self.clock.monotonic();
-        if now >= state.next_line {
-            state.next_line = now + LOG_INTERVAL;
+        if now >= state.next_log_at {
+            state.next_log_at = now + LOG_INTERVAL;
             tracing::error!(
                 %error,
                 "cannot read a file from the disk; the process will exit when it needs that data; \
@@ -100,13 +102,13 @@ impl Scrub {
     }
 }
 
-/// Returns the engine after `at`, beginning again after the last.
-fn following(
+/// Returns the engine after `current`, beginning again after the last.
+fn next_engine(
     engines: &BTreeMap<GroupId, Arc<Engine>>,
-    at: Option<GroupId>,
+    current: Option<GroupId>,
 ) -> Option<(GroupId, Arc<Engine>)> {
-    let behind = at.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut later = engines.range((behind, Bound::Unbounded));
+    let after = current.map_or(Bound::Unbounded, Bound::Excluded);
+    let mut later = engines.range((after, Bound::Unbounded));
     let (group, engine) = later.next().or_else(|| engines.first_key_value())?;
     Some((*group, engine.clone()))
 }

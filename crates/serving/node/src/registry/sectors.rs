@@ -1,7 +1,8 @@
-//! Remembers the replicas that have a bad sector, so that the cluster replaces them.
+//! Tracks the replicas whose files have an unreadable disk sector, so that the cluster replaces
+//! them. A leader that needs such a sector transfers its leadership.
 //!
-//! Invariant: a bad sector never retires a replica. A node cannot know whether the other voters are
-//! able to continue without it, so the replica votes until a change of membership removes it.
+//! Invariant: a bad sector never stops a replica. A node cannot know whether the other voters are
+//! able to continue without it, so the replica votes until a membership change removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use holdfast_replica::Hosted;
 
 use super::Registry;
 
-/// Minimum time between two transfers of a replica's leadership: the balancer may hand it back.
+/// Minimum time between two transfers of a replica's leadership: the balancer may move it back.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The work that has met a bad sector.
@@ -29,9 +30,9 @@ pub(super) enum Access {
 struct AffectedReplicas {
     /// The replicas with a bad sector, each with its first error.
     unreadable: BTreeMap<GroupId, String>,
-    /// Those that have needed the sector since the last look.
+    /// Those whose foreground work has needed the sector since the last check.
     hindered: BTreeSet<GroupId>,
-    /// Those that have given their leadership away a moment ago, each with that time.
+    /// Those that have recently transferred their leadership, each with that time.
     transfers: BTreeMap<GroupId, Duration>,
 }
 
@@ -77,7 +78,10 @@ impl Registry {
         hindered.extend(self.stuck_parents());
         let all = self.hosted();
         for hosted in hindered.iter().filter_map(|group| all.get(&group.range)) {
-            let Some(to) = self.next_voter(hosted).filter(|_| hosted.leads()) else { continue };
+            let Some(to) = self.next_voter(hosted) else { continue };
+            if !hosted.leads() {
+                continue;
+            }
             let now = self.inner.store.environment.clock.monotonic();
             let transfers = &mut self.inner.store.sectors.0.lock().transfers;
             transfers.retain(|_, at| now.saturating_sub(*at) < TRANSFER_INTERVAL);

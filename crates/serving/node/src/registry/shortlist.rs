@@ -1,55 +1,55 @@
-//! The engines that a worker asks for its next job.
+//! Selects the storage engines that a flush and compaction worker polls for its next job.
 //!
-//! Asking a thousand engines takes longer than a small job. So a worker with many engines asks all
-//! of them only at an interval that grows with their number. In between, it asks a few that had
-//! work at the last time.
+//! Polling a thousand engines takes longer than a small job. So with many engines, a worker makes a
+//! *full scan* only at an interval that grows with their number. In between, it polls a shortlist
+//! of engines that had work at the last scan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_journal::GroupId;
 
-/// Number of engines up to which a worker always asks all of them.
+/// Number of engines up to which every poll is a full scan.
 const FEW_ENGINES: usize = 128;
-/// Time between two looks at all engines, for each of them.
+/// The interval between full scans is this times the number of engines.
 const INTERVAL_PER_ENGINE: Duration = Duration::from_micros(50);
-/// Maximum number of engines that are asked in between.
+/// Maximum length of the shortlist.
 const LISTED_MAX: usize = 16;
 
 /// The state of one worker.
 #[derive(Debug, Default)]
 pub(super) struct Shortlist {
     listed: Vec<GroupId>,
-    /// Monotonic time of the next look at all engines.
-    full_look_at: Duration,
+    /// Monotonic time of the next full scan.
+    full_scan_at: Duration,
 }
 
 impl Shortlist {
-    /// Returns the time until the worker may ask all engines again.
-    pub(super) fn until_full_look(&self, now: Duration) -> Duration {
-        self.full_look_at.saturating_sub(now)
+    /// Returns the time until the next full scan.
+    pub(super) fn until_full_scan(&self, now: Duration) -> Duration {
+        self.full_scan_at.saturating_sub(now)
     }
 
-    /// Lets the worker ask all engines at once, because writers may be waiting for a flush.
+    /// Makes the next poll a full scan, because writers may be waiting for a flush.
     pub(super) fn expire(&mut self) {
-        self.full_look_at = Duration::ZERO;
+        self.full_scan_at = Duration::ZERO;
     }
 
-    /// Returns the engines to ask now.
+    /// Returns the engines to poll now.
     pub(super) fn candidates<E: Clone>(
         &mut self,
         all: &BTreeMap<GroupId, E>,
         now: Duration,
     ) -> Vec<(GroupId, E)> {
         let owned = |(group, engine): (&GroupId, &E)| (*group, engine.clone());
-        if now < self.full_look_at {
+        if now < self.full_scan_at {
             let listed = self.listed.iter().filter_map(|group| all.get_key_value(group));
             return listed.map(owned).collect();
         }
         self.listed.clear();
         if all.len() > FEW_ENGINES {
             let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
-            self.full_look_at = now + INTERVAL_PER_ENGINE * count;
+            self.full_scan_at = now + INTERVAL_PER_ENGINE * count;
         }
         all.iter().map(owned).collect()
     }
@@ -80,7 +80,7 @@ mod tests {
             assert_eq!(shortlist.candidates(&all, now).len(), all.len());
             [3, 7, 3, 5_000].into_iter().for_each(|number| shortlist.add(group(number)));
             assert_eq!(shortlist.candidates(&all, now).len(), asked_between);
-            let wait = shortlist.until_full_look(now);
+            let wait = shortlist.until_full_scan(now);
             assert!(wait <= Duration::from_millis(50));
             assert_eq!(shortlist.candidates(&all, now + wait).len(), all.len());
         }

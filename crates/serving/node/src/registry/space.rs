@@ -1,5 +1,12 @@
-//! Monitors free disk space: leaderships are handed over before the disk is full, growth is refused
-//! when it is, and both end without a restart. Meanwhile the engines free dead data eagerly.
+//! Monitors the node's disk: its free space, and whether writes to the journal hang.
+//!
+//! Free space is summarized as a [`Room`], which the node also reports to its peers:
+//! * `Unspecified`: there is enough.
+//! * `Scarce`: the node transfers its leaderships, and the engines compact deleted data eagerly.
+//! * `None`: writes that add data are rejected, too.
+//!
+//! With the default thresholds, a disk becomes `Scarce` below 640 MiB and `None` below 512 MiB. At
+//! 768 MiB it is `Scarce` again, and after 30 s there it has enough. No restart is needed.
 //!
 //! A disk has a [`Supply`] of bytes, and usually one of inodes. The scarcer one decides.
 
@@ -17,14 +24,14 @@ use super::headroom::{Headroom, freeable_bytes};
 use super::sync_time::SyncTime;
 use super::{Registry, SpaceOptions};
 
-/// Time that a problem must last to count. Under load the journal is briefly out of room and a disk
-/// is briefly slow; if either lasts longer, an operator is needed.
-const MOMENT: Duration = Duration::from_secs(5);
-/// Time after which a disk that writes nothing gets no more leaderships. It is shorter than a
-/// [`MOMENT`], so that of nodes whose disks hang together none takes over from another.
-const SILENCE: Duration = Duration::from_secs(2);
+/// Time that a problem must last before it is reported. Under load, the journal is briefly full and
+/// a disk is briefly slow; if either lasts longer, an operator is needed.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+/// Time after which a disk that writes nothing gets no more leaderships. It is shorter than
+/// [`REPORT_AFTER`], so that of nodes whose disks hang together, none takes over from another.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Syncs that the journal may need in a row, for example to begin a segment, before it shows any
-/// progress. A slow disk hangs only once it has taken that many times as long as its syncs do.
+/// progress. A slow disk counts as hanging only after this many times its mean sync latency.
 const SYNCS_UNSEEN_MAX: u64 = 4;
 /// Time after which a node whose disk hangs stops serving clients, until the disk responds again.
 const HANG_MAX: Duration = Duration::from_secs(30);
@@ -33,9 +40,9 @@ const PROBE_GAP_MIN: Duration = Duration::from_millis(1_500);
 /// Time for which flushes may fail before the node transfers its leaderships. Without flushes the
 /// journal fills up, and a leader with a full journal blocks its range.
 const FLUSH_FAILURE_MAX: Duration = Duration::from_secs(2);
-/// A disk takes leaderships again once it has had enough room, and no failing flushes, for this
-/// long: a compaction takes some room and gives it back.
-const GOOD_FOR: Duration = Duration::from_secs(30);
+/// A node accepts leaderships again once it has had enough disk space, and no failing flushes, for
+/// this long. Free space fluctuates, because a compaction writes before it deletes.
+const RECOVER_AFTER: Duration = Duration::from_secs(30);
 
 /// Disk space as of the last check.
 #[derive(Debug, Default)]
@@ -43,20 +50,20 @@ pub(super) struct Space {
     /// A [`Room`].
     room: AtomicI32,
     available_bytes: AtomicU64,
-    /// The free inodes, if they limit the room. A lock, because any reactor reads it.
+    /// The free inodes, if they are scarcer than bytes. A lock, because any reactor reads it.
     scarce_inodes: Mutex<Option<u64>>,
-    /// Bytes that can be written before growth is refused, once `is_known`.
+    /// Bytes that can be written before writes that add data are rejected. Valid once `is_known`.
     room_bytes: AtomicU64,
     is_known: AtomicBool,
     refuses_imports: AtomicBool,
-    /// Clients' writes are refused because the journal is full.
-    journal_refuses: Lasting,
+    /// Clients' writes are rejected because the journal is full.
+    journal_refuses: Since,
     /// Logs do not advance because the journal is full.
-    logs_stand_still: Lasting,
+    logs_stand_still: Since,
     /// Data or a probe waits to be written to the journal, and nothing becomes durable.
-    disk_hangs: Lasting,
+    disk_hangs: Since,
     /// A memtable cannot be flushed.
-    flushes_fail: Lasting,
+    flushes_fail: Since,
     /// The monotonic time in milliseconds until which the node reports failing flushes.
     flushes_fail_until_ms: AtomicU64,
     /// Whether the disk has hung for [`HANG_MAX`].
@@ -71,8 +78,8 @@ pub(super) struct Space {
     was_probing: AtomicBool,
     /// The monotonic time in milliseconds from which an idle disk is probed.
     probe_at_ms: AtomicU64,
-    /// The disk has enough room.
-    is_good: Lasting,
+    /// The disk has plenty of free space.
+    is_good: Since,
     // Locked because the status reads it from any reactor.
     sync_time: Mutex<SyncTime>,
 }
@@ -80,17 +87,17 @@ pub(super) struct Space {
 /// The time since which a condition holds, in milliseconds of the monotonic clock; `u64::MAX` if it
 /// does not hold.
 #[derive(Debug)]
-struct Lasting(AtomicU64);
+struct Since(AtomicU64);
 
-impl Default for Lasting {
+impl Default for Since {
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
-impl Lasting {
-    fn note(&self, is_so: bool, now: Duration) {
-        let since = if is_so { self.0.load(Ordering::Relaxed).min(millis(now)) } else { u64::MAX };
+impl Since {
+    fn note(&self, holds: bool, now: Duration) {
+        let since = if holds { self.0.load(Ordering::Relaxed).min(millis(now)) } else { u64::MAX };
         self.0.store(since, Ordering::Relaxed);
     }
 
@@ -106,7 +113,8 @@ impl Lasting {
 }
 
 impl Registry {
-    /// Returns the room on the disk. A disk that hangs counts as scarce: other nodes should lead.
+    /// Returns the level of free space. A disk that hangs counts as scarce: other nodes should
+    /// lead.
     pub fn room(&self) -> Room {
         let least = if self.does_disk_hang() { Room::Scarce } else { Room::Unspecified };
         self.measured_room().max(least)
@@ -116,17 +124,17 @@ impl Registry {
         Room::try_from(self.inner.space.room.load(Ordering::Acquire)).unwrap_or_default()
     }
 
-    /// Whether growth is refused because the disk is full.
+    /// Whether writes that add data are rejected because the disk is full.
     pub fn is_disk_full(&self) -> bool {
         self.room() == Room::None
     }
 
-    /// Whether the disk keeps its remaining space for the keyspaces in service.
+    /// Whether imports are rejected, to keep the remaining space for the keyspaces in service.
     pub fn refuses_imports(&self) -> bool {
         self.inner.space.refuses_imports.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes that can be written before growth is refused; `None` before the first
+    /// Returns the bytes that can be written until the disk counts as full; `None` before the first
     /// check.
     pub fn room_bytes(&self) -> Option<u64> {
         let space = &self.inner.space;
@@ -146,12 +154,12 @@ impl Registry {
 
     /// Whether clients' writes have been refused for some seconds because the journal is full.
     pub fn is_journal_full(&self) -> bool {
-        self.inner.space.journal_refuses.has_lasted(MOMENT, self.now())
+        self.inner.space.journal_refuses.has_lasted(REPORT_AFTER, self.now())
     }
 
     /// Whether logs have not advanced for some seconds because the journal is full.
     pub fn do_logs_stand_still(&self) -> bool {
-        self.inner.space.logs_stand_still.has_lasted(MOMENT, self.now())
+        self.inner.space.logs_stand_still.has_lasted(REPORT_AFTER, self.now())
     }
 
     /// Returns the time for which logs have not advanced, because the journal is full or the disk
@@ -167,7 +175,7 @@ impl Registry {
     pub fn does_disk_hang(&self) -> bool {
         let space = &self.inner.space;
         let slow = Duration::from_millis(SYNCS_UNSEEN_MAX * space.sync_ms.load(Ordering::Relaxed));
-        space.disk_hangs.has_lasted(MOMENT.max(slow), self.now())
+        space.disk_hangs.has_lasted(REPORT_AFTER.max(slow), self.now())
     }
 
     /// Whether the disk has hung for so long that clients have to use other nodes. The process
@@ -178,7 +186,7 @@ impl Registry {
 
     /// Whether the disk has written nothing to the journal for a moment while data waited.
     pub fn is_disk_silent(&self) -> bool {
-        self.inner.space.disk_hangs.has_lasted(SILENCE, self.now())
+        self.inner.space.disk_hangs.has_lasted(SILENT_AFTER, self.now())
     }
 
     /// Whether a memtable cannot be flushed, or could not until recently. This is independent of
@@ -198,20 +206,20 @@ impl Registry {
         let journal = async {
             let mut beat = holdfast_runtime::interval(interval);
             loop {
-                self.look_at_journal();
+                self.check_journal();
                 if stop.or(beat.tick()).await.is_none() {
                     return;
                 }
             }
         };
-        // Separate, because a disk that hangs does not answer the query for its space.
+        // A separate loop, because the query for free space blocks if the disk hangs.
         let space = async {
             let mut beat = holdfast_runtime::interval(interval);
             let mut headroom = None;
             loop {
-                let looked = stop.or(self.look_at_space()).await;
+                let checked = stop.or(self.check_space()).await;
                 stop.or(self.adjust_headroom(&mut headroom)).await;
-                if looked.is_none() || stop.or(beat.tick()).await.is_none() {
+                if checked.is_none() || stop.or(beat.tick()).await.is_none() {
                     return;
                 }
             }
@@ -223,7 +231,7 @@ impl Registry {
         self.inner.deps.environment.clock.monotonic()
     }
 
-    fn look_at_journal(&self) {
+    fn check_journal(&self) {
         let space = &self.inner.space;
         let journal = self.journal();
         let now = self.now();
@@ -233,12 +241,12 @@ impl Registry {
         space.logs_stand_still.note(self.inner.admission.is_waiting_for_room(), now);
         space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);
         if space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, now) {
-            space.flushes_fail_until_ms.store(millis(now + GOOD_FOR), Ordering::Relaxed);
+            space.flushes_fail_until_ms.store(millis(now + RECOVER_AFTER), Ordering::Relaxed);
         }
-        self.look_for_hang(now);
+        self.check_for_hang(now);
     }
 
-    fn look_for_hang(&self, now: Duration) {
+    fn check_for_hang(&self, now: Duration) {
         let (space, journal) = (&self.inner.space, self.journal());
         // The end is read first: if all of it is durable by the second read, nothing was waiting.
         let end = journal.logical_end();
@@ -248,12 +256,12 @@ impl Registry {
         let total_ms = millis(stats.sync_times.total);
         let took_ms = total_ms - space.syncs.1.swap(total_ms, Ordering::Relaxed);
         if let Some(mean_ms) = took_ms.checked_div(syncs) {
-            let has_hung = took_ms > millis(MOMENT);
+            let has_hung = took_ms > millis(REPORT_AFTER);
             space.sync_ms.store(if has_hung { 0 } else { mean_ms }, Ordering::Relaxed);
         }
-        let stands = space.durable.swap(durable, Ordering::Relaxed) == durable;
+        let is_unchanged = space.durable.swap(durable, Ordering::Relaxed) == durable;
         let has_responded = syncs > 0 || space.was_probing.load(Ordering::Relaxed) && !is_probing;
-        space.disk_hangs.note(stands && !has_responded && (durable < end || is_probing), now);
+        space.disk_hangs.note(is_unchanged && !has_responded && (durable < end || is_probing), now);
         let is_lost = space.disk_hangs.has_lasted(HANG_MAX, now);
         match (space.is_disk_lost.swap(is_lost, Ordering::Relaxed), is_lost) {
             (false, true) => tracing::error!(
@@ -265,7 +273,7 @@ impl Registry {
         }
         // On a copy-on-write file system, even a probe needs disk space.
         let is_due = millis(now) >= space.probe_at_ms.load(Ordering::Relaxed);
-        let probes = stands && is_due && !self.is_disk_full();
+        let probes = is_unchanged && is_due && !self.is_disk_full();
         if probes {
             space.probe_at_ms.store(millis(now + PROBE_GAP_MIN), Ordering::Relaxed);
             journal.probe();
@@ -287,20 +295,20 @@ impl Registry {
         *before = done.ok().map(|()| next);
     }
 
-    async fn look_at_space(&self) {
+    async fn check_space(&self) {
         let deps = &self.inner.deps;
         let options = &self.inner.options;
         let disk = deps.environment.disk.clone();
         let dir = options.data_dir.clone();
         let good = options.space.recover_above_bytes;
-        let look = move || {
+        let query = move || {
             let space = disk.space(&dir)?;
             if let Err(error) = disk.keep_reserve(space.available_bytes.saturating_sub(good)) {
                 tracing::debug!(%error, "cannot keep disk space in reserve");
             }
             Ok::<_, std::io::Error>(space)
         };
-        let Ok(space) = deps.pool.run(look).await else { return };
+        let Ok(space) = deps.pool.run(query).await else { return };
         match space {
             Ok(space) => self.note_space(&space),
             Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
@@ -325,9 +333,10 @@ impl Registry {
         let before = self.measured_room();
         let now = self.now();
         space.is_good.note(level == Level::Plentiful, now);
-        let room = room(before, level, space.is_good.has_lasted(GOOD_FOR, now));
+        let room = room(before, level, space.is_good.has_lasted(RECOVER_AFTER, now));
         self.memory().set_disk_low(room != Room::Unspecified);
-        // The log has a copy of recent writes. Its space costs flushes, which need space first.
+        // The journal has a copy of recent writes. Freeing it takes flushes, which need space
+        // first.
         // Without inodes the journal keeps its spare segments, since it could not create others.
         let can_flush = !lacks_inodes && bytes.available >= bytes.full / 2;
         self.journal().want_space(room == Room::None && can_flush);
@@ -351,9 +360,9 @@ enum Resource {
 struct Supply {
     resource: Resource,
     available: u64,
-    /// Growth is refused below this.
+    /// Writes that add data are rejected below this.
     full: u64,
-    /// Growth is accepted again from this on.
+    /// They are accepted again from this on.
     good: u64,
 }
 
@@ -395,7 +404,7 @@ impl Supply {
         }
     }
 
-    /// Logs that this supply has changed the room from `before` to `room`.
+    /// Logs that this supply has changed the disk's state from `before` to `room`.
     fn log(&self, before: Room, room: Room) {
         let Self { available, good, .. } = *self;
         let (low, gone, remedy) = match self.resource {
@@ -431,11 +440,11 @@ impl Supply {
     }
 }
 
-/// Returns the room of a disk whose scarcest supply is at `level`, and whose room was `before`.
+/// Returns the state of a disk whose scarcest supply is at `level`, and whose state was `before`.
 ///
-/// Room becomes scarce halfway between the two thresholds, so that a disk that fills up slowly has
-/// lost its leaderships before anything is refused. Above the higher threshold growth is accepted
-/// again, and there is enough room once that has lasted (`is_good`).
+/// Space becomes scarce halfway between the two thresholds, so that a disk that fills up slowly has
+/// lost its leaderships before anything is rejected. Above the higher threshold, all writes are
+/// accepted again. There is enough space once that has lasted (`is_good`).
 fn room(before: Room, level: Level, is_good: bool) -> Room {
     match before {
         _ if level == Level::Exhausted => Room::None,
@@ -453,9 +462,9 @@ mod tests {
 
     #[test]
     fn what_passes_within_a_moment_does_not_last() {
-        let full = Lasting::default();
+        let full = Since::default();
         let second = Duration::from_secs(1);
-        let has_lasted = |now| full.has_lasted(MOMENT, now);
+        let has_lasted = |now| full.has_lasted(REPORT_AFTER, now);
         assert!(!has_lasted(100 * second));
         full.note(true, second);
         full.note(true, 5 * second);

@@ -1,4 +1,8 @@
-//! The part of a split that concerns two replicas: a parent seeds the child on its node.
+//! The local step of a range split: the parent replica *seeds* the child replica on its node.
+//!
+//! Before a split, the cluster creates an empty *child* replica beside each replica of the *parent*
+//! range. When the parent applies the split, it hands the upper half of its data to the child. This
+//! module stops the child, installs that seed, and starts the child again.
 //!
 //! Invariants:
 //! * A child is seeded under the lock of its range, and only while it runs and is empty.
@@ -22,11 +26,11 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::changes::RangeLock;
-use super::opening::is_want_of_room;
+use super::opening::is_lack_of_resources;
 use super::{Inner, Registry, RegistryError};
 
 /// Pause before the next attempt to start a child that was stopped for its seed.
-const RESTART_AGAIN: Duration = Duration::from_millis(500);
+const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The registry as the [`Relatives`] of its replicas. Weak, because it holds these replicas.
 pub(super) struct Family(pub(super) Weak<Inner>);
@@ -122,7 +126,7 @@ impl Registry {
         if !self.needs_seed(child) {
             return Ok(());
         }
-        // One that has failed is about to be taken out, and must not be started again.
+        // A child that has failed is about to be retired, and must not be started again.
         let Some(hosted) = self.running(child).filter(|one| one.replica.failure().is_none()) else {
             let closed = Error::Timeout("the new replica is not open yet");
             return if defect!(CLOSED_CHILD_SKIPPED) { Ok(()) } else { Err(closed) };
@@ -172,7 +176,7 @@ impl Registry {
                 return self.inner.store.jobs.hook()();
             };
             if !is_temporary(&error) {
-                return self.take_out(
+                return self.retire_failed(
                     old,
                     &Failure { reason: error.to_string(), is_damage: false, is_fork: false },
                 );
@@ -182,7 +186,7 @@ impl Registry {
                 tracing::warn!(%range, %error, "cannot start a replica after a split; will retry");
             }
             drop(lock);
-            sleep(RESTART_AGAIN).await;
+            sleep(RESTART_RETRY_DELAY).await;
             lock = self.inner.range_locks.take(group.range).await;
         }
     }
@@ -231,7 +235,7 @@ pub(super) fn parent_of(descriptor: &ReplicaDescriptor) -> Option<GroupId> {
 /// Whether a replica that could not be started is intact.
 fn is_temporary(error: &RegistryError) -> bool {
     use RegistryError as E;
-    is_want_of_room(error)
+    is_lack_of_resources(error)
         || matches!(error, E::Stopped | E::Unflushed(_) | E::Replica(Error::Stopped(_)))
 }
 

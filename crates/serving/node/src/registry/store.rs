@@ -1,4 +1,7 @@
-//! The node's storage: one journal with its writer, and the resources that all engines share.
+//! The storage of a node: the journal (the write-ahead log of all replicas) with its writer thread,
+//! and the directories, memory and background workers of the replicas' LSM engines.
+//!
+//! The data directory has the journal in `journal/`, and each engine in `ranges/RANGE-REPLICA/`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,20 +25,17 @@ use super::jobs::Jobs;
 use super::sectors::Sectors;
 use super::{Fatal, RegistryError, RegistryOptions};
 
-/// Longest pause of the journal's writer while it has room.
+/// Longest pause of the journal's writer while the journal accepts writes.
 const WRITER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The same while it has none: the disk gets room, and segments lose their last readers, without
-/// notice.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same while it is full. Nothing notifies the writer when disk space becomes free, or when a
+/// segment loses its last reader.
+const FULL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The node's access to disk, clocks and randomness.
 #[derive(Clone, Debug)]
 pub struct Environment {
-    /// Files.
     pub disk: Arc<dyn Disk>,
-    /// Clocks.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
     pub entropy: Arc<dyn Entropy>,
 }
 
@@ -192,10 +192,11 @@ impl Store {
         abandon_staged(disk, &self.ranges_dir(), |owner| owner == dir)
     }
 
-    /// Logs directories of replicas that the journal does not know. They are left alone: a
-    /// replica's absence from the journal is no evidence that it may be destroyed. Snapshots that
-    /// had not arrived completely are needed by no replica, whether or not the journal knows it.
-    /// Neither are the staged links of a seed. Returns the forked replicas whose files are kept.
+    /// Cleans up `ranges/` at the start, and returns the forked replicas whose files are kept.
+    ///
+    /// Directories of replicas that the journal does not know are logged and left alone: absence
+    /// from the journal is no evidence that a replica may be destroyed. Partially received
+    /// snapshots and the staged links of a split are removed, since no replica needs them.
     pub(super) fn report_strays(
         &self,
         retired: &[GroupId],
@@ -232,7 +233,7 @@ impl Store {
         Ok(found)
     }
 
-    /// Ends job workers and writer, after everything queued for the journal was written. Blocks.
+    /// Stops the job workers and the writer, after the journal's queue is written. Blocks.
     pub(super) fn stop(&self) {
         self.jobs.stop();
         self.is_stopping.store(true, Ordering::Release);
@@ -252,8 +253,8 @@ fn log_damage(file: &Path, offset: u64) {
 }
 
 /// Durably renames the snapshots in `ranges` that have arrived for the directories that `is_owner`
-/// accepts, so that they are among [`Store::remains`]. Deletes one that cannot be renamed, and goes
-/// on with the others if that fails, too.
+/// accepts, so that they are among [`Store::remains`]. Deletes one that cannot be renamed, and
+/// continues with the others if that fails, too.
 fn abandon_staged(
     disk: &dyn Disk,
     ranges: &Path,
@@ -308,7 +309,7 @@ impl Work for JournalWork {
 
 /// Returns the longest pause of a journal's writer that has nothing to do.
 fn pause(journal: &Journal) -> Duration {
-    if journal.accepts_writes() { WRITER_WAIT_MAX } else { ROOM_WAIT_MAX }
+    if journal.accepts_writes() { WRITER_WAIT_MAX } else { FULL_WAIT_MAX }
 }
 
 fn engine_options(memtable_bytes: u64) -> EngineOptions {
@@ -357,7 +358,7 @@ mod tests {
             journal.append(group, vec![entry], Box::new(|_| {})).unwrap();
             while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
         }
-        assert_eq!(pause(&journal), ROOM_WAIT_MAX);
+        assert_eq!(pause(&journal), FULL_WAIT_MAX);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Describes this node's replicas to the coordinator of a recovery.
+//! The survey of a disaster recovery: describes the log, membership and state of each local
+//! replica, so that the recovery's coordinator can choose the replicas to rebuild ranges from.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,8 @@ impl Registry {
             Some(hosted) => hosted.replica.last_command_at_ms().await.unwrap_or(0),
             None => 0,
         };
-        // Before the revision is read, so that a mark that is applied meanwhile is not missed.
+        // Before the revision is read, so that a backup's mark that is applied meanwhile is not
+        // missed.
         let unapplied_cuts = match &hosted {
             Some(hosted) => hosted.replica.unapplied_cuts().await.map(|ids| SurveyedCuts { ids }),
             None => None,

@@ -1,4 +1,5 @@
-//! Measures how long the journal's syncs take. An idle disk is measured by its probes.
+//! Measures the latency of the journal's syncs. On an idle disk, the journal's periodic test writes
+//! (*probes*) are measured instead.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use holdfast_journal::Stats;
 
 use crate::recent::Recent;
 
-/// Checks of the disk whose median counts, so that a pause of a few seconds does not.
+/// Number of samples of which the median is taken, so that a brief pause has no effect.
 const CHECKS: usize = 7;
 
 /// The sync time at the last checks of the disk.

@@ -1,11 +1,10 @@
-//! Totals of all engines of the node, for metrics.
+//! Sums the statistics of all storage engines of the node, for metrics.
 
 use holdfast_lsm::{CompactionStyle, Stats};
 use holdfast_model::RangeId;
 
 use super::Registry;
 
-/// Totals of all engines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EngineTotals {
     /// Sums. Counters include removed engines, since a counter that decreases looks like a restart.
@@ -33,8 +32,8 @@ impl Registry {
         total
     }
 
-    /// Removes a replica from the running ones, and keeps the counters of its engine and the point
-    /// that it had reached.
+    /// Removes a replica from the running ones. Keeps the counters of its engine, and the read
+    /// point that it had reached.
     pub(super) fn remove(&self, range: RangeId) {
         let mut gone = self.inner.gone.lock();
         if let Some(hosted) = self.hosted().get(&range) {

@@ -1,4 +1,5 @@
-//! Sends the steps of consistent cuts to other nodes.
+//! Sends the steps of a *cut* to other nodes. A cut briefly holds back writes to find a consistent
+//! read point in every range, for a backup or a snapshot scan.
 
 use holdfast_cluster::Asked;
 use holdfast_model::{NodeId, RangeId};
@@ -6,8 +7,8 @@ use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 
 use super::Transport;
 
-/// Windows of a stream and a connection. They differ from all others, which gives cuts their own
-/// connection: writers wait for these steps, so no large forwarded response may delay them.
+/// HTTP/2 windows of a stream and a connection. Connections are cached by these sizes, so unique
+/// ones give cuts their own. Writers wait for these steps, so no large response may delay them.
 const CUT_WINDOWS: [u32; 2] = [1024 * 1024, 2 * 1024 * 1024];
 
 impl Transport {

@@ -31,7 +31,7 @@ use crate::peers::conn::Conn;
 use crate::peers::lanes;
 use crate::peers::link::PeerNode;
 
-/// Longest request sent on the stream for short operations. A larger one has a call of its own, so
+/// Largest request that is sent on a shared stream. A larger one is a separate gRPC request, so
 /// that nothing waits behind it.
 const SHORT_BYTES_MAX: usize = 256 * 1024;
 
@@ -52,26 +52,26 @@ impl ForwardSender for Transport {
         // The range soon has another leader, where the caller can repeat the operation.
         let silent = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
         if let Some(conn) = self.stream(&node, &request) {
-            let asked = conn.forward(request, timeout);
+            let pending = conn.forward(request, timeout);
             return Box::pin(async move {
-                let asked = asked.map_err(|e| ForwardError::NotSent(to, e.to_string()))?;
+                let pending = pending.map_err(|e| ForwardError::NotSent(to, e.to_string()))?;
                 tokio::select! {
                     biased;
-                    answer = asked.answer(timeout) => forwarded(to, answer),
+                    result = pending.wait(timeout) => forwarded(to, result),
                     () = silence(silences) => silent(),
                 }
             });
         }
         let client = self.forward_client(&node, RangeId(request.range_id), WINDOWS);
-        (request.cluster_id, request.from_node) = self.signature();
+        (request.cluster_id, request.from_node) = self.sender_ids();
         Box::pin(async move {
             let mut client = client?;
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                answer = holdfast_runtime::timeout(timeout, client.forward(request)) => answer,
+                result = holdfast_runtime::timeout(timeout, client.forward(request)) => result,
                 () = silence(silences) => return silent(),
             };
-            match answer {
+            match result {
                 Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
                 Ok(Err(status)) => Err(forward_error(to, &status)),
                 Ok(Ok(response)) => Ok(response.into_inner()),
@@ -90,7 +90,7 @@ impl ForwardSender for Transport {
             let connection = self.inner.watch_connection(&node, range);
             Ok((connection.map_err(|error| ForwardError::NotSent(to, error))?, silences))
         });
-        (request.cluster_id, request.from_node) = self.signature();
+        (request.cluster_id, request.from_node) = self.sender_ids();
         let limit = self.inner.options.connect_timeout;
         Box::pin(async move {
             let (connection, silences) = client?;
@@ -123,7 +123,7 @@ impl ForwardSender for Transport {
 }
 
 impl Transport {
-    /// Returns a node that answers, and the current count of its silences.
+    /// Returns a reachable peer, and a receiver that changes when the peer stops responding.
     fn present(&self, to: NodeId) -> Result<(Arc<PeerNode>, watch::Receiver<u64>), ForwardError> {
         let not_sent = |e: String| ForwardError::NotSent(to, e);
         let node = self.inner.node(to).map_err(|e| not_sent(e.to_string()))?;
@@ -135,7 +135,8 @@ impl Transport {
         Ok((node, silences))
     }
 
-    /// Returns a client for calls outside the streams; each size of windows has its own connection.
+    /// Returns a client for requests outside the streams. Each value of `windows` has its own
+    /// connection.
     pub(super) fn forward_client(
         &self,
         node: &PeerNode,
@@ -170,15 +171,15 @@ impl Transport {
     }
 }
 
-/// Returns when the node falls silent.
+/// Returns when the peer stops responding.
 async fn silence(mut count: watch::Receiver<u64>) {
     if count.changed().await.is_err() {
-        // The node is no longer part of the cluster, but its last answers may still arrive.
+        // The node is no longer part of the cluster, but its last responses may still arrive.
         std::future::pending().await
     }
 }
 
-/// Classifies the error of a failed call by whether the call left this node.
+/// Classifies the error of a request by whether the request can have left this node.
 fn forward_error(to: NodeId, status: &tonic::Status) -> ForwardError {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -196,12 +197,12 @@ fn is_short(read: &wire::ForwardRead) -> bool {
         && read.encoded_len() <= SHORT_BYTES_MAX
 }
 
-/// Converts the answer on a stream, or the lack of one.
+/// Converts the result of a request on a shared stream.
 fn forwarded(
     to: NodeId,
-    answer: Result<Body, PeerError>,
+    result: Result<Body, PeerError>,
 ) -> Result<wire::ForwardResponse, ForwardError> {
-    match answer {
+    match result {
         Ok(Body::ForwardResponse(response)) => Ok(*response),
         Ok(_) => Err(ForwardError::Unknown(to, "the response has an unexpected type".into())),
         // The operation was not begun.

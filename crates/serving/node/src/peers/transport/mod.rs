@@ -1,6 +1,8 @@
-//! The connections to other nodes, whether each node is reachable, and what it last reported.
+//! [`Transport`], the table of this node's peers: the connections to each, whether it is reachable,
+//! and what it last reported.
 //!
-//! [`raft`] sends the messages of replicas over them, and [`forward`] the requests of clients.
+//! [`raft`] sends the messages of replicas over these connections, and [`forward`] the requests of
+//! clients. Each connection is driven by one *reactor*, a thread that also runs replicas.
 
 mod cuts;
 mod forward;
@@ -41,7 +43,7 @@ use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
 use super::round_trips;
 use super::silence::{Connector, PING_INTERVAL, PING_TIMEOUT, SILENCE_MAX};
-use super::snapshot::Sending;
+use super::snapshot::SnapshotLimits;
 use super::walls::PeerWall;
 use crate::identity::Identity;
 
@@ -53,7 +55,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const WINDOWS: [u32; 2] = [STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES];
 /// Maximum number of streams of one connection between nodes; nearly all are forwarded watches.
 pub(super) const STREAMS_MAX: u32 = 4_096;
-/// A node that has not answered for this long counts as away, not as slow for a moment.
+/// A node that has been unreachable for this long counts as *away*, not as briefly slow.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
 
 /// The settings of the transport; validated by `config`.
@@ -61,8 +63,7 @@ const AWAY_AFTER: Duration = Duration::from_secs(3);
 pub struct TransportOptions {
     /// Longest wait of a heartbeat for those of other ranges to the same node.
     pub heartbeat_batch: Duration,
-    /// Interval at which nodes show each other that they answer, on one stream: the heartbeat
-    /// interval.
+    /// Interval of the pings that show whether a peer is reachable: the heartbeat interval.
     pub ping: Duration,
     /// A node that has sent nothing for this long counts as lost: three heartbeats. The other
     /// streams send an empty frame at this interval when they are idle.
@@ -84,9 +85,7 @@ pub struct TransportOptions {
 /// The dependencies of [`Transport`].
 #[derive(Clone)]
 pub struct TransportDeps {
-    /// The network.
     pub net: Arc<dyn Net>,
-    /// Clocks.
     pub clock: Arc<dyn Clock>,
     /// Randomness, for jitter.
     pub entropy: Arc<dyn Entropy>,
@@ -131,7 +130,7 @@ pub(super) struct Inner {
     pub(super) sizes: Mutex<Vec<wire::RangeSize>>,
     /// The delays that this node publishes.
     pub(super) delays: ArcSwap<wire::Delays>,
-    pub(super) sending: Sending,
+    pub(super) snapshot_limits: SnapshotLimits,
     /// Nothing is exchanged with any node before this is [`PeerVerdict::Accepted`].
     pub(super) verdict: watch::Sender<PeerVerdict>,
     /// Notified when a node is lost.
@@ -139,10 +138,10 @@ pub(super) struct Inner {
     nodes: ArcSwap<BTreeMap<NodeId, Arc<PeerNode>>>,
     // Serializes changes of `nodes`; readers never take it.
     changing: Mutex<()>,
-    /// Each with the address it calls.
+    /// The clients for forwarded requests, each with its address.
     forwards: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
     watches: watches::WatchConnections,
-    /// Connections that have brought a report, each with the address it calls.
+    /// The clients whose last report request succeeded, kept for reuse, each with its address.
     pub(super) reports: Mutex<BTreeMap<NodeId, (String, PeerClient<Channel>)>>,
     /// Whether another node has opened a stream to this one.
     pub(super) is_reached: AtomicBool,
@@ -154,7 +153,7 @@ pub(super) struct Inner {
     arrivals: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
 }
 
-/// Node, reactor and windows of a connection for forwarded calls.
+/// Node, reactor and HTTP/2 windows of a connection for forwarded requests.
 type ForwardKey = (NodeId, usize, [u32; 2]);
 
 impl Inner {
@@ -170,9 +169,10 @@ impl Inner {
 
     /// Returns the times at which both ends of a stream send a frame even if it is empty.
     pub(super) fn ping(&self, lane: usize, class: Class) -> Cadence {
-        match link::is_lead(lane, class) {
-            true => self.pings,
-            false => self.pings.every(self.options.silent_after),
+        if link::is_lead(lane, class) {
+            self.pings
+        } else {
+            self.pings.every(self.options.silent_after)
         }
     }
 
@@ -181,8 +181,8 @@ impl Inner {
         self.dial_with(address, WINDOWS)
     }
 
-    /// Like [`Inner::dial`], for a caller that has an alternative: it gives up a node that accepts
-    /// the connection and sends nothing as soon as one that does not accept it.
+    /// Like [`Inner::dial`], for a caller that has an alternative. The connect timeout also applies
+    /// to a node that accepts the connection and then sends nothing.
     pub(super) fn dial_promptly(&self, address: &str) -> Result<PeerClient<Channel>, String> {
         self.channel(address, WINDOWS, self.options.connect_timeout)
     }
@@ -204,7 +204,7 @@ impl Inner {
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
-            // Late answers to cancelled calls are no mistake of the other node.
+            // Late responses to cancelled requests are not a protocol error of the peer.
             .http2_max_local_error_reset_streams(None);
         let channel = endpoint.connect_with_connector_lazy(Connector {
             net: self.net.clone(),
@@ -217,7 +217,7 @@ impl Inner {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
-    /// Updates the agreed wall time from the clocks of the nodes that answer now.
+    /// Updates the agreed wall time from the clocks of the reachable nodes.
     pub(super) fn compare_clocks(&self) {
         let clock_of = |node: &Arc<PeerNode>| {
             (node.id, node.wall.ahead_ms().filter(|_| node.is_present.load(Ordering::Acquire)))
@@ -247,7 +247,8 @@ impl Inner {
         self.compare_clocks();
         if !is_present {
             self.lost.notify_one();
-            // It may have fallen silent too, and the next report would wait until that shows.
+            // The cached connection may be dead too, and the next report would wait for its
+            // timeout.
             self.reports.lock().remove(&node.id);
         }
         let Some(inbound) = self.inbound.get() else { return };
@@ -266,7 +267,7 @@ impl Inner {
         wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect(), delays }
     }
 
-    /// Returns the place for the time at which something last arrived from `node`, and sets it.
+    /// Records that something arrives from `node` now. Returns the cell for later arrival times.
     pub(super) fn note_arrival(&self, node: NodeId) -> Arc<AtomicU64> {
         let arrival = self.arrivals.lock().entry(node).or_default().clone();
         arrival.store(self.now_ms(), Ordering::Relaxed);
@@ -293,7 +294,7 @@ impl Inner {
 impl Transport {
     /// Creates a transport that knows no node yet.
     pub fn new(options: TransportOptions, deps: TransportDeps) -> Self {
-        let sending = Sending::new(&options);
+        let snapshot_limits = SnapshotLimits::new(&options);
         let TransportDeps {
             net,
             clock,
@@ -325,7 +326,7 @@ impl Transport {
             inbound: OnceLock::new(),
             ports: OnceLock::new(),
             sizes: Mutex::default(),
-            sending,
+            snapshot_limits,
             verdict: watch::Sender::default(),
             lost: Notify::new(),
             nodes: ArcSwap::default(),
@@ -358,14 +359,15 @@ impl Transport {
     /// start.
     pub fn ports(&self, node: NodeId) -> Option<Vec<wire::KeyspacePort>> {
         let own = self.inner.identity.membership().map(|(_, own)| own);
-        let reported = match own == Some(node) {
-            true => self.inner.ports.get().cloned(),
-            false => self.inner.nodes.load().get(&node).map(|node| node.ports.lock().clone()),
+        let reported = if own == Some(node) {
+            self.inner.ports.get().cloned()
+        } else {
+            self.inner.nodes.load().get(&node).map(|node| node.ports.lock().clone())
         };
         reported.filter(|ports| !ports.is_empty())
     }
 
-    /// Sets the sizes of the ranges led here, which other nodes get when they ask next.
+    /// Sets the sizes of the ranges led here, which other nodes get with their next handshake.
     pub fn tell_sizes(&self, sizes: Vec<wire::RangeSize>) {
         *self.inner.sizes.lock() = sizes;
     }
@@ -374,7 +376,7 @@ impl Transport {
     pub fn sizes(&self) -> BTreeMap<RangeId, wire::RangeSize> {
         let nodes = self.inner.nodes.load();
         let mut nodes: Vec<_> = nodes.values().collect();
-        // A range of a node that is now silent soon has another leader, whose report must win.
+        // The range of an unreachable node soon has another leader, whose report must win.
         nodes.sort_by_key(|node| node.is_present.load(Ordering::Acquire));
         let mut sizes = BTreeMap::new();
         for node in nodes {
@@ -438,7 +440,8 @@ impl Transport {
             introduced: Notify::new(),
             tasks: self.inner.tasks.child(),
         });
-        node.tasks.spawn_on(reactors.handle(0), link::keep_up(self.inner.clone(), node.clone()));
+        node.tasks
+            .spawn_on(reactors.handle(0), link::keep_connected(self.inner.clone(), node.clone()));
         node
     }
 
@@ -457,7 +460,7 @@ impl Transport {
         &self.inner.description
     }
 
-    /// Returns the nodes that answer now.
+    /// Returns the nodes that are reachable now.
     pub fn connected(&self) -> Vec<NodeId> {
         let nodes = self.inner.nodes.load();
         let present = nodes.values().filter(|n| n.is_present.load(Ordering::Acquire));
@@ -474,18 +477,18 @@ impl Transport {
         self.inner.nodes.load().values().map(|node| (node.id, figures(node))).collect()
     }
 
-    /// Whether `node` answers now.
+    /// Whether `node` is reachable now.
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.inner.is_connected(node)
     }
 
-    /// Whether `node` has not answered for longer than a momentary disturbance lasts.
+    /// Whether `node` has been unreachable for longer than a brief disturbance lasts.
     pub fn is_away(&self, node: NodeId) -> bool {
         self.silence(node).is_some_and(|time| time >= AWAY_AFTER)
     }
 
-    /// Returns the time for which `node` has not answered, at most that since this node knows it;
-    /// `None` if it answers, or is not known.
+    /// Returns how long `node` has been unreachable, at most since it was added; `None` if it is
+    /// reachable or unknown.
     pub fn silence(&self, node: NodeId) -> Option<Duration> {
         self.since_change(node, false)
     }
@@ -503,25 +506,25 @@ impl Transport {
         self.silence(node).map_or(unreached, |silence| silence.min(unreached))
     }
 
-    /// Returns the time for which `node` has answered without a break; `None` if it does not.
+    /// Returns how long `node` has been reachable without a break; `None` if it is unreachable.
     pub fn connected_for(&self, node: NodeId) -> Option<Duration> {
         self.since_change(node, true)
     }
 
-    /// Returns the time since `node` began or ceased to answer, if that is how it stands now.
+    /// Returns the time since `node` became reachable or unreachable, if `is_present` is its state.
     fn since_change(&self, node: NodeId, is_present: bool) -> Option<Duration> {
         let nodes = self.inner.nodes.load();
-        let stands_so = |n: &&Arc<PeerNode>| n.is_present.load(Ordering::Acquire) == is_present;
-        let node = nodes.get(&node).filter(stands_so)?;
+        let matches = |n: &&Arc<PeerNode>| n.is_present.load(Ordering::Acquire) == is_present;
+        let node = nodes.get(&node).filter(matches)?;
         let changed_at_ms = node.changed_at_ms.load(Ordering::Relaxed);
         Some(Duration::from_millis(self.inner.now_ms().saturating_sub(changed_at_ms)))
     }
 
     /// Returns the snapshots that this node could begin to receive and to send now.
     pub fn free_slots(&self) -> Slots {
-        let sending = &self.inner.sending;
+        let snapshot_limits = &self.inner.snapshot_limits;
         let free = |slots: &Semaphore| u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
-        Slots { incoming: free(&sending.receiving), outgoing: free(&sending.slots) }
+        Slots { incoming: free(&snapshot_limits.receiving), outgoing: free(&snapshot_limits.slots) }
     }
 
     /// Whether `node` responds, and has reported too little disk space for an import.
@@ -531,19 +534,20 @@ impl Transport {
         })
     }
 
-    /// Whether inodes limit the room on the disk of `node`, as last reported.
+    /// Whether the disk of `node` is short of inodes, as last reported.
     pub fn lacks_inodes(&self, node: NodeId) -> bool {
         let nodes = self.inner.nodes.load();
         nodes.get(&node).is_some_and(|node| node.lacks_inodes.load(Ordering::Relaxed))
     }
 
-    /// Returns the room on the disk of `node`, as last reported; enough if it has reported none.
+    /// Returns the level of free disk space of `node`, as last reported; enough if it has reported
+    /// none.
     pub fn room(&self, node: NodeId) -> wire::Room {
         self.inner.nodes.load().get(&node).map(|n| n.room()).unwrap_or_default()
     }
 
-    /// Whether the disk of `node` does not answer, as last reported. Nodes of an earlier release do
-    /// not report it.
+    /// Whether the disk of `node` hangs, as last reported. Nodes of an earlier release do not
+    /// report it.
     pub fn does_disk_hang(&self, node: NodeId) -> bool {
         let nodes = self.inner.nodes.load();
         nodes.get(&node).is_some_and(|node| node.disk_hangs.load(Ordering::Relaxed))
@@ -570,7 +574,7 @@ impl Transport {
         reach
     }
 
-    /// Returns the recent round trips to the other nodes, including those that do not answer now.
+    /// Returns the recent round trips to the other nodes, including unreachable ones.
     pub fn round_trips(&self) -> Vec<holdfast_wire::v1::RoundTrip> {
         let summary = |n: &Arc<PeerNode>| round_trips::summary(n.id, &n.recent_round_trips.lock());
         self.inner.nodes.load().values().filter_map(summary).collect()
@@ -583,7 +587,7 @@ impl Transport {
         self.inner.nodes.load().values().filter_map(of).collect()
     }
 
-    /// Creates a client for the node at `address`, for calls of founding and administration. Its
+    /// Creates a client for the node at `address`, for bootstrap and administrative requests. Its
     /// connection is driven by the current reactor.
     ///
     /// # Errors
@@ -605,11 +609,11 @@ impl Transport {
     /// Asks the node at `address` for its identity, without joining anything.
     ///
     /// # Errors
-    /// It does not answer, speaks another protocol, or belongs to another copy of the cluster.
+    /// It does not respond, speaks another protocol, or belongs to a clone of the cluster.
     pub async fn probe(&self, address: &str) -> Result<wire::HandshakeResponse, String> {
         let mut client = self.inner.dial_promptly(address)?;
         let response = self.inner.identify(&mut client, address).await?;
-        // Neither its map nor its version may be taken over.
+        // The map and the version of a clone must not be adopted.
         self.inner.check_responder(&response)?;
         if let Some(problem) = self.inner.lost_responder(&response) {
             return Err(format!("{address}: {problem}"));
@@ -620,10 +624,10 @@ impl Transport {
         }
     }
 
-    /// Asks a member of this cluster for its identity; no other node may answer for it.
+    /// Like [`Transport::probe`], but requires that the responder is `node` of this cluster.
     ///
     /// # Errors
-    /// Those of [`Transport::probe`]; or another node answers.
+    /// Those of [`Transport::probe`], or another node responds.
     pub async fn probe_member(
         &self,
         node: NodeId,
@@ -636,24 +640,21 @@ impl Transport {
         }
     }
 
-    /// Whether `node` answers and can take over leaderships. Cost: a round trip on a new
-    /// connection.
+    /// Whether `node` responds and can lead more ranges. Cost: a round trip on a new connection.
     pub async fn can_lead_more(&self, node: NodeId) -> bool {
         let Ok(node) = self.inner.node(node) else { return false };
         let address = node.address();
-        self.probe(&address).await.is_ok_and(|answer| !answer.is_draining)
+        self.probe(&address).await.is_ok_and(|response| !response.is_draining)
     }
 
-    /// Notes that `node` answers at `address`, for the case that it does not at the one it was
-    /// given in [`Transport::set_nodes`].
+    /// Records an address of `node`, to try if the one from [`Transport::set_nodes`] fails.
     pub fn note_address(&self, node: NodeId, address: &str) {
         if let Ok(node) = self.inner.node(node) {
             node.note_address(address);
         }
     }
 
-    /// Returns the revisions of the maps of the nodes that answer, as last reported, with the
-    /// addresses of these nodes.
+    /// Returns the map revision that each reachable node last reported, with the node's address.
     pub fn maps(&self) -> Vec<(u64, String)> {
         let nodes = self.inner.nodes.load();
         let present = nodes.values().filter(|node| node.is_present.load(Ordering::Acquire));
@@ -677,17 +678,17 @@ impl Transport {
     }
 
     /// Closes every stream and waits for their tasks.
-    pub async fn stop(&self, patience: Duration) {
+    pub async fn stop(&self, timeout: Duration) {
         self.inner.tasks.ask_to_stop();
         let nodes = self.inner.nodes.swap(Arc::default());
         for node in nodes.values() {
-            if let Err(error) = node.tasks.stop(patience).await {
+            if let Err(error) = node.tasks.stop(timeout).await {
                 tracing::warn!(node = %node.id, %error, "connections did not close in time");
             }
         }
     }
 
-    fn signature(&self) -> (bytes::Bytes, u64) {
+    fn sender_ids(&self) -> (bytes::Bytes, u64) {
         let (cluster, node) = self.inner.identity.membership().unwrap_or_default();
         (cluster.to_bytes().to_vec().into(), node.0)
     }

@@ -1,4 +1,8 @@
-//! Sending the messages of Raft to other nodes: entries, heartbeats, votes and snapshots.
+//! Implements [`Peers`], through which replicas send Raft messages to other nodes: entries,
+//! heartbeats, votes and snapshots.
+//!
+//! Entries use a replication stream. All other small messages use a control stream, so that they
+//! never queue behind entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use crate::peers::conn::{Conn, Urgency};
 use crate::peers::link::PeerNode;
 use crate::peers::{lanes, snapshot};
 
-/// Limit of a heartbeat or read-index request; a later answer is useless.
+/// Timeout of a heartbeat or read-index request. A later response is useless.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Peers for Transport {
@@ -47,7 +51,8 @@ impl Peers for Transport {
         node: NodeId,
         request: wire::SharedHeartbeat,
     ) -> BoxFuture<'static, Result<wire::SharedHeartbeatResponse, PeerError>> {
-        // It is for the node, not for a replica, but takes the stream of the replicas it is about.
+        // It is addressed to the node, not to a replica, but uses the stream of the ranges it
+        // covers.
         let range = RangeId(request.ranges.first().map_or(0, |range| range.range_id));
         let from = ReplicaId(0);
         let to = ReplicaId(0);
@@ -103,7 +108,7 @@ impl Peers for Transport {
     }
 
     fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
-        let slots = self.inner.sending.slots.clone();
+        let slots = self.inner.snapshot_limits.slots.clone();
         Box::pin(async move {
             if slots.available_permits() == 0 {
                 holdfast_env::sometimes!(SNAPSHOT_WAITED);
@@ -120,7 +125,7 @@ impl Peers for Transport {
     ) -> BoxFuture<'static, Result<wire::SnapshotResult, PeerError>> {
         let node = self.inner.peer(to);
         let inner = self.inner.clone();
-        let (cluster_id, from_node) = self.signature();
+        let (cluster_id, from_node) = self.sender_ids();
         let header = wire::SnapshotHeader { cluster_id, from_node, to_node: to.node.0, ..header };
         Box::pin(async move { snapshot::send(&inner, &*node?, header, source).await })
     }
@@ -149,14 +154,14 @@ impl Inner {
         body: Body,
         urgency: Urgency,
         limit: Duration,
-        pick: fn(Body) -> Option<T>,
+        extract: fn(Body) -> Option<T>,
     ) -> BoxFuture<'static, Result<T, PeerError>> {
         match self.conn(to, Class::Control) {
             Err(error) => Box::pin(async { Err(error) }),
             Ok(conn) => {
-                let answer = conn.call(to, body, urgency, limit);
+                let response = conn.call(to, body, urgency, limit);
                 Box::pin(async move {
-                    pick(answer.await?).ok_or_else(|| {
+                    extract(response.await?).ok_or_else(|| {
                         PeerError::Broken("the response has an unexpected type".into())
                     })
                 })

@@ -1,10 +1,11 @@
-//! The replicas that were removed from this node and must not be created here again.
+//! The tombstones of replicas that were removed from this node and must not be created here again.
 //!
-//! A request to create a replica may arrive after the replica was removed, destroyed, and forgotten
-//! by range 0. Ids grow, so it is recognized by the highest id that was removed from its range.
+//! A delayed request to create a replica may arrive after the replica was removed, destroyed, and
+//! deleted from the cluster's metadata. Replica ids only grow, so it suffices to store the highest
+//! removed id of each range.
 //!
 //! Owns: the file `REMOVED`.
-//! Invariant: an id is refused from the moment it is noted, and for good once that is saved.
+//! Invariant: an id is refused from the moment it is recorded, and permanently once that is saved.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,8 +23,8 @@ use crate::sealed::{self, Kind, SealedError};
 /// delayed by that many removals.
 const RANGES_MAX: usize = 65_536;
 
-/// The noted ids.
-pub(super) struct Noted {
+/// The highest removed replica id of each range.
+pub(super) struct Tombstones {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     // Never held while waiting for the disk.
@@ -40,29 +41,30 @@ struct Ids {
     changes: u64,
 }
 
-impl Noted {
+impl Tombstones {
     /// Reads the file in `dir`, if there is one.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, SealedError> {
         let record: Option<RemovedReplicas> = sealed::load(&*disk, &dir, Kind::Removed)?;
-        let noted = record.unwrap_or_default().highest.into_iter();
-        let highest = noted.map(|one| (RangeId(one.range_id), ReplicaId(one.replica_id))).collect();
+        let tombstones = record.unwrap_or_default().highest.into_iter();
+        let highest =
+            tombstones.map(|one| (RangeId(one.range_id), ReplicaId(one.replica_id))).collect();
         let ids = Mutex::new(Ids { highest, changes: 0 });
         Ok(Self { disk, dir, ids, saved: Mutex::default() })
     }
 
-    /// Returns the highest noted replica of `range`.
+    /// Returns the highest removed replica id of `range`.
     pub(super) fn highest(&self, range: RangeId) -> Option<ReplicaId> {
         self.ids.lock().highest.get(&range).copied()
     }
 
-    /// Notes a replica in memory. [`Noted::save`] makes it durable; it takes the returned number.
+    /// Records a removal in memory. Pass the result to [`Tombstones::save`] to make it durable.
     pub(super) fn note(&self, group: GroupId) -> u64 {
         let mut ids = self.ids.lock();
         let known = ids.highest.get(&group.range);
         if known.is_none_or(|highest| *highest < group.replica) {
             ids.highest.insert(group.range, group.replica);
             ids.changes += 1;
-            forget_oldest(&mut ids.highest, group.range, RANGES_MAX);
+            evict_oldest(&mut ids.highest, group.range, RANGES_MAX);
         }
         ids.changes
     }
@@ -79,18 +81,19 @@ impl Noted {
         Ok(())
     }
 
-    /// Returns all noted replicas, and the number of changes that this reflects.
+    /// Returns all tombstones, and the number of changes that this reflects.
     pub(super) fn record(&self) -> (RemovedReplicas, u64) {
         let ids = self.ids.lock();
-        let noted = ids.highest.iter();
-        let noted = noted.map(|(range, id)| RemovedReplica { range_id: range.0, replica_id: id.0 });
-        (RemovedReplicas { highest: noted.collect() }, ids.changes)
+        let tombstones = ids.highest.iter();
+        let tombstones =
+            tombstones.map(|(range, id)| RemovedReplica { range_id: range.0, replica_id: id.0 });
+        (RemovedReplicas { highest: tombstones.collect() }, ids.changes)
     }
 }
 
-/// Forgets the oldest replica if there are more than `most`, but not that of `latest`.
-fn forget_oldest(highest: &mut BTreeMap<RangeId, ReplicaId>, latest: RangeId, most: usize) {
-    if highest.len() <= most {
+/// Forgets the oldest replica if there are more than `count_max`, but not that of `latest`.
+fn evict_oldest(highest: &mut BTreeMap<RangeId, ReplicaId>, latest: RangeId, count_max: usize) {
+    if highest.len() <= count_max {
         return;
     }
     let others = highest.iter().filter(|(range, _)| **range != latest);
@@ -107,11 +110,11 @@ mod tests {
 
     use super::*;
 
-    fn open(disk: SimDisk) -> (Arc<SimDisk>, Noted) {
+    fn open(disk: SimDisk) -> (Arc<SimDisk>, Tombstones) {
         let disk = Arc::new(disk);
         create_durably(&*disk, "/n".as_ref()).unwrap();
-        let noted = Noted::open(disk.clone(), "/n".into()).unwrap();
-        (disk, noted)
+        let tombstones = Tombstones::open(disk.clone(), "/n".into()).unwrap();
+        (disk, tombstones)
     }
 
     fn group(range: u64, replica: u64) -> GroupId {
@@ -120,29 +123,29 @@ mod tests {
 
     #[test]
     fn a_saved_id_is_still_noted_after_a_power_cut_and_never_gives_way_to_a_lower_one() {
-        let (disk, noted) = open(SimDisk::new());
+        let (disk, tombstones) = open(SimDisk::new());
         for replica in [1_005, 1_002] {
-            noted.save(noted.note(group(7, replica))).unwrap();
+            tombstones.save(tombstones.note(group(7, replica))).unwrap();
         }
-        noted.save(noted.note(group(8, 1_001))).unwrap();
-        noted.note(group(9, 1_009));
-        let (_, noted) = open(disk.crash(0, 1));
-        let found = [7, 8, 9].map(|range| noted.highest(RangeId(range)));
+        tombstones.save(tombstones.note(group(8, 1_001))).unwrap();
+        tombstones.note(group(9, 1_009));
+        let (_, tombstones) = open(disk.crash(0, 1));
+        let found = [7, 8, 9].map(|range| tombstones.highest(RangeId(range)));
         assert_eq!(found, [Some(ReplicaId(1_005)), Some(ReplicaId(1_001)), None]);
     }
 
     #[test]
     fn one_write_saves_all_ids_noted_before_it() {
-        let (disk, noted) = open(SimDisk::new());
-        let changes = [1, 2, 3].map(|range| noted.note(group(range, 1_000 + range)));
-        noted.save(changes[0]).unwrap();
+        let (disk, tombstones) = open(SimDisk::new());
+        let changes = [1, 2, 3].map(|range| tombstones.note(group(range, 1_000 + range)));
+        tombstones.save(changes[0]).unwrap();
         disk.inject(Fault::new(Operation::Rename, Effect::Eio));
         for change in changes {
-            noted.save(change).unwrap();
+            tombstones.save(change).unwrap();
         }
-        let change = noted.note(group(4, 1_004));
-        assert!(noted.save(change).is_err());
-        noted.save(change).unwrap();
+        let change = tombstones.note(group(4, 1_004));
+        assert!(tombstones.save(change).is_err());
+        tombstones.save(change).unwrap();
         assert_eq!(open(disk.crash(0, 1)).1.highest(RangeId(4)), Some(ReplicaId(1_004)));
     }
 
@@ -152,9 +155,9 @@ mod tests {
             pairs.iter().map(|(range, id)| (RangeId(*range), ReplicaId(*id))).collect()
         };
         let mut highest = ids(&[(1, 30), (2, 20), (3, 10)]);
-        forget_oldest(&mut highest, RangeId(3), 3);
+        evict_oldest(&mut highest, RangeId(3), 3);
         assert_eq!(highest.len(), 3);
-        forget_oldest(&mut highest, RangeId(3), 2);
+        evict_oldest(&mut highest, RangeId(3), 2);
         assert_eq!(highest, ids(&[(1, 30), (3, 10)]));
     }
 }
