@@ -1,4 +1,8 @@
-//! The health of a cluster, from the statuses of its nodes.
+//! Combines the statuses of all nodes into an [`Assessment`] of the cluster's health.
+//!
+//! The *observer* (the CLI or the console) collects one [`Observation`] per node. The assessment
+//! has the health of each node and range, a list of findings, and a one-line verdict. The *margin*
+//! of a range is the number of voters, and the zones, that it can still lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +51,6 @@ pub enum Presence {
 /// The health of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// Whether it is running.
     pub presence: Presence,
     /// The nodes that it reports it cannot reach.
     pub unreachable: BTreeSet<NodeId>,
@@ -92,9 +95,9 @@ impl Assessment {
         assessment
     }
 
-    /// Returns the IDs of the ranges for which `is_so` holds.
-    pub fn ranges_where(&self, is_so: impl Fn(&RangeHealth) -> bool) -> Vec<u64> {
-        self.ranges.iter().filter(|(_, range)| is_so(range)).map(|(id, _)| id.0).collect()
+    /// Returns the IDs of the ranges for which `predicate` holds.
+    pub fn ranges_where(&self, predicate: impl Fn(&RangeHealth) -> bool) -> Vec<u64> {
+        self.ranges.iter().filter(|(_, range)| predicate(range)).map(|(id, _)| id.0).collect()
     }
 
     /// Returns the IDs of the ranges that are not known to accept all writes.
@@ -135,12 +138,11 @@ impl Assessment {
     /// Describes how many ranges do not accept writes; `None` if all do.
     pub fn outage(&self) -> Option<String> {
         let all = count(self.ranges.len(), "range");
-        let for_clients = |range: &RangeHealth| match range.is_blocked() {
-            true => Availability::Stalled,
-            false => range.availability,
+        let for_clients = |range: &RangeHealth| {
+            if range.is_blocked() { Availability::Stalled } else { range.availability }
         };
-        let share = |state: &str, is_so: fn(Availability) -> bool| {
-            let found = self.ranges_where(|range| is_so(for_clients(range))).len();
+        let share = |state: &str, predicate: fn(Availability) -> bool| {
+            let found = self.ranges_where(|range| predicate(for_clients(range))).len();
             (found > 0).then(|| format!("{found} of {all} {state}"))
         };
         let shares = [

@@ -1,12 +1,12 @@
-//! The backup schedules of a cluster, in sentences for its operators.
+//! Describes the state of a cluster's backup schedules, in sentences for its operators.
 
 use holdfast_wire::v1::BackupSchedule;
 
 use crate::assessment::Observations;
 use crate::words::duration;
 
-/// Returns the schedules as the node with the newest copy of range 0 reports them. A node that is
-/// cut off has not seen the latest backups, and would call them late.
+/// Returns the schedules as reported by the node with the newest cluster metadata. A partitioned
+/// node has not seen the latest backups, and would report them as late.
 pub(crate) fn newest(observations: &Observations<'_>) -> Vec<BackupSchedule> {
     let statuses = observations.values().filter_map(|observation| observation.status);
     // A node that has just started can have a saved map, but no records yet.

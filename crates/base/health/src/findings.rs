@@ -1,4 +1,8 @@
-//! Everything that is wrong with a cluster, in sentences for its operators.
+//! Derives the findings of an [`Assessment`]: one sentence for each thing that is wrong with the
+//! cluster, with its remedy, sorted by severity.
+//!
+//! The *margin* of a range is the number of voters, and the zones, that it can still lose. A voter
+//! *syncs* if it keeps up with its leader's log.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +48,6 @@ pub enum Kind {
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Its kind.
     pub kind: Kind,
     /// One sentence, in lower case and without a period.
     pub text: String,
@@ -88,9 +91,10 @@ fn outages(observations: &Observations<'_>, assessment: &Assessment) -> Vec<Stri
     };
     let is_full = |(_, one): &(&NodeId, &Observation<'_>)| one.status.is_some_and(|s| s.disk_full);
     let full: Vec<u64> = observations.iter().filter(is_full).map(|(id, _)| id.0).collect();
-    let space = match full.is_empty() {
-        true => "a disk or a journal is full".to_owned(),
-        false => format!("free disk space on {}", words::nodes(&full)),
+    let space = if full.is_empty() {
+        "a disk or a journal is full".to_owned()
+    } else {
+        format!("free disk space on {}", words::nodes(&full))
     };
     let leaderless = |is_lost, reason: &str| {
         let ids = assessment.ranges_where(|range| {
@@ -213,8 +217,8 @@ fn growth(assessment: &Assessment) -> Vec<String> {
     sentences.into_iter().flatten().collect()
 }
 
-fn where_margin(assessment: &Assessment, is_so: impl Fn(&RangeMargin) -> bool) -> Vec<u64> {
-    assessment.ranges_where(|range| range.margin.as_ref().is_some_and(&is_so))
+fn where_margin(assessment: &Assessment, predicate: impl Fn(&RangeMargin) -> bool) -> Vec<u64> {
+    assessment.ranges_where(|range| range.margin.as_ref().is_some_and(&predicate))
 }
 
 /// Describes the nodes whose status came through another node.

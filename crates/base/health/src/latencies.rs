@@ -1,4 +1,4 @@
-//! Describes the disks and links that are slow.
+//! Describes slow disks and slow network links, from the latencies in the statuses of the nodes.
 
 use std::collections::BTreeMap;
 

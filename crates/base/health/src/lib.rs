@@ -1,16 +1,18 @@
-//! The one model of health behind the CLI, the console, the health checks and the metrics.
+//! The model of cluster health that the CLI, the console, the health checks and the metrics share.
 //!
-//! Health is judged in two steps. Each node judges every range from its own [`View`], and reports
-//! the result in its status, its readiness and its metrics. An [`Assessment`] then combines the
-//! statuses of all nodes into the health of the cluster.
+//! Health is judged in two steps. Each node judges every range (a shard, replicated by one Raft
+//! group) from its own [`View`], and reports the result in its status, its readiness and its
+//! metrics. An [`Assessment`] then combines the statuses of all nodes into the health of the
+//! cluster. The *margin* of a range is the number of voters, and the zones, that it can still lose.
 //!
-//! Owns: when a range is available, which voters its margin counts, when a node is cut off or down,
-//! and the text of the verdict and the findings.
+//! Owns: when a range is available, which voters its margin counts, when a node is partitioned or
+//! down, and the text of the verdict and the findings.
 //! Must never know: sockets, clocks, how a status was obtained.
 //! Invariants:
 //! * A range is available only if it has a leader that can commit. A role alone proves nothing.
 //! * A node is down only if neither the observer nor any node that responded can reach it.
-//! * A voter counts towards a margin only on evidence that it syncs, however slowly.
+//! * A voter counts towards a margin only on evidence that it keeps up with the log, however
+//!   slowly.
 //! * A range whose state could not be observed is unknown, and the cluster is then not healthy.
 
 mod assessment;

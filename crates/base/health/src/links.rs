@@ -1,4 +1,4 @@
-//! Describes which running nodes cannot reach each other.
+//! Describes network partitions: which running nodes cannot reach each other.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +20,10 @@ pub(crate) fn describe(nodes: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
     }
     let sentence = |(targets, sources): (&Vec<u64>, &Vec<u64>)| {
         let (from, to) = (words::nodes(sources), words::nodes(targets));
-        match groups.get(sources) == Some(targets) {
-            false => Some(format!("{from} cannot reach {to}")),
-            true => (sources < targets).then(|| format!("{from} and {to} cannot reach each other")),
+        if groups.get(sources) != Some(targets) {
+            return Some(format!("{from} cannot reach {to}"));
         }
+        (sources < targets).then(|| format!("{from} and {to} cannot reach each other"))
     };
     groups.iter().filter_map(sentence).collect()
 }

@@ -1,4 +1,8 @@
-//! The margin of each range, and the failures that the whole cluster therefore survives.
+//! Computes the *margin* of each range: how many voters, and which zones, it can lose and still
+//! have a majority. The weakest ranges determine which failures the whole cluster survives.
+//!
+//! Only voters that *sync* count: they run, keep up with the leader's log, and can reach each
+//! other. A range with five voters of which four sync has one spare voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +14,7 @@ use crate::ranges::{RangeHealth, voters};
 use crate::view::View;
 use crate::words::{self, count};
 
-/// The margin of a range, beside the one that its keyspace asks for.
+/// The actual margin of a range, and the one that its keyspace's settings call for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeMargin {
     /// The failures that the range survives.
@@ -26,8 +30,8 @@ pub struct RangeMargin {
 }
 
 impl RangeMargin {
-    /// Returns the margin of the range that `leader` leads and describes in `report`. `runs` tells
-    /// whether the replica on a node runs, as far as the caller knows.
+    /// Returns the margin of the range that `leader` leads and describes in `report`. `runs`
+    /// returns whether the replica on a node is running, as far as the caller knows.
     pub fn of(
         map: &ClusterMap,
         view: &View,
@@ -135,22 +139,23 @@ pub(crate) fn describe(map: &ClusterMap, ranges: &BTreeMap<RangeId, RangeHealth>
     if all.spare_voters > Some(0) {
         return format!("survives {}", survived(all));
     }
-    let tight: BTreeMap<_, _> =
+    let without_spare: BTreeMap<_, _> =
         margins().filter(|(_, one)| one.actual.spare_voters == Some(0)).collect();
     let needed: BTreeSet<u64> =
-        tight.values().flat_map(|one| one.syncing.keys()).map(|id| id.0).collect();
+        without_spare.values().flat_map(|one| one.syncing.keys()).map(|id| id.0).collect();
     let any = if needed.len() > 1 { "any one of " } else { "" };
     let needed = words::nodes(&Vec::from_iter(needed));
-    let keyspaces = tight.keys().map(|id| map.keyspace_of_range(*id).map(|one| &one.name));
+    let keyspaces = without_spare.keys().map(|id| map.keyspace_of_range(*id).map(|one| &one.name));
     let keyspace = match Vec::from_iter(keyspaces.collect::<BTreeSet<_>>())[..] {
         [Some(name)] => format!(" (keyspace {name:?})"),
         _ => String::new(),
     };
-    let others = joint(ranges.iter().filter(|(id, _)| !tight.contains_key(id)).map(|(_, one)| one));
+    let others =
+        joint(ranges.iter().filter(|(id, _)| !without_spare.contains_key(id)).map(|(_, one)| one));
     let others = others.map(|margin| format!("; the others survive {}", survived(margin)));
     format!(
         "does not survive the loss of {any}{needed}: no voter can be spared in {}{keyspace}{}",
-        share(tight.len()),
+        share(without_spare.len()),
         others.unwrap_or_default()
     )
 }

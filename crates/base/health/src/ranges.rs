@@ -1,4 +1,8 @@
-//! The availability of each range, from the statuses of its replicas.
+//! Judges the availability of each range from the statuses of its replicas.
+//!
+//! The report of the leader counts, if it has a quorum. If the leader's node runs but could not be
+//! observed, a follower's report is used. A *suspended* range rejects all clients, for example
+//! during a restore. Its *margin* is the number of voters, and the zones, that it can still lose.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +38,8 @@ impl RangeHealth {
     }
 }
 
-/// The start of the reason that a node gives for the suspension of an exported range.
+/// The prefix of the suspension reason of an exported range. Nodes of all versions are recognized
+/// by this text, so it must not be reworded.
 pub const EXPORTED: &str = "it was exported";
 /// The reason for a suspension on a node of version 0.2.0, which gives none.
 const UNEXPLAINED: &str = "finish the recovery, replacement or export that has suspended it";
@@ -66,8 +71,8 @@ impl Report<'_> {
 
     /// Whether the replica runs and has disk space. Only range 0 grows on a full disk.
     fn accepts_writes(&self) -> bool {
-        let has_room = !self.status.disk_full || self.replica.range_id == 0;
-        self.status.state == "serving" && !self.has_failed() && has_room
+        let has_space = !self.status.disk_full || self.replica.range_id == 0;
+        self.status.state == "serving" && !self.has_failed() && has_space
     }
 
     fn reaches(&self, node: NodeId) -> bool {
@@ -188,9 +193,7 @@ fn by_followers(
         return RangeHealth { availability, leader: Some(leader_of(witness)), ..<_>::default() };
     }
     let unobserved = voters(range).filter(|node| is_unobserved(*node)).count();
-    let availability = match 2 * unobserved > voters(range).count() {
-        true => Availability::Unspecified,
-        false => Availability::NoQuorum,
-    };
+    let is_unknown = 2 * unobserved > voters(range).count();
+    let availability = if is_unknown { Availability::Unspecified } else { Availability::NoQuorum };
     RangeHealth { availability, ..RangeHealth::default() }
 }

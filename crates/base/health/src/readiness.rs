@@ -1,4 +1,7 @@
-//! The readiness of a node, as its status reports it.
+//! Reads the readiness of a node from its status.
+//!
+//! A status reports problems and warnings only as sentences. The texts here are compared with those
+//! from nodes of other versions, so they are part of the protocol and must not be reworded.
 
 use holdfast_wire::v1::StatusResponse;
 

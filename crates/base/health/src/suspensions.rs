@@ -1,4 +1,5 @@
-//! Keyspaces and ranges that reject clients until some command finishes its work.
+//! Describes *suspended* keyspaces and ranges, which reject all clients until a restore, an import
+//! or a recovery has finished.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! The availability of ranges as one node sees it, from its connections and its peers' reports.
+//! Judges the availability of ranges as one node sees it, from its own connections and from what
+//! its peers report about theirs. A range is available if a leader reaches a majority of voters
+//! that can append to their logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,17 +1,19 @@
-//! The reasons why ranges wait to move or split, from the statuses of all nodes.
+//! Collects the reasons why ranges wait for a replica move or a split, from the statuses of all
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_wire::v1::StatusResponse;
 
-/// The beginning of every reason why a split waits. All other reasons concern moves.
+/// The prefix of every reason why a split waits; all other reasons concern moves. Nodes of all
+/// versions are recognized by this text, so it must not be reworded.
 pub const SPLIT_WAIT: &str = "cannot split yet: ";
 
 /// Returns why each range waits: the reason for its move, followed by the one for its split.
 ///
-/// Of several reasons for the same thing, that of the range's leader counts, since it is closer to
-/// the obstacle than the node that plans for all ranges. Those of a node that was cut off and only
-/// believes that it leads are outdated.
+/// If several nodes give a reason for the same thing, that of the range's leader counts, since it
+/// is closer to the obstacle than the node that plans for all ranges. Reasons from a deposed
+/// leader, which is partitioned and only believes that it leads, are outdated and ignored.
 pub fn waits<'a>(
     statuses: impl Iterator<Item = &'a StatusResponse> + Clone,
 ) -> BTreeMap<u64, String> {
@@ -26,9 +28,10 @@ pub fn waits<'a>(
         let mut listed = BTreeSet::new();
         for wait in &status.waits {
             let subject = (wait.range_id, wait.reason.starts_with(SPLIT_WAIT));
-            let counts = match led.contains_key(&wait.range_id) {
-                true => !is_deposed(wait.range_id),
-                false => !is_deposed(0) && !reasons.contains_key(&subject),
+            let counts = if led.contains_key(&wait.range_id) {
+                !is_deposed(wait.range_id)
+            } else {
+                !is_deposed(0) && !reasons.contains_key(&subject)
             };
             if listed.insert(subject) && counts {
                 reasons.insert(subject, wait.reason.as_str());

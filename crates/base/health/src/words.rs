@@ -1,4 +1,4 @@
-//! Counts and lists in sentences.
+//! Formats counts and lists of nodes, ranges and zones for the sentences of health reports.
 
 /// Maximum number of nodes or ranges that a sentence lists.
 const NAMED_MAX: usize = 8;
