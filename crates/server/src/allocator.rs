@@ -1,22 +1,22 @@
-//! The allocator of the process, and how long it keeps freed memory.
+//! The global allocator (mimalloc), and the policy for returning freed memory to the system.
 //!
 //! Flushes and compactions free and allocate megabytes all the time. Memory that was returned to
-//! the system comes back by page faults and is zeroed each time: with the allocator's default of
-//! one second, that was 45% of the processor time of a fill. The kept memory is bounded by what the
-//! process once used at a time.
+//! the system comes back through page faults and is zeroed each time. With mimalloc's default purge
+//! delay of one second, that took 45% of the CPU time of a bulk load. So freed memory is kept for
+//! longer. It is bounded by the peak usage of the process.
 //!
-//! That is too much for long blocks: requests, answers and the longest values. One of 128 MiB is
-//! rarely followed by another that fits into its place, so both would count. They come from the
-//! system and go back to it when they are freed. The page faults that this costs are few beside the
-//! work on so many bytes. As they cannot use the kept memory either, they would come on top of it:
-//! so it is returned before a long block is allocated, once a second at most.
+//! Large blocks, such as big requests, responses and values, are an exception. A block of 128 MiB
+//! is rarely followed by another that fits into its place, so both would stay resident. Large
+//! blocks therefore come from the system, and go back to it when they are freed. Their page faults
+//! cost little compared with the work on so many bytes. Since they cannot reuse the kept memory,
+//! that is purged before a large block is allocated, at most once a second.
 //!
-//! The allocator returns memory only when a thread fills or frees a page of blocks, which hardly
-//! ever happens in a quiet process. So after a burst, or after the start, it has to be asked. A
-//! calm process keeps nothing for the next burst: the page faults with which that begins are few.
+//! mimalloc purges only when a thread fills or frees a page of blocks, which hardly ever happens in
+//! an idle process. So threads also purge periodically. An idle process keeps nothing for the next
+//! burst of load, whose first page faults are few.
 //!
-//! Huge pages save little processor time and cost a third of the memory: if two megabytes are
-//! mapped for a few kilobytes, no budget holds.
+//! Huge pages are disabled. They save little CPU time and cost a third of the memory: if two
+//! megabytes are mapped for a few kilobytes, no memory budget holds.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -34,55 +34,55 @@ use crate::thread_cache::{self, Cached};
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The second of the monotonic clock in which memory was last returned for a long block.
-static ROOM_MADE_AT: AtomicI64 = AtomicI64::new(0);
+/// The second of the monotonic clock in which memory was last purged for a large block.
+static PURGED_FOR_LARGE_AT: AtomicI64 = AtomicI64::new(0);
 
 /// Number of `mi_option_purge_delay` in `mimalloc.h`; the bindings do not name it.
 const PURGE_DELAY: c_int = 15;
-/// Number of `mi_option_arena_max_object_size`, which is read at each allocation of a long block.
+/// Number of `mi_option_arena_max_object_size`, which is read at each allocation of a large block.
 const KEPT_SIZE_MAX: c_int = 45;
 /// Time that a busy process keeps freed memory for reuse before it is returned to the system, ms.
 const PURGE_DELAY_MS: c_long = 10_000;
-/// Length of the longest block that is kept for reuse, KiB. It must be more than the 4 MiB that the
-/// allocator takes at a time for blocks of up to 512 KiB: it cannot fill these up again if they do
-/// not belong to its own memory.
+/// Size of the largest block that is kept for reuse. It must exceed the 4 MiB pages that the
+/// allocator uses for blocks of up to 512 KiB: it cannot refill pages outside of its own arenas.
 const KEPT_KIB_MAX: c_long = 5 * 1_024;
 
-/// Interval at which memory is returned: what was freed long enough ago, or all in a calm process.
+/// Interval of purges. They return what was freed long enough ago, or everything in an idle
+/// process.
 const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between two returns by one thread; less than the interval, which varies a little.
 const RETURN_INTERVAL_MIN: Duration = Duration::from_secs(4);
-/// A process is calm while it uses less than one in this many of the time of a core.
-const CALM_SHARE: u32 = 10;
+/// A process is idle while it uses less than one core divided by this.
+const IDLE_SHARE: u32 = 10;
 
 thread_local! {
-    /// The time at which this thread last returned memory, and the processor time that the process
-    /// had used then; zeros before the first time.
+    /// The time of this thread's last purge, and the CPU time that the process had used then; zeros
+    /// before the first purge.
     static RETURNED: Cell<[Duration; 2]> = const { Cell::new([Duration::ZERO; 2]) };
 }
 
-/// mimalloc, which returns the memory that it keeps before it allocates a long block.
+/// mimalloc, with a purge of the kept memory before each large allocation.
 struct Allocator;
 
-// SAFETY: each method passes its arguments on to `Cached`, and `make_room` does not allocate.
+// SAFETY: each method passes its arguments on to `Cached`, and `purge_if_large` does not allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        make_room(layout.size());
+        purge_if_large(layout.size());
         // SAFETY: the caller's guarantees are those that it needs.
         unsafe { Cached.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        make_room(layout.size());
+        purge_if_large(layout.size());
         // SAFETY: as in `alloc`.
         unsafe { Cached.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        make_room(bytes);
+        purge_if_large(bytes);
         // SAFETY: as in `alloc`; it has allocated the block.
         unsafe { Cached.realloc(block, layout, bytes) }
     }
@@ -94,20 +94,19 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Returns the kept memory if a block of `bytes` is too long to use it, unless that was done within
-/// the same second.
+/// Purges the kept memory if a block of `bytes` is too large to use it, at most once a second.
 #[inline(always)]
-fn make_room(bytes: usize) {
+fn purge_if_large(bytes: usize) {
     if bytes > KEPT_KIB_MAX as usize * 1_024 {
         let second = clock_gettime(ClockId::Monotonic).tv_sec;
-        if ROOM_MADE_AT.swap(second, Ordering::Relaxed) != second {
-            give_back(true);
+        if PURGED_FOR_LARGE_AT.swap(second, Ordering::Relaxed) != second {
+            purge(true);
         }
     }
 }
 
-/// Calls [`return_memory_of_thread`] again and again. The thread caches blocks from now on,
-/// since this frees them in time.
+/// Calls [`return_memory_of_thread`] periodically. Also enables the thread's cache of freed blocks,
+/// which these calls empty.
 pub async fn return_memory() -> Infallible {
     thread_cache::enable();
     let mut beat = holdfast_runtime::interval(RETURN_INTERVAL);
@@ -127,15 +126,15 @@ pub fn return_memory_of_thread() {
     if now.saturating_sub(last_at) >= RETURN_INTERVAL_MIN {
         let this = [now, time_of(ClockId::ProcessCPUTime)];
         RETURNED.set(this);
-        give_back(is_calm(last, this));
+        purge(is_idle(last, this));
     }
 }
 
-/// Whether the process was calm between two returns. Before the first one it was not: the clock has
-/// run since the machine was started, and the process may have worked all its life.
-fn is_calm([last_at, last_used]: [Duration; 2], [now, used]: [Duration; 2]) -> bool {
+/// Whether the process was idle between two purges. Always false for the first purge: the clock has
+/// run since the machine booted, and the process may have been busy all its life.
+fn is_idle([last_at, last_used]: [Duration; 2], [now, used]: [Duration; 2]) -> bool {
     let passed = now.saturating_sub(last_at);
-    !last_at.is_zero() && used.saturating_sub(last_used) < passed / CALM_SHARE
+    !last_at.is_zero() && used.saturating_sub(last_used) < passed / IDLE_SHARE
 }
 
 fn time_of(clock: ClockId) -> Duration {
@@ -143,7 +142,7 @@ fn time_of(clock: ClockId) -> Duration {
 }
 
 /// Returns the memory that was freed before the purge delay, or `all` that is free.
-pub(crate) fn give_back(all: bool) {
+pub(crate) fn purge(all: bool) {
     thread_cache::empty();
     // SAFETY: it may be called at any time.
     unsafe { mi_collect(all) };
@@ -184,9 +183,9 @@ mod tests {
     #[test]
     fn a_process_is_calm_if_it_has_done_little_since_the_last_return() {
         let at = |seconds, used_ms| [Duration::from_secs(seconds), Duration::from_millis(used_ms)];
-        assert!(is_calm(at(9_000, 70_000), at(9_005, 70_499)));
-        assert!(!is_calm(at(9_000, 70_000), at(9_005, 70_500)));
-        assert!(!is_calm(at(0, 0), at(9_000, 70_000)), "it may have been started a minute ago");
+        assert!(is_idle(at(9_000, 70_000), at(9_005, 70_499)));
+        assert!(!is_idle(at(9_000, 70_000), at(9_005, 70_500)));
+        assert!(!is_idle(at(0, 0), at(9_000, 70_000)), "it may have been started a minute ago");
     }
 
     #[test]
@@ -206,13 +205,13 @@ mod tests {
         let blocks = std::hint::black_box(vec![vec![7_u8; 1 << 20]; 64]);
         let used = resident_kib();
         drop(blocks);
-        give_back(true);
+        purge(true);
         let given_back = used.saturating_sub(resident_kib());
         assert!(given_back > 60_000, "{given_back} of 65,536 KiB in short blocks");
         // Part of this test, since the options and the memory are those of the whole process.
         drop(std::hint::black_box(vec![vec![7_u8; 1 << 20]; 64]));
         let kept = resident_kib();
-        ROOM_MADE_AT.store(0, Ordering::Relaxed);
+        PURGED_FOR_LARGE_AT.store(0, Ordering::Relaxed);
         let _block = std::hint::black_box(vec![7_u8; 64 << 20]);
         let more = resident_kib().saturating_sub(kept);
         assert!(more < 16_000, "a long block took {more} KiB on top of the kept memory");

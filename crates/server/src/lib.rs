@@ -1,14 +1,19 @@
-//! The executable `holdfastd`: configuration, composition, signals, exit codes.
+//! The server binary `holdfastd`: loads the configuration, starts a node with its etcd, REST and
+//! console adapters, and handles signals.
 //!
 //! Owns: the command line, logging, the reaction to panics and signals, notifications to the
-//! service manager, and the probe.
+//! service manager, and the health probe.
 //! Must never know: how a node does its work.
 //! Invariants:
 //! * The node learns the time only from the clock that [`run`] was given; only timers are tokio's.
 //!
-//! Exit codes: 0 stopped in order; 1 the node could not start or run; 2 usage or configuration;
-//! 3 a second signal or `shutdown.deadline_ms` ended it before it had drained. A panic outside
-//! of a request and a disk that cannot be trusted abort the process.
+//! Exit codes:
+//! * 0: the node shut down gracefully.
+//! * 1: the node could not start or run.
+//! * 2: the arguments or the configuration are invalid.
+//! * 3: a second signal or `shutdown.deadline_ms` interrupted the shutdown.
+//!
+//! The process aborts after a panic outside of a request, and if the disk cannot be trusted.
 #![allow(clippy::disallowed_methods)]
 
 mod allocator;
@@ -47,14 +52,14 @@ use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::{Tasks, Workers};
 use holdfast_terminal::arguments::mistaken_help;
 
-use log::{Log, Relog};
+use log::{Log, SetLevel};
 use notify::{Notifier, Phase};
 use process::Process;
 use settings::load;
-use signals::Ends;
+use signals::StopSignals;
 
-/// Time that HTTP requests in progress get at the end.
-const HTTP_PATIENCE: Duration = Duration::from_millis(500);
+/// Time for in-flight HTTP requests to finish at shutdown.
+const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Run a node of a Holdfast cluster.
 #[derive(Debug, Parser)]
@@ -100,8 +105,8 @@ struct Arguments {
     forget_starts: bool,
 }
 
-/// Runs a node with the options of the command line and `clock` until it has ended. Returns the
-/// exit code of the process.
+/// Runs a node with the options of the command line and `clock` until it stops. Returns the exit
+/// code of the process.
 pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     allocator::set_up();
     holdfast_terminal::resolver::restrict();
@@ -119,7 +124,7 @@ pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     match arguments.man.as_deref().map(manual::write) {
         Some(Ok(())) => ExitCode::SUCCESS,
         Some(Err(error)) => {
-            complain(&format!("{error:#}"));
+            print_error(&format!("{error:#}"));
             ExitCode::from(1)
         }
         None => run_node(&arguments, clock),
@@ -131,12 +136,12 @@ fn run_node(arguments: &Arguments, clock: Arc<dyn Clock>) -> ExitCode {
     let (config, warnings) = match load(arguments) {
         Ok(loaded) => loaded,
         Err(error) => {
-            complain(&format!("{error:#}"));
+            print_error(&format!("{error:#}"));
             return ExitCode::from(2);
         }
     };
     for warning in warnings {
-        complain(&format!("warning: {warning}"));
+        print_error(&format!("warning: {warning}"));
     }
     if arguments.print_config {
         return print(&config.to_toml());
@@ -147,31 +152,31 @@ fn run_node(arguments: &Arguments, clock: Arc<dyn Clock>) -> ExitCode {
     let encryption = match Encryption::load(&config) {
         Ok(encryption) => encryption,
         Err(error) => {
-            complain(&error.to_string());
+            print_error(&error.to_string());
             return ExitCode::from(2);
         }
     };
     if arguments.check_config {
         for warning in encryption.warnings() {
-            complain(&format!("warning: {warning}"));
+            print_error(&format!("warning: {warning}"));
         }
         return print("the configuration is valid\n");
     }
-    let (log, relog) = match log::start(&config.log.level) {
+    let (log, set_level) = match log::start(&config.log.level) {
         Ok(started) => started,
         Err(error) => {
-            complain(&format!("cannot start logging: {error}"));
+            print_error(&format!("cannot start logging: {error}"));
             return ExitCode::from(1);
         }
     };
     panics::handle(log.clone());
-    match serve((config, encryption), arguments, (&log, &relog), clock) {
+    match serve((config, encryption), arguments, (&log, &set_level), clock) {
         Ok(code) => {
             log.finish();
             code
         }
         Err(error) => {
-            log.last_words(&format!("holdfastd: {error:#}"));
+            log.write_and_finish(&format!("holdfastd: {error:#}"));
             ExitCode::from(1)
         }
     }
@@ -182,7 +187,9 @@ fn clear_refusal(data_dir: &Path, forget_starts: bool) -> ExitCode {
     // The file is replaced, and the node could not read one that root has created.
     let owner = std::fs::metadata(data_dir.join(Kind::Identity.file_name())).map(|file| file.uid());
     if let Some(owner) = owner.ok().filter(|owner| *owner != rustix::process::geteuid().as_raw()) {
-        complain(&format!("the node's files belong to user {owner}; run the command as that user"));
+        print_error(&format!(
+            "the node's files belong to user {owner}; run the command as that user"
+        ));
         return ExitCode::from(1);
     }
     let forgotten = if forget_starts { "forgot the starts of the other nodes\n" } else { "" };
@@ -190,24 +197,24 @@ fn clear_refusal(data_dir: &Path, forget_starts: bool) -> ExitCode {
         Ok(Some(reason)) => print(&format!("cleared the refusal: {reason}\n{forgotten}")),
         Ok(None) => print(&format!("this node has no stored refusal\n{forgotten}")),
         Err(error) => {
-            complain(&error.to_string());
+            print_error(&error.to_string());
             ExitCode::from(1)
         }
     }
 }
 
 /// Writes to standard error, which may be closed or full: `eprintln!` would panic then.
-fn complain(problem: &str) {
+fn print_error(problem: &str) {
     let _ = writeln!(std::io::stderr(), "holdfastd: {problem}");
 }
 
-/// Writes the answer to an option of the command line to standard output.
-fn print(answer: &str) -> ExitCode {
+/// Writes the output of an option such as `--print-config` to standard output.
+fn print(text: &str) -> ExitCode {
     let mut out = std::io::stdout();
-    match out.write_all(answer.as_bytes()).and_then(|()| out.flush()) {
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("cannot write to standard output: {error}"));
+            print_error(&format!("cannot write to standard output: {error}"));
             ExitCode::from(1)
         }
     }
@@ -216,11 +223,11 @@ fn print(answer: &str) -> ExitCode {
 fn serve(
     (config, encryption): (Config, Encryption),
     arguments: &Arguments,
-    (log, relog): (&Log, &Relog),
+    (log, set_level): (&Log, &SetLevel),
     clock: Arc<dyn Clock>,
 ) -> anyhow::Result<ExitCode> {
     machine::check_files()?;
-    machine::tell(&config);
+    machine::log_resources(&config);
     // Replicas and connections run on the node's reactors; this runtime waits for signals and
     // serves the HTTP port.
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -234,12 +241,12 @@ fn serve(
         .build()?;
     let running = OnceLock::new();
     // The configuration is read again at every SIGHUP; only the log level can change.
-    let hung_up = || {
+    let on_sighup = || {
         if let Some(node) = running.get().and_then(Weak::<Node>::upgrade) {
             node.reopen_audit_log();
         }
         match load(arguments) {
-            Ok((config, _)) => relog(&config.log.level),
+            Ok((config, _)) => set_level(&config.log.level),
             Err(error) => tracing::error!("cannot reload the configuration: {error:#}"),
         }
     };
@@ -247,10 +254,11 @@ fn serve(
     let notifier = Notifier::from_environment(arrival.clone());
     let code = runtime.block_on(async {
         let (single, health) = (arguments.single, (arrival, &notifier));
+        let node = supervise((config, encryption), single, log.clone(), clock, &running, health);
         tokio::select! {
-            code = live((config, encryption), single, log.clone(), clock, &running, health) => code,
+            code = node => code,
             never = notifier.follow() => match never {},
-            never = signals::hang_ups(hung_up) => match never? {},
+            never = signals::handle_sighups(on_sighup) => match never? {},
             never = allocator::return_memory() => match never {},
         }
     });
@@ -278,7 +286,7 @@ fn world(
         workers: Workers::Threads,
         fatal: Arc::new(move |reason| {
             tracing::error!(reason, "aborting the process");
-            log.last_words(&format!("holdfastd: {reason}"));
+            log.write_and_finish(&format!("holdfastd: {reason}"));
             std::process::abort();
         }),
         adapters: vec![holdfast_etcd::adapter(etcd)],
@@ -294,7 +302,7 @@ fn console(config: &Config, net: Arc<dyn Net>) -> anyhow::Result<Arc<Console>> {
     Ok(Console::new(options.allow_changes(&config.listen.http), net))
 }
 
-/// The requests of the REST API that need no search for their route.
+/// Returns the fast path for the key requests of the REST API, which bypasses the router.
 fn direct(rest: Arc<Rest>) -> Direct {
     Direct { path: holdfast_rest::KEYS, answer: Arc::new(move |request| rest.ask(request)) }
 }
@@ -314,7 +322,8 @@ async fn serve_metrics(
     Ok(())
 }
 
-async fn live(
+/// Serves the HTTP port, starts the node, and runs it until a signal or a refusal by its peers.
+async fn supervise(
     (config, encryption): (Config, Encryption),
     single: bool,
     log: Log,
@@ -322,8 +331,8 @@ async fn live(
     running: &OnceLock<Weak<Node>>,
     (arrival, notifier): (Arc<Arrival>, &Notifier),
 ) -> anyhow::Result<ExitCode> {
-    let mut ends = Ends::listen()?;
-    let patience = Duration::from_millis(config.shutdown.deadline_ms);
+    let mut signals = StopSignals::listen()?;
+    let timeout = Duration::from_millis(config.shutdown.deadline_ms);
     let http = config.listen.http.clone();
     let etcd = EtcdOptions::of(&config.others)?;
     let etcd_pages = Pages::new(&etcd);
@@ -350,7 +359,7 @@ async fn live(
     serve_metrics(&etcd, &etcd_pages, &tasks).await?;
     let node = tokio::select! {
         started = Node::start(config, world, single) => Arc::new(started?),
-        () = ends.wanted() => {
+        () = signals.received() => {
             notifier.enter(Phase::Stopping);
             return Ok(ExitCode::SUCCESS);
         }
@@ -360,7 +369,7 @@ async fn live(
     let _ = running.set(Arc::downgrade(&node));
     node.reactors().spawn_on_each(allocator::return_memory);
     holdfast_runtime::before_waiting(allocator::return_memory_of_thread);
-    // For hang-ups since it has opened the file.
+    // A SIGHUP may have arrived since the node opened the file.
     node.reopen_audit_log();
     node.metrics().attach_process(move || Process::text(started));
     etcd_pages.arrived(node.gateway());
@@ -377,26 +386,33 @@ async fn live(
         "serving"
     );
     tokio::select! {
-        () = ends.wanted() => {}
+        () = signals.received() => {}
         reason = node.refused() => anyhow::bail!(reason),
     }
     notifier.enter(Phase::Stopping);
-    Ok(stop(&node, &tasks, patience, &mut ends).await)
+    Ok(stop(&node, &tasks, timeout, &mut signals).await)
 }
 
-/// Stops the node in order, but takes no longer than `patience`.
-async fn stop(node: &Arc<Node>, tasks: &Tasks, patience: Duration, ends: &mut Ends) -> ExitCode {
+/// Stops the node gracefully, but takes no longer than `timeout`.
+async fn stop(
+    node: &Arc<Node>,
+    tasks: &Tasks,
+    timeout: Duration,
+    signals: &mut StopSignals,
+) -> ExitCode {
     // Tasks that still run at the end hold the node, and dropping it last would wait for them.
     std::mem::forget(node.clone());
     let drained = async {
-        node.shutdown(patience - patience / 10).await;
-        // The HTTP port answers until the end, so that a load balancer sees the node draining.
-        let _ = tasks.stop(HTTP_PATIENCE).await;
+        node.shutdown(timeout - timeout / 10).await;
+        // The HTTP port responds until the end, so that a load balancer sees the node draining.
+        let _ = tasks.stop(HTTP_SHUTDOWN_TIMEOUT).await;
     };
     tokio::select! {
         () = drained => return ExitCode::SUCCESS,
-        () = holdfast_runtime::sleep(patience) => tracing::warn!("shutdown timed out; exiting"),
-        () = ends.wanted_again() => tracing::warn!("received a second signal; exiting immediately"),
+        () = holdfast_runtime::sleep(timeout) => tracing::warn!("shutdown timed out; exiting"),
+        () = signals.received_again() => {
+            tracing::warn!("received a second signal; exiting immediately");
+        }
     }
     ExitCode::from(3)
 }

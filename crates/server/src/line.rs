@@ -1,4 +1,4 @@
-//! Text for readers that take a single line: the service manager and the log of a health check.
+//! Reduces text to a single line, for the service manager and for the output of the health probe.
 
 /// Maximum length of a line, in characters. systemd drops notifications above 4096 bytes.
 const CHARACTERS_MAX: usize = 1_000;

@@ -1,11 +1,11 @@
-//! The log, written to standard error.
+//! The log of the process, written to standard error.
 //!
-//! It has its own thread, since writing may take as long as a reader pauses, and may fail: the
-//! reader is gone, or the disk behind it is full. Neither must delay or end a node.
+//! Lines are queued and written by a thread of their own. A write blocks while the reader pauses,
+//! and fails if the reader is gone or its disk is full. Neither may delay or stop a node.
 //!
 //! Invariants:
 //! * A caller that logs never waits and never learns that writing failed.
-//! * At most [`QUEUE_BYTES_MAX`] wait; lines beyond that are counted, and the count is logged.
+//! * At most [`QUEUE_BYTES_MAX`] are queued; further lines are dropped, and their count is logged.
 //! * A warning that repeats is written a few times, then once per [`WINDOW`] with its count.
 
 use std::collections::{HashMap, VecDeque};
@@ -23,14 +23,14 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum size of the lines that wait, bytes.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of warnings from one place in the code that are written within a [`WINDOW`].
+/// Maximum number of warnings from one call site that are written within a [`WINDOW`].
 const REPEATS_MAX: u64 = 20;
-/// Period in which the warnings from one place are counted together.
+/// Period in which the warnings from one call site are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum time that the end of the process waits for the last lines.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+/// Maximum time that an exiting process waits for the last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before writing again to a descriptor that accepts nothing now.
-const TRY_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The log. Clones are the same log.
 #[derive(Clone)]
@@ -55,10 +55,10 @@ struct Queue {
     repeats: HashMap<Identifier, Repeats>,
 }
 
-/// The warnings from one place in the code, within one window.
+/// The warnings from one call site, within one window.
 struct Repeats {
     since: Instant,
-    left_out: u64,
+    suppressed: u64,
     written: u64,
     last: Vec<u8>,
 }
@@ -73,25 +73,25 @@ impl Queue {
         self.lines.push_back(line);
     }
 
-    /// Queues a warning, or only counts it after [`REPEATS_MAX`] from its place in this window.
-    fn push_warning(&mut self, place: Identifier, line: Vec<u8>, now: Instant) {
-        let new = || Repeats { since: now, left_out: 0, written: 0, last: Vec::new() };
-        let repeats = self.repeats.entry(place).or_insert_with(new);
+    /// Queues a warning, or only counts it after [`REPEATS_MAX`] from its call site in this window.
+    fn push_warning(&mut self, call_site: Identifier, line: Vec<u8>, now: Instant) {
+        let new = || Repeats { since: now, suppressed: 0, written: 0, last: Vec::new() };
+        let repeats = self.repeats.entry(call_site).or_insert_with(new);
         if repeats.written < REPEATS_MAX {
             repeats.written += 1;
             self.push(line);
         } else {
-            repeats.left_out += 1;
+            repeats.suppressed += 1;
             repeats.last = line;
         }
     }
 
-    /// Queues a summary of the lines left out in windows that are over.
-    fn sum_up(&mut self, now: Instant) {
+    /// Queues a summary of the lines that were suppressed in the windows that have ended.
+    fn summarize(&mut self, now: Instant) {
         let is_over = |repeats: &Repeats| now.saturating_duration_since(repeats.since) >= WINDOW;
         let over: Vec<_> = self.repeats.extract_if(|_, repeats| is_over(repeats)).collect();
-        for (_, repeats) in over.into_iter().filter(|(_, repeats)| repeats.left_out > 0) {
-            let count = repeats.left_out;
+        for (_, repeats) in over.into_iter().filter(|(_, repeats)| repeats.suppressed > 0) {
+            let count = repeats.suppressed;
             let summary = format!("similar warnings suppressed: {count}; the last one was:\n");
             self.push(summary.into_bytes());
             self.push(repeats.last);
@@ -123,11 +123,11 @@ impl Log {
         Ok(log)
     }
 
-    /// Writes `text` at the end of the process. Waits until it and all earlier lines are written,
-    /// but not for a reader that pauses.
-    pub(crate) fn last_words(&self, text: &str) {
+    /// Writes `text` just before the process exits. Waits until it and all earlier lines are
+    /// written, but not for a reader that pauses.
+    pub(crate) fn write_and_finish(&self, text: &str) {
         // The thread that ends the process may be the one that holds the queue.
-        let Some(mut queue) = self.0.queue.try_lock_for(LAST_WORDS_MAX) else { return };
+        let Some(mut queue) = self.0.queue.try_lock_for(FLUSH_TIMEOUT) else { return };
         queue.push(format!("{text}\n").into_bytes());
         drop(queue);
         self.finish();
@@ -137,7 +137,7 @@ impl Log {
     pub(crate) fn finish(&self) {
         let mut queue = self.0.queue.lock();
         self.0.lines.notify_one();
-        let end = Instant::now() + LAST_WORDS_MAX;
+        let end = Instant::now() + FLUSH_TIMEOUT;
         while (queue.is_writing || !queue.lines.is_empty())
             && !self.0.idle.wait_until(&mut queue, end).timed_out()
         {}
@@ -154,11 +154,11 @@ impl Shared {
             if queue.repeats.is_empty() {
                 self.lines.wait(&mut queue);
             } else {
-                // Lines that were left out are summed up even if no other follows.
+                // Suppressed lines are summarized even if no other line follows.
                 self.lines.wait_for(&mut queue, WINDOW / 10);
             }
         }
-        queue.sum_up(Instant::now());
+        queue.summarize(Instant::now());
         let (text, count) = queue.take();
         if text.is_empty() {
             return;
@@ -166,11 +166,11 @@ impl Shared {
         queue.is_writing = true;
         let lost = std::mem::take(&mut queue.lost);
         drop(queue);
-        let said = match lost {
+        let reported = match lost {
             0 => Ok(()),
             _ => out.write_all(format!("log lines lost: {lost}\n").as_bytes()),
         };
-        if said.and_then(|()| out.write_all(&text)).is_err() {
+        if reported.and_then(|()| out.write_all(&text)).is_err() {
             self.queue.lock().lost += lost + count;
         }
     }
@@ -179,15 +179,15 @@ impl Shared {
 /// Writer of one line.
 pub(crate) struct Line<'a> {
     log: &'a Log,
-    /// The place in the code that logs it, if lines from there may be left out.
-    place: Option<Identifier>,
+    /// The call site, if its lines may be suppressed.
+    call_site: Option<Identifier>,
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.log.0.queue.lock();
-        match self.place.take() {
-            Some(place) => queue.push_warning(place, line.to_vec(), Instant::now()),
+        match self.call_site.take() {
+            Some(call_site) => queue.push_warning(call_site, line.to_vec(), Instant::now()),
             None => queue.push(line.to_vec()),
         }
         self.log.0.lines.notify_one();
@@ -203,12 +203,12 @@ impl<'a> MakeWriter<'a> for Log {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { log: self, place: None }
+        Line { log: self, call_site: None }
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line<'a> {
-        let place = (*meta.level() == Level::WARN).then(|| meta.callsite());
-        Line { log: self, place }
+        let call_site = (*meta.level() == Level::WARN).then(|| meta.callsite());
+        Line { log: self, call_site }
     }
 }
 
@@ -221,7 +221,7 @@ impl Write for Stderr {
             match rustix::io::write(io::stderr(), text) {
                 Err(rustix::io::Errno::INTR) => {}
                 // Another user of the descriptor has made it non-blocking.
-                Err(rustix::io::Errno::AGAIN) => std::thread::sleep(TRY_AGAIN),
+                Err(rustix::io::Errno::AGAIN) => std::thread::sleep(RETRY_DELAY),
                 written => return Ok(written?),
             }
         }
@@ -233,7 +233,7 @@ impl Write for Stderr {
 }
 
 /// Changes the log level while the process runs.
-pub(crate) type Relog = Box<dyn Fn(&str) + Send + Sync>;
+pub(crate) type SetLevel = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Targets that a log level may name, and those that it then covers as well, unless it names them
 /// itself: code that has moved is still found under its previous name.
@@ -308,7 +308,7 @@ fn forbids_colour(no_color: Option<&OsStr>) -> bool {
 ///
 /// # Errors
 /// Fails if the thread of the log cannot be started.
-pub(crate) fn start(level: &str) -> io::Result<(Log, Relog)> {
+pub(crate) fn start(level: &str) -> io::Result<(Log, SetLevel)> {
     let log = Log::start(Stderr)?;
     let is_terminal = io::IsTerminal::is_terminal(&io::stderr());
     let has_colour = is_terminal && !forbids_colour(std::env::var_os("NO_COLOR").as_deref());
@@ -319,11 +319,11 @@ pub(crate) fn start(level: &str) -> io::Result<(Log, Relog)> {
         .with_filter_reloading();
     let handle = builder.reload_handle();
     builder.init();
-    let relog: Relog = Box::new(move |level| match handle.reload(filter(level)) {
+    let set_level: SetLevel = Box::new(move |level| match handle.reload(filter(level)) {
         Ok(()) => tracing::info!(level, "log level changed"),
         Err(error) => tracing::error!(%error, "cannot change the log level"),
     });
-    Ok((log, relog))
+    Ok((log, set_level))
 }
 
 #[cfg(test)]
@@ -411,7 +411,7 @@ mod tests {
         let line = vec![b'x'; 1 << 20];
         log.make_writer().write_all(&line).unwrap();
         while !log.0.queue.lock().is_writing {
-            std::thread::sleep(TRY_AGAIN);
+            std::thread::sleep(RETRY_DELAY);
         }
         // Four fit, and none of them waits for the reader.
         for _ in 0..10 {
@@ -422,8 +422,8 @@ mod tests {
         for _ in 0..3 {
             turn.send(Ok(())).unwrap();
         }
-        let said = texts.iter().find(|text| !text.starts_with('x')).unwrap();
-        assert_eq!(said, format!("log lines lost: {lost}\n"));
+        let reported = texts.iter().find(|text| !text.starts_with('x')).unwrap();
+        assert_eq!(reported, format!("log lines lost: {lost}\n"));
     }
 
     #[test]
@@ -436,15 +436,16 @@ mod tests {
         }
         turn.send(Ok(())).unwrap();
         turn.send(Ok(())).unwrap();
-        log.last_words("two");
+        log.write_and_finish("two");
         assert_eq!(texts.recv().unwrap(), "log lines lost: 1\n");
         assert_eq!(texts.recv().unwrap(), "two\n");
     }
 
     #[test]
     fn an_empty_no_color_forbids_nothing() {
-        let said = [None, Some(""), Some("0")].map(|value| forbids_colour(value.map(OsStr::new)));
-        assert_eq!(said, [false, false, true]);
+        let reported =
+            [None, Some(""), Some("0")].map(|value| forbids_colour(value.map(OsStr::new)));
+        assert_eq!(reported, [false, false, true]);
     }
 
     struct Place;
@@ -466,9 +467,9 @@ mod tests {
             queue.push_warning(Identifier(&PLACE), format!("{i}\n").into_bytes(), now);
         }
         assert_eq!(queue.take().1, REPEATS_MAX);
-        queue.sum_up(now + WINDOW / 2);
+        queue.summarize(now + WINDOW / 2);
         assert!(queue.lines.is_empty());
-        queue.sum_up(now + WINDOW);
+        queue.summarize(now + WINDOW);
         let (text, _) = queue.take();
         assert_eq!(text, b"similar warnings suppressed: 3; the last one was:\n22\n");
         queue.push_warning(Identifier(&PLACE), b"again\n".to_vec(), now + WINDOW);

@@ -1,4 +1,8 @@
-//! The resources of the machine: memory, file descriptors, the file system.
+//! Inspects the machine: its memory, the limit on file descriptors, and the file system.
+//!
+//! On a copy-on-write file system, even overwriting a file needs free space. There the node keeps a
+//! *ballast* file, which it releases so that the journal can still be written when the disk is
+//! full.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -91,9 +95,9 @@ pub(crate) fn disk(data_dir: &Path) -> Arc<dyn Disk> {
     disk_on(file_system(data_dir), data_dir)
 }
 
-fn disk_on(copying: Option<&'static str>, data_dir: &Path) -> Arc<dyn Disk> {
+fn disk_on(copy_on_write_name: Option<&'static str>, data_dir: &Path) -> Arc<dyn Disk> {
     let disk = Arc::new(RealDisk);
-    if copying.is_none() {
+    if copy_on_write_name.is_none() {
         return disk;
     }
     let entropy = Arc::new(RealEntropy);
@@ -106,8 +110,8 @@ pub(crate) fn remove_ballast(data_dir: &Path) {
     remove_ballast_on(file_system(data_dir), data_dir);
 }
 
-fn remove_ballast_on(copying: Option<&'static str>, data_dir: &Path) {
-    if copying.is_none() {
+fn remove_ballast_on(copy_on_write_name: Option<&'static str>, data_dir: &Path) {
+    if copy_on_write_name.is_none() {
         // Most directories have none.
         let _ = RealDisk.remove_file(&Ballast::path(data_dir));
     }
@@ -116,9 +120,9 @@ fn remove_ballast_on(copying: Option<&'static str>, data_dir: &Path) {
 /// Returns the name of the file system of `data_dir`, if it copies on write.
 fn file_system(data_dir: &Path) -> Option<&'static str> {
     // The directory may not exist yet.
-    let found = data_dir.ancestors().find_map(|place| {
-        let place = if place.as_os_str().is_empty() { Path::new(".") } else { place };
-        rustix::fs::statfs(place).ok()
+    let found = data_dir.ancestors().find_map(|path| {
+        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        rustix::fs::statfs(path).ok()
     });
     // The type is a signed number on some machines.
     copy_on_write(found?.f_type as u64)
@@ -126,7 +130,7 @@ fn file_system(data_dir: &Path) -> Option<&'static str> {
 
 /// Logs the sizes that `config` has on this machine and how it keeps disk space in reserve, and
 /// warns of a data directory that other users can read.
-pub(crate) fn tell(config: &Config) {
+pub(crate) fn log_resources(config: &Config) {
     let megabytes = |bytes: u64| bytes >> 20;
     tracing::info!(
         memory = machine().memory_bytes.map(megabytes),
@@ -150,12 +154,12 @@ pub(crate) fn tell(config: &Config) {
             config.node.data_dir
         );
     }
-    tell_ballast(file_system(Path::new(&config.node.data_dir)));
+    log_ballast(file_system(Path::new(&config.node.data_dir)));
 }
 
 /// Logs that a file system that copies on write needs a ballast.
-fn tell_ballast(copying: Option<&'static str>) {
-    if let Some(name) = copying {
+fn log_ballast(copy_on_write_name: Option<&'static str>) {
+    if let Some(name) = copy_on_write_name {
         tracing::info!(
             file_system = name,
             ballast = BALLAST_BYTES >> 20,
@@ -165,10 +169,10 @@ fn tell_ballast(copying: Option<&'static str>) {
     }
 }
 
-/// Returns the mode of a folder that other users of this machine may read or change. `None` if only
-/// its owner may, or if it does not exist yet: it is then created for its owner alone.
-fn open_mode(folder: &Path) -> Option<u32> {
-    let mode = std::fs::metadata(folder).ok()?.permissions().mode() & 0o777;
+/// Returns the mode of a directory that other users of this machine may read or change. `None` if
+/// only its owner may, or if it does not exist yet: it is then created for its owner alone.
+fn open_mode(dir: &Path) -> Option<u32> {
+    let mode = std::fs::metadata(dir).ok()?.permissions().mode() & 0o777;
     (mode & 0o077 != 0).then_some(mode)
 }
 
@@ -186,8 +190,8 @@ mod tests {
 
     #[test]
     fn a_folder_that_others_may_look_into_is_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("data");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
         assert_eq!(open_mode(&path), None);
         std::fs::create_dir(&path).unwrap();
         for (mode, found) in [(0o700, None), (0o755, Some(0o755)), (0o710, Some(0o710))] {
@@ -240,18 +244,21 @@ mod tests {
 
     #[test]
     fn only_a_file_system_that_copies_on_write_gets_a_ballast() {
-        let kind = |copying| format!("{:?}", disk_on(copying, Path::new("/none")));
+        let kind =
+            |copy_on_write_name| format!("{:?}", disk_on(copy_on_write_name, Path::new("/none")));
         assert_eq!(kind(None), "RealDisk");
         assert!(kind(Some("btrfs")).starts_with("Ballast"), "{}", kind(Some("btrfs")));
     }
 
     #[test]
     fn the_log_names_a_file_system_that_reserves_no_space() {
-        let told = |copying| {
+        let told = |copy_on_write_name| {
             let mut log = tempfile::tempfile().unwrap();
             let writer = Arc::new(log.try_clone().unwrap());
             let subscriber = tracing_subscriber::fmt().with_writer(writer).with_ansi(false);
-            tracing::subscriber::with_default(subscriber.finish(), || tell_ballast(copying));
+            tracing::subscriber::with_default(subscriber.finish(), || {
+                log_ballast(copy_on_write_name)
+            });
             let mut text = String::new();
             log.rewind().unwrap();
             log.read_to_string(&mut text).unwrap();
@@ -264,13 +271,13 @@ mod tests {
 
     #[test]
     fn data_that_moves_to_another_file_system_leaves_its_ballast_behind() {
-        let folder = tempfile::tempdir().unwrap();
-        let ballast = Ballast::path(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let ballast = Ballast::path(dir.path());
         std::fs::write(&ballast, "noise").unwrap();
-        remove_ballast_on(Some("ZFS"), folder.path());
+        remove_ballast_on(Some("ZFS"), dir.path());
         assert!(ballast.exists());
         for _ in 0..2 {
-            remove_ballast_on(None, folder.path());
+            remove_ballast_on(None, dir.path());
             assert!(!ballast.exists());
         }
     }

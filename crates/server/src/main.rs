@@ -1,4 +1,4 @@
-//! `holdfastd`, with the clocks of the machine.
+//! The entry point of `holdfastd`, which runs the server with the machine's real clocks.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! The reaction to panics.
+//! The panic hook of the process.
 //!
-//! A panic is a defect: the state of the process is unknown, and recovery is well tested. So it
-//! ends the process, unless it happened while serving a request that holds nothing others depend
-//! on: then only that request ends ([`holdfast_runtime::request`]).
+//! After a panic, the state of the process is unknown, whereas crash recovery is well tested. So a
+//! panic aborts the process. The exception is a panic in a request that holds nothing others depend
+//! on: then only that request fails ([`holdfast_runtime::request`]).
 
 use std::backtrace::Backtrace;
 
@@ -18,7 +18,7 @@ pub(crate) fn handle(log: Log) {
             tracing::error!(%request, "request failed because of a bug: {panic}\n{backtrace}");
             return;
         }
-        log.last_words(&format!("holdfastd: {panic}\n{backtrace}"));
+        log.write_and_finish(&format!("holdfastd: {panic}\n{backtrace}"));
         std::process::abort();
     }));
 }

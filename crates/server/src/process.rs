@@ -1,4 +1,5 @@
-//! Metrics of the process, under the names that Prometheus's own clients use.
+//! Adds the metrics of the process (CPU time, memory, file descriptors) to the node's `/metrics`
+//! page, under the names that Prometheus's own clients use.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use rustix::process::{Resource, getrlimit};
 /// The end of every page of metrics.
 const END: &str = "# EOF\n";
 
-/// A node's pages, with the metrics of its process among the others.
+/// Wraps the node's source of metrics and health, and appends the metrics of the process.
 pub(crate) struct Process {
     node: Arc<Arrival>,
     /// The wall clock at the start.

@@ -1,4 +1,4 @@
-//! Signals that end the process or make it read its configuration again.
+//! The signals that shut the process down (SIGTERM, SIGINT) or reload its configuration (SIGHUP).
 
 use std::convert::Infallible;
 use std::io;
@@ -9,16 +9,16 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Signals that arrive this soon after the first one count as the same request: some programs send
 /// theirs to a process and to its group.
-const SAME_WISH: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 
 /// SIGTERM and SIGINT.
-pub(crate) struct Ends {
+pub(crate) struct StopSignals {
     term: Signal,
     int: Signal,
 }
 
-impl Ends {
-    /// Takes both signals over: from now on they end the process only through [`Ends::wanted`].
+impl StopSignals {
+    /// Installs handlers for both signals, so that they no longer kill the process.
     ///
     /// # Errors
     /// Those of the system.
@@ -28,7 +28,7 @@ impl Ends {
     }
 
     /// Waits for one of the signals.
-    pub(crate) async fn wanted(&mut self) {
+    pub(crate) async fn received(&mut self) {
         tokio::select! {
             _ = self.term.recv() => {}
             _ = self.int.recv() => {}
@@ -36,23 +36,23 @@ impl Ends {
     }
 
     /// Waits for another signal, after one that was just received.
-    pub(crate) async fn wanted_again(&mut self) {
-        holdfast_runtime::sleep(SAME_WISH).await;
+    pub(crate) async fn received_again(&mut self) {
+        holdfast_runtime::sleep(DEBOUNCE).await;
         // Signals of one kind that arrived meanwhile are reported as one.
         let _ = self.term.recv().now_or_never();
         let _ = self.int.recv().now_or_never();
-        self.wanted().await;
+        self.received().await;
     }
 }
 
-/// Calls `hung_up` at every SIGHUP.
+/// Calls `on_sighup` at every SIGHUP.
 ///
 /// # Errors
 /// Those of the system.
-pub(crate) async fn hang_ups(hung_up: impl Fn()) -> io::Result<Infallible> {
+pub(crate) async fn handle_sighups(on_sighup: impl Fn()) -> io::Result<Infallible> {
     let mut hang_up = signal(SignalKind::hangup())?;
     while hang_up.recv().await.is_some() {
-        hung_up();
+        on_sighup();
     }
     std::future::pending().await
 }

@@ -1,8 +1,8 @@
-//! A cache of freed blocks in front of mimalloc, for the threads that serve requests.
+//! A per-thread cache of freed blocks in front of mimalloc, for the threads that serve requests.
 //!
-//! mimalloc hands out all free blocks of a page before it uses one again. A request makes dozens of
-//! short allocations, and most of them thus met memory that had left the processor's cache. Here
-//! the block that was freed last is used first.
+//! mimalloc hands out all free blocks of a page before it reuses one. A request makes dozens of
+//! small allocations, and most of them would get memory that has left the CPU cache. This cache is
+//! a stack for each size class, so the block that was freed last is reused first.
 //!
 //! Invariants:
 //! * Every block whose layout has a [`Class`] is allocated with the length of that class, on every
@@ -24,7 +24,7 @@ const ALIGNMENT: usize = 16;
 /// Number of classes: eight up to 128 bytes, and four for each doubling from there.
 const CLASSES: usize = 8 + 4 * (BLOCK_BYTES_MAX / 128).ilog2() as usize;
 /// Maximum number of cached blocks of a class. With a power of two, the bottoms of all stacks would
-/// compete for the same lines of the processor's cache.
+/// compete for the same lines of the CPU cache.
 const BLOCKS_MAX: usize = 248;
 /// Maximum length of all cached blocks of a class.
 const CLASS_BYTES_MAX: usize = 256 << 10;
@@ -119,7 +119,8 @@ unsafe impl GlobalAlloc for Cached {
     }
 }
 
-/// A length to which short blocks are rounded up: that of mimalloc, but at least [`ALIGNMENT`].
+/// A size class: the size to which small blocks are rounded up. It is that of mimalloc, but at
+/// least [`ALIGNMENT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Class {
     index: usize,
@@ -169,8 +170,8 @@ impl Cache {
             return false;
         };
         let blocks = usize::from(depth.get());
-        let has_room = (blocks + 1) * class.bytes <= CLASS_BYTES_MAX;
-        let Some(top) = stack.get(blocks).filter(|_| has_room) else { return false };
+        let fits = (blocks + 1) * class.bytes <= CLASS_BYTES_MAX;
+        let Some(top) = stack.get(blocks).filter(|_| fits) else { return false };
         top.set(block);
         depth.set(depth.get() + 1);
         true
@@ -309,7 +310,7 @@ mod tests {
             let _ = returning.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             drop(black_box(vec![1_u8; 3_000]));
             assert_eq!(cached_blocks(3_000), 1);
-            crate::allocator::give_back(false);
+            crate::allocator::purge(false);
             assert_eq!(cached_blocks(3_000), 0);
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::line::one_line;
 use crate::settings::load;
-use crate::{Arguments, complain, print};
+use crate::{Arguments, print, print_error};
 
 /// Time limit for connecting, the handshake and the response together.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
@@ -40,7 +40,7 @@ pub(crate) fn run(arguments: Arguments) -> ExitCode {
 
 /// Reports a failure of the probe.
 pub(crate) fn fail(problem: &str) -> ExitCode {
-    complain(&one_line(problem));
+    print_error(&one_line(problem));
     ExitCode::from(1)
 }
 
