@@ -1,5 +1,7 @@
-//! The requests of the console's pages: what they show of the cluster, and the one change that is
-//! not part of the REST API, handing over a leadership.
+//! The JSON API below `/console/api`, which the console's pages use in the browser.
+//!
+//! It returns documents that describe the cluster. It also transfers the leadership of a range,
+//! which is the console's only change that the REST API does not offer.
 
 use std::sync::{Arc, OnceLock};
 
@@ -42,7 +44,7 @@ struct Problem {
     may_have_happened: bool,
 }
 
-/// A leadership to hand over.
+/// The body of a request to transfer the leadership of `range` to `node`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HandOver {
@@ -50,7 +52,7 @@ struct HandOver {
     node: u64,
 }
 
-/// The result of handing over a leadership.
+/// The response to a [`HandOver`] request.
 #[derive(Debug, Serialize)]
 struct Leader {
     leader: u64,
@@ -74,7 +76,7 @@ impl Console {
             .route("/overview", get(overview))
             .route("/ranges", get(ranges))
             .route("/hot-keys", get(hot_keys))
-            .route("/leader", post(hand_over))
+            .route("/leader", post(transfer_leader))
             .with_state(self.clone());
         Router::new()
             .route("/", get(pages::index))
@@ -82,14 +84,15 @@ impl Console {
             .nest("/console/api", api)
     }
 
-    /// Returns the node's API, and the call that a request makes, unless it is of a foreign page.
+    /// Returns the node's gateway, and the caller's identity and deadline. Rejects a request that a
+    /// page of another origin has sent.
     fn admit(&self, head: &Parts) -> Result<(&Gateway, Call), Problem> {
         let starting = || Problem::of(StatusCode::SERVICE_UNAVAILABLE, "the node is starting");
         let gateway = self.node.get().ok_or_else(starting)?;
         origin::check(&head.headers, &head.uri, |name| gateway.has_name(name))
             .map_err(|foreign| Problem::of(StatusCode::FORBIDDEN, foreign.to_string()))?;
-        let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), shown);
+        let authorization = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), authorization);
         let deadline = answer_by(gateway.limits().deadline(None));
         Ok((gateway, Call { identity, deadline, direct: false }))
     }
@@ -105,26 +108,30 @@ impl Console {
     }
 }
 
-type Answer = Result<Response, Problem>;
+type ApiResult = Result<Response, Problem>;
 
-async fn overview(State(console): State<Arc<Console>>, head: Parts) -> Answer {
+async fn overview(State(console): State<Arc<Console>>, head: Parts) -> ApiResult {
     console.document(&head, Document::Overview).await
 }
 
-/// With the parameter `heat`, the answer has the calls of the last hour.
-async fn ranges(State(console): State<Arc<Console>>, head: Parts) -> Answer {
+/// With the parameter `heat`, the response includes the request rates of the last hour.
+async fn ranges(State(console): State<Arc<Console>>, head: Parts) -> ApiResult {
     let query = head.uri.query().unwrap_or_default();
     let with_heat = query.split('&').any(|name| name == "heat");
     let document = if with_heat { Document::Heat } else { Document::Ranges };
     console.document(&head, document).await
 }
 
-async fn hot_keys(State(console): State<Arc<Console>>, head: Parts) -> Answer {
+async fn hot_keys(State(console): State<Arc<Console>>, head: Parts) -> ApiResult {
     console.document(&head, Document::HotKeys).await
 }
 
-/// Hands the leadership of a range to a node.
-async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Body) -> Answer {
+/// Transfers the leadership of a range to a node.
+async fn transfer_leader(
+    State(console): State<Arc<Console>>,
+    head: Parts,
+    body: Body,
+) -> ApiResult {
     if !console.may_write {
         let text = "the console is read-only; set `console.write = true` in the configuration to \
                     allow changes";
@@ -141,11 +148,11 @@ async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Body)
         let text = format!("the body is incomplete or exceeds {REQUEST_BYTES_MAX} bytes");
         Problem::of(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
-    let asked: HandOver = serde_json::from_slice(&body)
+    let transfer: HandOver = serde_json::from_slice(&body)
         .map_err(|error| Problem::of(StatusCode::BAD_REQUEST, error.to_string()))?;
-    let request = TransferLeaderRequest { range_id: asked.range, to_node_id: asked.node };
-    let answer = gateway.change(&call, request).await?;
-    Ok(Json(Leader { leader: answer.leader_node_id }).into_response())
+    let request = TransferLeaderRequest { range_id: transfer.range, to_node_id: transfer.node };
+    let response = gateway.change(&call, request).await?;
+    Ok(Json(Leader { leader: response.leader_node_id }).into_response())
 }
 
 impl Problem {

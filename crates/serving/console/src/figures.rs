@@ -1,4 +1,5 @@
-//! Two formats of the same metrics: OpenMetrics, and the text format that preceded it.
+//! Content negotiation for `/metrics`. The node renders OpenMetrics, and this module converts it to
+//! Prometheus's older text format unless the client prefers OpenMetrics.
 
 /// Content type of a page in OpenMetrics.
 pub(crate) const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

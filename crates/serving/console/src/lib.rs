@@ -1,16 +1,21 @@
-//! The HTTP port of a node: metrics, health, and the console for people ([`Console`]).
+//! The HTTP port of a node: metrics, health checks, and the web console ([`Console`]).
 //!
-//! Owns: `/metrics` (text, or OpenMetrics on request), `/livez` (the threads that do the work
-//! respond), `/readyz` (the node can be used: it belongs to a cluster, knows the map, and is in
-//! contact with leaders that can commit); `?verbose` lists every check of the two. `/` is the
-//! console, with its files and the state of the cluster below `/console`.
+//! Owns: the following paths.
+//! * `/metrics`: Prometheus text, or OpenMetrics on request.
+//! * `/livez`: the threads that do the node's work respond.
+//! * `/readyz`: the node belongs to a cluster, knows the cluster map, and is in contact with
+//!   leaders that can commit. For both checks, `?verbose` lists the details.
+//! * `/`: the console, with its files and its API below `/console`.
+//!
 //! Must never know: Raft, storage.
 //! Invariants:
 //! * Metrics and health change nothing; the console changes something only if that is allowed.
-//! * It answers from before the node opens its data until after it has drained ([`Arrival`]).
-//! * Callers without credentials get neither the series nor the names of tenants ([`Audience`]).
-//! * A slow or idle reader delays no other one, and is disconnected.
-//! * A panic ends only the request that caused it, with status 500.
+//! * The port responds from before the node opens its data until after it has drained
+//!   ([`Arrival`]).
+//! * Callers without credentials get neither the series nor the names of tenants, which are
+//!   keyspaces with their own CA ([`Audience`]).
+//! * A slow or idle client delays no other one, and is disconnected.
+//! * A panic fails only the request that caused it, with status 500.
 
 mod api;
 mod figures;
@@ -43,7 +48,7 @@ pub use options::Options;
 use port::Pages;
 
 /// The page without metrics.
-const NO_FIGURES: &str = "# EOF\n";
+const NO_METRICS: &str = "# EOF\n";
 /// The response to a path that has no route.
 const UNKNOWN_PATH: &str = "unknown path; the console is at / and the REST API at /v1/, so a \
                             reverse proxy must remove its own path prefix\n";
@@ -94,8 +99,8 @@ pub trait Source: Send + Sync + 'static {
 
 impl Source for Node {
     fn audience(&self, head: &Parts) -> Audience {
-        let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = self.gateway().caller(head.extensions.get::<ConnectionInfo>(), shown);
+        let authorization = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        let caller = self.gateway().caller(head.extensions.get::<ConnectionInfo>(), authorization);
         if self.gateway().may_monitor_all(&caller) { Audience::Operator } else { Audience::Public }
     }
 
@@ -123,11 +128,11 @@ impl Source for Node {
     }
 }
 
-/// A node that is starting: recovery may take minutes, and the supervisor of the process has to see
-/// that it is alive and not ready.
+/// A placeholder for a node that may still be starting. Recovery may take minutes, and the
+/// supervisor of the process has to see that the node is alive and not ready.
 ///
-/// Until [`Arrival::arrived`] it has no metrics and reports "the node is starting"; from then on it
-/// returns the answers of the node.
+/// Until [`Arrival::arrived`], it has no metrics and reports "the node is starting". From then on,
+/// it delegates to the node.
 #[derive(Default)]
 pub struct Arrival(OnceLock<Arc<dyn Source>>);
 
@@ -143,12 +148,12 @@ impl Arrival {
 
 impl Source for Arrival {
     fn audience(&self, head: &Parts) -> Audience {
-        // The node may arrive before the page is rendered.
+        // The node may finish starting before the page is rendered.
         self.0.get().map_or(Audience::Public, |source| source.audience(head))
     }
 
     fn metrics(&self, audience: Audience) -> Result<String, String> {
-        self.0.get().map_or_else(|| Ok(NO_FIGURES.to_owned()), |source| source.metrics(audience))
+        self.0.get().map_or_else(|| Ok(NO_METRICS.to_owned()), |source| source.metrics(audience))
     }
 
     fn checks(&self) -> Vec<Check> {
@@ -166,13 +171,13 @@ impl Source for Arrival {
     }
 }
 
-/// Requests that are answered without the router, because nearly all are of this kind: it copies
-/// its services and boxes their futures for each.
+/// A fast path for the most frequent requests. It bypasses the router, which clones its services
+/// and boxes their futures for each request.
 #[derive(Clone)]
 pub struct Direct {
-    /// The beginning of their paths.
+    /// The prefix of their paths.
     pub path: &'static str,
-    /// Answers one of them as the router would. HEAD is left to the router.
+    /// Serves one of them as the router would. HEAD is left to the router.
     pub answer: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
@@ -182,19 +187,19 @@ pub fn router(source: Arc<dyn Source>) -> Router {
         .route("/metrics", get(metrics))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz));
-    surviving(pages.with_state(source))
+    with_panic_handler(pages.with_state(source))
 }
 
 /// Makes every request of `router` survive a panic.
-fn surviving(router: Router) -> Router {
+fn with_panic_handler(router: Router) -> Router {
     router.layer(from_fn(async |request: Request, next: Next| {
-        survived(Box::pin(next.run(request))).await
+        catch_panic(Box::pin(next.run(request))).await
     }))
 }
 
-/// Waits for an answer, and returns one that names the request if a panic ends it.
-async fn survived(answer: BoxFuture<'static, Response>) -> Response {
-    contain(answer).await.unwrap_or_else(|panicked| {
+/// Waits for a response. After a panic, returns a status 500 that names the request.
+async fn catch_panic(response: BoxFuture<'static, Response>) -> Response {
+    contain(response).await.unwrap_or_else(|panicked| {
         (StatusCode::INTERNAL_SERVER_ERROR, format!("{panicked}\n")).into_response()
     })
 }
@@ -207,9 +212,10 @@ async fn metrics(State(source): State<Arc<dyn Source>>, head: Parts) -> Response
     let accepted =
         head.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let accepted = accepted.collect::<Vec<_>>().join(",");
-    let (kind, page) = match figures::prefers_open_metrics(&accepted) {
-        true => (figures::OPEN_METRICS, page),
-        false => (figures::TEXT, figures::to_text(&page)),
+    let (kind, page) = if figures::prefers_open_metrics(&accepted) {
+        (figures::OPEN_METRICS, page)
+    } else {
+        (figures::TEXT, figures::to_text(&page))
     };
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -219,7 +225,7 @@ async fn metrics(State(source): State<Arc<dyn Source>>, head: Parts) -> Response
 
 async fn livez(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery) -> Response {
     let checks = [("reactors", source.liveness().await)];
-    answer("livez", &checks, &[], is_verbose(query)).into_response()
+    render_checks("livez", &checks, &[], is_verbose(query)).into_response()
 }
 
 async fn readyz(
@@ -239,19 +245,19 @@ pub fn readiness(source: &dyn Source) -> String {
 /// full cluster could not even delete.
 fn ready(source: &dyn Source, audience: Audience, is_verbose: bool) -> (StatusCode, String) {
     let mut checks = source.checks();
-    let is_ready = checks.iter().all(|(_, found)| found.is_ok());
+    let is_ready = checks.iter().all(|(_, result)| result.is_ok());
     let mut problems = if is_ready { source.problems() } else { Vec::new() };
     if audience == Audience::Public {
-        for (name, found) in &mut checks {
-            if found.is_err() && !PUBLIC_CHECKS.contains(name) {
-                *found = Err(format!("the check `{name}` fails; {WITHHELD}"));
+        for (name, result) in &mut checks {
+            if result.is_err() && !PUBLIC_CHECKS.contains(name) {
+                *result = Err(format!("the check `{name}` fails; {WITHHELD}"));
             }
         }
         if !problems.is_empty() {
             problems = vec![format!("the node has problems; {WITHHELD}")];
         }
     }
-    answer("readyz", &checks, &problems, is_verbose)
+    render_checks("readyz", &checks, &problems, is_verbose)
 }
 
 /// Whether the query has the parameter `verbose`, with a value or without one.
@@ -262,21 +268,21 @@ fn is_verbose(query: Option<String>) -> bool {
 
 /// Returns the result of `checks`. The short form is `ok`, or the first problem; the verbose one
 /// has a line for each check, in the format of Kubernetes' components.
-fn answer(
+fn render_checks(
     page: &str,
     checks: &[Check],
     problems: &[String],
     is_verbose: bool,
 ) -> (StatusCode, String) {
     let mut text = String::new();
-    let wrong = checks.iter().find_map(|(_, found)| found.as_ref().err());
-    for (name, found) in checks.iter().filter(|_| is_verbose) {
-        let _ = match found {
+    let first_failure = checks.iter().find_map(|(_, result)| result.as_ref().err());
+    for (name, result) in checks.iter().filter(|_| is_verbose) {
+        let _ = match result {
             Ok(()) => writeln!(text, "[+]{name} ok"),
             Err(problem) => writeln!(text, "[-]{name} failed: {problem}"),
         };
     }
-    let _ = match (is_verbose, wrong) {
+    let _ = match (is_verbose, first_failure) {
         (true, None) => writeln!(text, "{page} check passed"),
         (true, Some(_)) => writeln!(text, "{page} check failed"),
         (false, None) => writeln!(text, "ok"),
@@ -285,7 +291,8 @@ fn answer(
     for problem in problems {
         let _ = writeln!(text, "warning: {problem}");
     }
-    let status = if wrong.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status =
+        if first_failure.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, text)
 }
 
@@ -314,7 +321,7 @@ pub async fn serve(
     let bound = listener.local_address();
     let Limits { connections_max, demand_certificates } = limits;
     let unknown = async || (StatusCode::NOT_FOUND, UNKNOWN_PATH);
-    let router = router(source).merge(surviving(more)).fallback(unknown);
+    let router = router(source).merge(with_panic_handler(more)).fallback(unknown);
     let pages = Pages { router, direct: Some(direct), demand_certificates };
     tasks.spawn(port::serve(listener, pages, connections_max, tasks.clone()));
     Ok(bound)
@@ -331,7 +338,8 @@ pub async fn serve_only(
     tasks: &Tasks,
 ) -> io::Result<()> {
     let listener = net.bind(address).await?;
-    let pages = Pages { router: surviving(router), direct: None, demand_certificates: false };
+    let pages =
+        Pages { router: with_panic_handler(router), direct: None, demand_certificates: false };
     tasks.spawn(port::serve(listener, pages, MONITORING_CONNECTIONS_MAX, tasks.clone()));
     Ok(())
 }

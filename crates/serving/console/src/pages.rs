@@ -1,7 +1,8 @@
-//! The files of the console, as they are in the folder `pages`.
+//! Serves the static files of the console, which are in the directory `pages`.
 //!
-//! They are part of the program: nothing is built, and nothing is loaded from elsewhere. Browsers
-//! run no other script, send nothing to another server, and show the console in no foreign frame.
+//! They are embedded in the binary: there is no build step, and nothing is loaded from elsewhere. A
+//! content security policy makes browsers run no other script, send nothing to another server, and
+//! show the console in no frame of another site.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::LazyLock;
@@ -51,7 +52,7 @@ const FILES: [(&str, &str, &str); 17] = files! {
     "connect.js": SCRIPT,
 };
 
-/// A tag of all files together: a page and its scripts always are of the same program.
+/// One ETag for all files, so that a page and its scripts always come from the same binary.
 static TAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.iter().for_each(|(_, _, text)| hasher.write(text.as_bytes()));
@@ -59,29 +60,30 @@ static TAG: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Returns the page that loads the others.
-pub(crate) async fn index(asked: HeaderMap) -> Response {
-    file("index.html", &asked)
+pub(crate) async fn index(request_headers: HeaderMap) -> Response {
+    file("index.html", &request_headers)
 }
 
 /// Returns one of the other files.
-pub(crate) async fn named(Path(name): Path<String>, asked: HeaderMap) -> Response {
-    file(&name, &asked)
+pub(crate) async fn named(Path(name): Path<String>, request_headers: HeaderMap) -> Response {
+    file(&name, &request_headers)
 }
 
-fn file(name: &str, asked: &HeaderMap) -> Response {
+fn file(name: &str, request_headers: &HeaderMap) -> Response {
     let Some(&(_, kind, text)) = FILES.iter().find(|(known, ..)| *known == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let mut headers = HeaderMap::new();
-    for (name, value) in guards() {
+    for (name, value) in security_headers() {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    // Kept, but checked at every use: after an upgrade the address is the same.
+    // Cached, but revalidated at every use, because an upgrade does not change the URL.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if let Ok(tag) = HeaderValue::from_str(&TAG) {
         // A proxy that compresses makes the tag weak, or appends the coding to it.
-        let mut known = asked.get_all(header::IF_NONE_MATCH).iter().flat_map(HeaderValue::to_str);
+        let mut known =
+            request_headers.get_all(header::IF_NONE_MATCH).iter().flat_map(HeaderValue::to_str);
         let is_known = known.any(|tags| tags.contains(TAG.trim_end_matches('"')));
         headers.insert(header::ETAG, tag);
         if is_known {
@@ -92,7 +94,7 @@ fn file(name: &str, asked: &HeaderMap) -> Response {
 }
 
 /// The headers that limit what a page can do, and what others can do with it.
-fn guards() -> [(HeaderName, &'static str); 5] {
+fn security_headers() -> [(HeaderName, &'static str); 5] {
     [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

@@ -1,8 +1,8 @@
-//! Connections of the HTTP port: limited in number, and closed if they are idle.
+//! Accepts the connections of the HTTP port, limits their number, and closes idle ones.
 //!
 //! Every connection costs a file descriptor that the node may need for its data. A connection whose
-//! client sends nothing, sends half a request or does not read the answer is closed after
-//! [`SILENCE_MAX`]. An answer that goes on for hours is left alone while its client keeps reading.
+//! client sends nothing, sends half a request or does not read the response is closed after
+//! [`IDLE_TIMEOUT`]. A response may stream for hours while its client keeps reading.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -30,18 +30,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, Semaphore};
 use tower::ServiceExt;
 
-use crate::{Direct, survived};
+use crate::{Direct, catch_panic};
 
-/// Longest silence of a client whose turn it is. More than a minute, so that a client that asks
+/// Longest wait for a client to send or to read. More than a minute, so that a client that scrapes
 /// every minute keeps its connection.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
-/// Time that a new connection waits for others to make room.
-const ROOM_WAIT: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time that a new connection waits for a permit, while idle connections are being closed.
+const PERMIT_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Pause after accepting failed for lack of file descriptors.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The first segments of the paths that need no certificate: supervisors often have none.
 const OPEN_PAGES: [&str; 4] = ["livez", "readyz", "metrics", "health"];
-/// Answer to clients that lack a certificate.
+/// The response to clients that lack a certificate.
 const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.client_certificates); \
                               keys such as P-521 and Ed448 are not supported; \
                               create one with `holdfast cert client USER`\n";
@@ -56,15 +56,15 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Answers a request that came over a connection with these ends.
-    fn answer(
+    /// Serves a request that came over the connection `connection_info`.
+    fn respond(
         &self,
         mut request: Request,
-        ends: ConnectionInfo,
+        connection_info: ConnectionInfo,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
-        let is_admitted = !self.demand_certificates || ends.proven.is_some();
+        let is_admitted = !self.demand_certificates || connection_info.proven.is_some();
         // The client ports do the same.
-        request.extensions_mut().insert(ends);
+        request.extensions_mut().insert(connection_info);
         if let Some(uri) = with_one_slash(request.uri()) {
             *request.uri_mut() = uri;
         }
@@ -73,12 +73,12 @@ impl Pages {
             let refused = (StatusCode::FORBIDDEN, NO_CERTIFICATE).into_response();
             return Either::Left(Either::Left(ready(Ok(refused))));
         }
-        // The router knows the length of a body that HEAD holds back, even of an empty one.
+        // The router knows the length of the body that a HEAD response omits, even of an empty one.
         if let Some(direct) = &self.direct
             && path.starts_with(direct.path)
             && request.method() != Method::HEAD
         {
-            return Either::Left(Either::Right(survived((direct.answer)(request)).map(Ok)));
+            return Either::Left(Either::Right(catch_panic((direct.answer)(request)).map(Ok)));
         }
         Either::Right(self.router.clone().oneshot(request))
     }
@@ -92,82 +92,82 @@ fn with_one_slash(uri: &Uri) -> Option<Uri> {
 }
 
 /// Serves `pages` on the connections of `listener` until `tasks` stop, `connections_max` at once.
-/// If there are that many, those without a request are closed, because a supervisor that checks the
-/// health of the process must get an answer. If that frees no place, the new one is closed.
+/// At that limit, connections without a request in flight are closed, because a supervisor's health
+/// check must get through. If that frees no permit, the new connection is closed.
 pub(crate) async fn serve(
     listener: Box<dyn Listener>,
     pages: Pages,
     connections_max: usize,
     tasks: Tasks,
 ) {
-    let places = Arc::new(Semaphore::new(connections_max));
-    let crowded = Arc::new(Notify::new());
+    let permits = Arc::new(Semaphore::new(connections_max));
+    let at_limit = Arc::new(Notify::new());
     let stop = tasks.stop_signal();
     while let Some(accepted) = stop.or(listener.accept()).await {
         let Ok(stream) = accepted else {
-            sleep(ACCEPT_REST).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let from = stream.ends().remote;
-        if places.available_permits() == 0 {
-            crowded.notify_waiters();
+        if permits.available_permits() == 0 {
+            at_limit.notify_waiters();
         }
-        let Ok(Ok(place)) = timeout(ROOM_WAIT, places.clone().acquire_owned()).await else {
+        let Ok(Ok(permit)) = timeout(PERMIT_WAIT_MAX, permits.clone().acquire_owned()).await else {
             tracing::warn!(%from, "HTTP port is at its connection limit; closed a connection");
             continue;
         };
         let pages = pages.clone();
         let stop = stop.clone();
-        let crowded = crowded.clone();
+        let at_limit = at_limit.clone();
         tasks.spawn(async move {
             let established = tokio::select! {
                 established = stream.established() => established.ok(),
                 () = stop.wanted() => None,
-                () = crowded.notified() => None,
+                () = at_limit.notified() => None,
             };
             if let Some(stream) = established
-                && let Err(error) = answer(stream, pages, stop, crowded).await
+                && let Err(error) = serve_connection(stream, pages, stop, at_limit).await
             {
                 tracing::debug!(%from, %error, "HTTP connection ended");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-/// Answers the requests of one connection.
-async fn answer(
+/// Serves the requests of one connection.
+async fn serve_connection(
     stream: Stream,
     pages: Pages,
     stop: Stop,
-    crowded: Arc<Notify>,
+    at_limit: Arc<Notify>,
 ) -> hyper::Result<()> {
-    let ends = stream.info();
+    let connection_info = stream.info();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let request = Lingering::wrap(request);
-        pages.answer(request.map(|body| Body::new(Arriving::of(body))), ends.clone())
+        pages.respond(request.map(|body| Body::new(TimedBody::of(body))), connection_info.clone())
     });
-    let stream = TokioIo::new(Patient { stream, silence: Silence::default() });
+    let stream = TokioIo::new(TimedStream { stream, idle_timer: IdleTimer::default() });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     let mut connection = pin!(builder.serve_connection(stream, service));
     tokio::select! {
         ended = connection.as_mut() => return ended,
         () = stop.wanted() => {}
-        () = crowded.notified() => {}
+        () = at_limit.notified() => {}
     }
-    // Ends at once without a request, else after its answer.
+    // Closes at once if no request is in flight, and otherwise after the response.
     connection.as_mut().graceful_shutdown();
     connection.await
 }
 
-/// The time since the last progress of something that is waited for.
+/// A timer that runs while an I/O operation is pending.
 #[derive(Default)]
-struct Silence(Option<BoxFuture<'static, ()>>);
+struct IdleTimer(Option<BoxFuture<'static, ()>>);
 
-impl Silence {
+impl IdleTimer {
     /// Passes on `polled`, or returns an error if it has been pending for too long.
-    fn judge<T>(
+    fn limit<T>(
         &mut self,
         context: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
@@ -176,7 +176,7 @@ impl Silence {
             self.0 = None;
             return polled;
         }
-        let end = self.0.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX)));
+        let end = self.0.get_or_insert_with(|| Box::pin(sleep(IDLE_TIMEOUT)));
         if end.as_mut().poll(context).is_pending() {
             return Poll::Pending;
         }
@@ -185,14 +185,14 @@ impl Silence {
     }
 }
 
-/// A connection whose client has to read what is written. The time for which the client may send
-/// nothing depends on whose turn it is, which hyper knows.
-struct Patient {
+/// A connection whose writes time out if the client does not read. Reads have no timeout here,
+/// because only hyper knows whether the client is expected to send.
+struct TimedStream {
     stream: Stream,
-    silence: Silence,
+    idle_timer: IdleTimer,
 }
 
-impl AsyncRead for Patient {
+impl AsyncRead for TimedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -202,40 +202,40 @@ impl AsyncRead for Patient {
     }
 }
 
-impl AsyncWrite for Patient {
+impl AsyncWrite for TimedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.silence.judge(context, written)
+        self.idle_timer.limit(context, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.silence.judge(context, flushed)
+        self.idle_timer.limit(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.silence.judge(context, shut)
+        self.idle_timer.limit(context, shut)
     }
 }
 
 /// The body of a request, which has to arrive without long pauses.
-struct Arriving {
+struct TimedBody {
     body: Lingering<Incoming>,
-    silence: Silence,
+    idle_timer: IdleTimer,
 }
 
-impl Arriving {
+impl TimedBody {
     fn of(body: Lingering<Incoming>) -> Self {
-        Self { body, silence: Silence::default() }
+        Self { body, idle_timer: IdleTimer::default() }
     }
 }
 
-impl HttpBody for Arriving {
+impl HttpBody for TimedBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -243,9 +243,9 @@ impl HttpBody for Arriving {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let came = Pin::new(&mut self.body).poll_frame(context);
-        let came = came.map(|frame| frame.transpose().map_err(io::Error::other));
-        self.silence.judge(context, came).map(Result::transpose)
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        let polled = polled.map(|frame| frame.transpose().map_err(io::Error::other));
+        self.idle_timer.limit(context, polled).map(Result::transpose)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -310,7 +310,7 @@ mod tests {
         fn open_to(demand_certificates: bool) -> Self {
             let (sender, streams) = mpsc::channel(8);
             let slow = get(async || {
-                sleep(10 * SILENCE_MAX).await;
+                sleep(10 * IDLE_TIMEOUT).await;
                 "slow"
             });
             let router = Router::new()
@@ -359,7 +359,7 @@ mod tests {
         let idle = format!("{}\r\n", request("GET /"));
         for says in ["", "GET / HT", &half, &idle] {
             let mut stream = port.connect(says).await;
-            let answered = rest(&mut stream, 2 * SILENCE_MAX).await;
+            let answered = rest(&mut stream, 2 * IDLE_TIMEOUT).await;
             let answered = answered.unwrap_or_else(|| panic!("open after {says:?}"));
             assert_eq!(answered.ends_with("fine"), says == idle, "{says:?}: {answered}");
         }
@@ -369,10 +369,10 @@ mod tests {
     async fn who_waits_for_an_answer_is_not_and_who_does_not_take_one_is() {
         let port = Port::open();
         let mut waits = port.connect(&format!("{}\r\n", request("GET /slow"))).await;
-        assert!(rest(&mut waits, 20 * SILENCE_MAX).await.unwrap().ends_with("slow"));
+        assert!(rest(&mut waits, 20 * IDLE_TIMEOUT).await.unwrap().ends_with("slow"));
         let mut stalls = port.connect(&format!("{}\r\n", request("GET /long"))).await;
-        sleep(2 * SILENCE_MAX).await;
-        let taken = rest(&mut stalls, SILENCE_MAX).await.unwrap();
+        sleep(2 * IDLE_TIMEOUT).await;
+        let taken = rest(&mut stalls, IDLE_TIMEOUT).await.unwrap();
         assert!(taken.len() < 2_000, "{} bytes", taken.len());
     }
 
@@ -392,7 +392,7 @@ mod tests {
         drop(two);
         sleep(second).await;
         assert!(rest(&mut port.connect(&asks).await, second).await.unwrap().ends_with("fine"));
-        assert!(rest(&mut one, 20 * SILENCE_MAX).await.unwrap().ends_with("slow"));
+        assert!(rest(&mut one, 20 * IDLE_TIMEOUT).await.unwrap().ends_with("slow"));
         port.1.stop(second).await.unwrap();
     }
 
@@ -405,7 +405,7 @@ mod tests {
         for (path, anonymous) in [("/livez", 200), ("/", 403), ("/direct/a", 403)] {
             let asks = format!("{}connection: close\r\n\r\n", request(&format!("GET {path}")));
             for (proven, status) in [(None, anonymous), (user.clone(), 200)] {
-                let told = rest(&mut port.connect_as(&asks, proven).await, SILENCE_MAX).await;
+                let told = rest(&mut port.connect_as(&asks, proven).await, IDLE_TIMEOUT).await;
                 let told = told.unwrap();
                 assert!(told.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {told}");
             }
@@ -418,11 +418,11 @@ mod tests {
         let [broken, fine, head] = ["GET /direct/broken", "GET /direct/a", "HEAD /direct/a"];
         let ends = "connection: close\r\n\r\n";
         let both = format!("{}\r\n{}{ends}", request(broken), request(fine));
-        let told = rest(&mut port.connect(&both).await, SILENCE_MAX).await.unwrap();
+        let told = rest(&mut port.connect(&both).await, IDLE_TIMEOUT).await.unwrap();
         assert!(told.starts_with("HTTP/1.1 500 ") && told.contains("\r\n\r\nrequest "), "{told}");
         assert!(told.contains("HTTP/1.1 200 OK") && told.ends_with("straight"), "{told}");
         let head = format!("{}{ends}", request(head));
-        let told = rest(&mut port.connect(&head).await, SILENCE_MAX).await.unwrap();
+        let told = rest(&mut port.connect(&head).await, IDLE_TIMEOUT).await.unwrap();
         assert!(told.contains("content-length: 6\r\n") && told.ends_with("\r\n\r\n"), "{told}");
     }
 }

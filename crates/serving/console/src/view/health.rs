@@ -1,10 +1,10 @@
-//! The health of the cluster as the overview shows it.
+//! The health section of the console's overview: the verdict and findings of `holdfast-health`.
 
 use holdfast_health::{Assessment, Level, Observation};
 use holdfast_model::ClusterMap;
 use serde::Serialize;
 
-use super::nodes::Answers;
+use super::nodes::NodeReports;
 
 /// The state of the cluster, for people.
 #[derive(Debug, Serialize)]
@@ -18,7 +18,6 @@ pub(crate) struct Health<'a> {
 }
 
 impl<'a> Health<'a> {
-    /// Describes `assessment`.
     pub fn of(assessment: &'a Assessment) -> Self {
         Self {
             level: match assessment.level() {
@@ -32,11 +31,11 @@ impl<'a> Health<'a> {
     }
 }
 
-/// Compares the answers of the nodes with the map.
-pub(crate) fn assess(map: &ClusterMap, answers: &Answers) -> Assessment {
-    let observations = answers.iter().map(|(node, answer)| {
-        let error = answer.status.as_ref().err().or(answer.detour.as_ref()).cloned();
-        (*node, Observation { status: answer.status.as_ref().ok(), error })
+/// Assesses the cluster that `map` describes, from the reports of its nodes.
+pub(crate) fn assess(map: &ClusterMap, reports: &NodeReports) -> Assessment {
+    let observations = reports.iter().map(|(node, report)| {
+        let error = report.status.as_ref().err().or(report.client_port_error.as_ref()).cloned();
+        (*node, Observation { status: report.status.as_ref().ok(), error })
     });
     Assessment::of(map, &observations.collect())
 }

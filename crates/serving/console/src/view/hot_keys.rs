@@ -1,4 +1,5 @@
-//! The document behind the hot keys: those of all nodes, added up.
+//! The JSON document of the console's page of hot keys: the most requested keys, with the rates of
+//! all nodes added up.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,7 @@ use holdfast_wire::v1::HotKey;
 use serde::Serialize;
 
 use super::Snapshot;
-use super::nodes::Answers;
+use super::nodes::NodeReports;
 
 /// Maximum number of keys that are shown.
 const KEYS_MAX: usize = 100;
@@ -20,7 +21,7 @@ pub(crate) struct HotKeys<'a> {
     keys: Vec<Key<'a>>,
     /// Keyspaces that show their keys to their administrators alone.
     withheld: BTreeSet<&'a str>,
-    /// Nodes whose calls are missing.
+    /// Nodes whose requests are missing from the sums.
     missing: Vec<u64>,
 }
 
@@ -38,13 +39,13 @@ struct Key<'a> {
     range: u64,
     reads_per_s: u64,
     writes_per_s: u64,
-    /// Share in the calls on its range.
+    /// Its share of the requests to its range.
     share_percent: u64,
-    /// linearizable, increments or other: the kind of most calls.
+    /// The kind of most requests: linearizable, increments or other.
     mostly: &'static str,
 }
 
-/// Calls on a key at all nodes: followers serve reads too.
+/// The requests for a key, summed over all nodes, since followers serve reads too.
 #[derive(Debug)]
 struct Sum<'a> {
     key: &'a HotKey,
@@ -55,13 +56,12 @@ struct Sum<'a> {
 }
 
 impl<'a> HotKeys<'a> {
-    /// Describes `snapshot`.
     pub fn of(snapshot: &'a Snapshot) -> Self {
-        Self::of_answers(&snapshot.answers)
+        Self::of_reports(&snapshot.reports)
     }
 
-    fn of_answers(answers: &'a Answers) -> Self {
-        let calls = || answers.values().flat_map(|answer| &answer.calls);
+    fn of_reports(reports: &'a NodeReports) -> Self {
+        let calls = || reports.values().flat_map(|report| &report.calls);
         let mut sums: BTreeMap<(u64, u64), Sum<'a>> = BTreeMap::new();
         for key in calls().flat_map(|calls| &calls.keys) {
             let none = Sum { key, reads: 0, linearizable: 0, writes: 0, increments: 0 };
@@ -80,7 +80,7 @@ impl<'a> HotKeys<'a> {
         sums.truncate(KEYS_MAX);
         let all = |sum: &Sum<'_>| ranges.get(&sum.key.range_id).copied().unwrap_or(0);
         let withheld = calls().flat_map(|calls| &calls.withheld_keyspaces);
-        let missing = answers.iter().filter(|(_, answer)| answer.calls.is_none());
+        let missing = reports.iter().filter(|(_, report)| report.calls.is_none());
         Self {
             keys: sums.iter().map(|sum| sum.describe(all(sum))).collect(),
             withheld: withheld.map(String::as_str).collect(),
@@ -90,7 +90,7 @@ impl<'a> HotKeys<'a> {
 }
 
 impl<'a> Sum<'a> {
-    /// Describes the key, whose range gets `of_range` calls per second.
+    /// Describes the key, whose range gets `of_range` requests per second.
     fn describe(&self, of_range: u64) -> Key<'a> {
         let key = self.key;
         let calls = self.reads + self.writes;
@@ -134,14 +134,19 @@ mod tests {
     use holdfast_model::NodeId;
     use holdfast_wire::v1::{HotKeysResponse, RangeCalls, StatusResponse};
 
-    use super::super::nodes::Answer;
+    use super::super::nodes::NodeReport;
     use super::*;
 
-    fn answer(calls: Option<HotKeysResponse>) -> Answer {
-        Answer { detour: None, status: Ok(StatusResponse::default()), calls, moves: None }
+    fn report(calls: Option<HotKeysResponse>) -> NodeReport {
+        NodeReport {
+            client_port_error: None,
+            status: Ok(StatusResponse::default()),
+            calls,
+            moves: None,
+        }
     }
 
-    fn hot(key: &'static [u8], reads_per_s: u64, calls_per_s: u64) -> Answer {
+    fn hot(key: &'static [u8], reads_per_s: u64, calls_per_s: u64) -> NodeReport {
         let key = HotKey {
             keyspace: "default".into(),
             range_id: 4,
@@ -152,15 +157,15 @@ mod tests {
             ..HotKey::default()
         };
         let ranges = vec![RangeCalls { range_id: 4, calls_per_s, writes_per_s: 0 }];
-        answer(Some(HotKeysResponse { keys: vec![key], ranges, ..HotKeysResponse::default() }))
+        report(Some(HotKeysResponse { keys: vec![key], ranges, ..HotKeysResponse::default() }))
     }
 
     #[test]
     fn calls_on_a_key_are_added_up_over_all_nodes() {
         let nodes = [hot(b"a", 300, 700), hot(b"a", 100, 100), hot(b"\xff", 500, 200)];
-        let answers: Answers =
-            (1..).map(NodeId).zip(nodes.into_iter().chain([answer(None)])).collect();
-        let found = HotKeys::of_answers(&answers);
+        let reports: NodeReports =
+            (1..).map(NodeId).zip(nodes.into_iter().chain([report(None)])).collect();
+        let found = HotKeys::of_reports(&reports);
         assert_eq!(found.missing, [4]);
         let keys: Vec<_> =
             found.keys.iter().map(|k| (k.key, k.reads_per_s, k.share_percent)).collect();

@@ -1,11 +1,12 @@
-//! The sync times and round trips of the nodes, as the overview shows them.
+//! The latency section of the console's overview: the disk sync time of each node, and the network
+//! round trips between nodes.
 
 use std::collections::BTreeMap;
 
 use holdfast_wire::v1::StatusResponse;
 use serde::Serialize;
 
-use super::nodes::Answers;
+use super::nodes::NodeReports;
 
 /// The measurements of the nodes that report any.
 #[derive(Debug, Serialize)]
@@ -27,9 +28,8 @@ struct Node<'a> {
 }
 
 impl<'a> Latencies<'a> {
-    /// Describes `answers`.
-    pub fn of(answers: &'a Answers) -> Self {
-        let statuses = || answers.values().filter_map(|answer| answer.status.as_ref().ok());
+    pub fn of(reports: &'a NodeReports) -> Self {
+        let statuses = || reports.values().filter_map(|report| report.status.as_ref().ok());
         let node = |status: &'a StatusResponse| {
             let latencies = status.latencies.as_ref()?;
             let round_trips = latencies.round_trips.iter();

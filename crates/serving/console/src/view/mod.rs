@@ -1,12 +1,14 @@
-//! The cluster as the console shows it.
+//! Collects the state of the cluster for the console.
 //!
-//! A node asks all nodes, itself included, when a page wants to know, but at most once a second for
-//! all pages together. While no page asks, nothing runs, nothing is kept and no connection is open.
+//! When a page (in a browser) polls, this node requests a report from every node, itself included,
+//! and combines them into a [`Snapshot`]. All pages share it, so this happens at most about once a
+//! second. While no page polls, nothing runs, nothing is cached and no connection is open.
+//!
 //! Invariants:
 //! * Every page shows the same snapshot, encoded once.
 //! * If the cluster has users, pages are only for its administrators.
-//! * The nodes are asked as one node asks another. So a page learns nothing of keyspaces with users
-//!   of their own.
+//! * Reports are requested with the credentials of a node, so a page learns nothing of keyspaces
+//!   with users of their own.
 
 mod health;
 mod heat;
@@ -36,16 +38,17 @@ use serde::Serialize;
 
 use heat::Heat;
 use hot_keys::HotKeys;
-use nodes::{Answers, Nodes};
+use nodes::{NodeReports, Nodes};
 use overview::Overview;
 use ranges::Ranges;
 use traffic::{Samples, Traffic};
 
-/// A snapshot serves pages for this long. A little less than the second after which they ask again.
+/// A snapshot is cached for this long, slightly less than the pages' polling interval of a second.
 const AGE_MAX: Duration = Duration::from_millis(900);
-/// Time without any page after which everything is forgotten and connections are closed.
-const FORGET_AFTER: Duration = Duration::from_secs(10);
-/// Interval at which the calls of the last hour are fetched: they are counted by the minute.
+/// Time without a poll after which the cache is dropped and connections are closed.
+const EXPIRE_AFTER: Duration = Duration::from_secs(10);
+/// Interval at which the request rates of the last hour are fetched: they are counted by the
+/// minute.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A document for a page.
@@ -55,9 +58,9 @@ pub(crate) enum Document {
     Overview,
     /// The ranges.
     Ranges,
-    /// The same with the calls of the last hour.
+    /// The same with the request rates of the last hour.
     Heat,
-    /// The keys with the most calls.
+    /// The most requested keys.
     HotKeys,
 }
 
@@ -67,16 +70,16 @@ const DOCUMENTS: usize = 4;
 /// The state of the cluster at one time.
 pub(crate) struct Snapshot {
     /// The time on this node's monotonic clock.
-    made: Duration,
+    taken_at: Duration,
     /// This node.
     own: NodeId,
     map: Arc<ClusterMap>,
-    answers: Answers,
+    reports: NodeReports,
     assessment: Assessment,
     traffic: Option<Traffic>,
     /// The connections of the tenants to this node.
     tenants: Vec<TenantUsage>,
-    /// The documents that were wanted, encoded.
+    /// The JSON documents, each encoded when it is first requested.
     documents: [OnceLock<Bytes>; DOCUMENTS],
     heat: Arc<Heat>,
 }
@@ -84,7 +87,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Returns the moves that this node knows.
     fn moves(&self) -> Option<&v1::MovesResponse> {
-        self.answers.get(&self.own)?.moves.as_ref()
+        self.reports.get(&self.own)?.moves.as_ref()
     }
 
     /// Returns a document as JSON.
@@ -109,12 +112,12 @@ fn encode(document: &impl Serialize) -> Bytes {
 
 /// State that is kept from one snapshot to the next.
 #[derive(Default)]
-struct Looking {
+struct Collector {
     nodes: Nodes,
     samples: Samples,
     heat: Arc<Heat>,
-    /// The time at which `heat` was asked for.
-    heated: Option<Duration>,
+    /// The time at which `heat` was fetched.
+    heat_fetched_at: Option<Duration>,
     latest: Option<Arc<Snapshot>>,
 }
 
@@ -122,9 +125,9 @@ struct Looking {
 #[derive(Clone)]
 pub(crate) struct View {
     net: Arc<dyn Net>,
-    /// Held while the nodes are asked, on purpose: pages that ask meanwhile wait for that answer
-    /// instead of asking once more.
-    looking: Arc<tokio::sync::Mutex<Looking>>,
+    /// Deliberately held while the reports are collected: pages that poll meanwhile wait for that
+    /// snapshot instead of starting another.
+    collector: Arc<tokio::sync::Mutex<Collector>>,
 }
 
 impl fmt::Debug for View {
@@ -136,10 +139,11 @@ impl fmt::Debug for View {
 impl View {
     /// Creates a view that reaches the other nodes through `net`.
     pub fn new(net: Arc<dyn Net>) -> Self {
-        Self { net, looking: Arc::default() }
+        Self { net, collector: Arc::default() }
     }
 
-    /// Returns the newest snapshot, or makes one. Other nodes are shown `token`.
+    /// Returns the cached snapshot, or makes a new one. `token` authenticates this node to the
+    /// others.
     ///
     /// # Errors
     /// [`ApiError::NotReady`]: the node belongs to no cluster yet.
@@ -148,37 +152,37 @@ impl View {
         gateway: &Gateway,
         token: Option<String>,
     ) -> Result<Arc<Snapshot>, ApiError> {
-        let mut looking = self.looking.lock().await;
-        let age = |latest: &Arc<Snapshot>| gateway.now().saturating_sub(latest.made);
-        if let Some(latest) = looking.latest.as_ref().filter(|latest| age(latest) < AGE_MAX) {
+        let mut collector = self.collector.lock().await;
+        let age = |latest: &Arc<Snapshot>| gateway.now().saturating_sub(latest.taken_at);
+        if let Some(latest) = collector.latest.as_ref().filter(|latest| age(latest) < AGE_MAX) {
             return Ok(latest.clone());
         }
-        let latest = Arc::new(looking.look(gateway, &self.net, token).await?);
-        looking.latest = Some(latest.clone());
-        drop(looking);
-        self.forget_later(gateway);
+        let latest = Arc::new(collector.collect_snapshot(gateway, &self.net, token).await?);
+        collector.latest = Some(latest.clone());
+        drop(collector);
+        self.expire_later(gateway);
         Ok(latest)
     }
 
-    /// Forgets everything if no page asks for a while.
-    fn forget_later(&self, gateway: &Gateway) {
+    /// Drops the cache if no page polls for a while.
+    fn expire_later(&self, gateway: &Gateway) {
         let view = self.clone();
         let gateway = gateway.clone();
         spawn(contain(Box::pin(async move {
-            sleep(FORGET_AFTER).await;
-            let mut looking = view.looking.lock().await;
-            let latest = looking.latest.as_ref().map(|latest| latest.made);
-            let age = latest.map(|made| gateway.now().saturating_sub(made));
-            if age.is_some_and(|age| age >= FORGET_AFTER) {
-                *looking = Looking::default();
+            sleep(EXPIRE_AFTER).await;
+            let mut collector = view.collector.lock().await;
+            let latest = collector.latest.as_ref().map(|latest| latest.taken_at);
+            let age = latest.map(|taken_at| gateway.now().saturating_sub(taken_at));
+            if age.is_some_and(|age| age >= EXPIRE_AFTER) {
+                *collector = Collector::default();
             }
         })));
     }
 }
 
-impl Looking {
-    /// Asks all nodes.
-    async fn look(
+impl Collector {
+    /// Makes a snapshot from new reports of all nodes.
+    async fn collect_snapshot(
         &mut self,
         gateway: &Gateway,
         net: &Arc<dyn Net>,
@@ -188,25 +192,25 @@ impl Looking {
         let call = Call { identity: Identity::node(), deadline, direct: false };
         let map = gateway.map(&call)?;
         let began = gateway.now();
-        let is_due = |asked: Duration| began.saturating_sub(asked) >= HISTORY_INTERVAL;
-        let with_history = self.heated.is_none_or(is_due);
+        let is_due = |fetched_at: Duration| began.saturating_sub(fetched_at) >= HISTORY_INTERVAL;
+        let with_history = self.heat_fetched_at.is_none_or(is_due);
         let with = (with_history, token);
-        let answers = self.nodes.ask(gateway, &call, &map, net, with).await;
-        let made = gateway.now();
+        let reports = self.nodes.fetch(gateway, &call, &map, net, with).await;
+        let taken_at = gateway.now();
         if with_history {
             // Earlier snapshots keep the old hour.
             let mut heat = Heat::clone(&self.heat);
-            heat.add(made, &answers);
-            (self.heat, self.heated) = (Arc::new(heat), Some(made));
+            heat.add(taken_at, &reports);
+            (self.heat, self.heat_fetched_at) = (Arc::new(heat), Some(taken_at));
         }
-        self.samples.add(made, &answers);
+        self.samples.add(taken_at, &reports);
         let own = gateway.node();
         let traffic = self.samples.traffic();
         let heat = self.heat.clone();
-        let assessment = health::assess(&map, &answers);
+        let assessment = health::assess(&map, &reports);
         let tenants = gateway.roles().tenants().usage();
         let documents = Default::default();
-        Ok(Snapshot { made, own, map, answers, assessment, traffic, tenants, documents, heat })
+        Ok(Snapshot { taken_at, own, map, reports, assessment, traffic, tenants, documents, heat })
     }
 }
 
@@ -215,7 +219,7 @@ mod tests {
     use holdfast_model::{ClusterId, NodeDescriptor, Revision};
     use serde_json::{Value, json};
 
-    use super::nodes::Answer;
+    use super::nodes::NodeReport;
     use super::*;
 
     fn node(id: u64, zone: &str) -> (NodeId, NodeDescriptor) {
@@ -230,7 +234,7 @@ mod tests {
         (node.id, node)
     }
 
-    fn answer(figures: Option<v1::NodeFigures>, moves: Vec<v1::Move>) -> Answer {
+    fn report(figures: Option<v1::NodeFigures>, moves: Vec<v1::Move>) -> NodeReport {
         let status = v1::StatusResponse { figures, ..<_>::default() };
         // The second split is of a range that was dropped, and the third one has finished.
         let split = |(range_id, epoch)| v1::Split {
@@ -242,7 +246,7 @@ mod tests {
         };
         let splits = [(7, 1), (8, 1), (7, 0)].map(split).to_vec();
         let moves = Some(v1::MovesResponse { moves, splits, ..<_>::default() });
-        Answer { detour: None, status: Ok(status), calls: None, moves }
+        NodeReport { client_port_error: None, status: Ok(status), calls: None, moves }
     }
 
     /// Returns a document of node 1 about two nodes. It knows of two moves; the range of the second
@@ -271,12 +275,12 @@ mod tests {
             lag_bytes: 4,
             ..<_>::default()
         };
-        let own = answer(Some(figures), vec![known, dropped]);
+        let own = report(Some(figures), vec![known, dropped]);
         let snapshot = Snapshot {
-            made: Duration::ZERO,
+            taken_at: Duration::ZERO,
             own: NodeId(1),
             map: Arc::new(map),
-            answers: [(NodeId(1), own), (NodeId(2), answer(None, vec![sent]))].into(),
+            reports: [(NodeId(1), own), (NodeId(2), report(None, vec![sent]))].into(),
             assessment: Assessment::default(),
             traffic: None,
             tenants: Vec::new(),

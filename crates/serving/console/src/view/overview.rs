@@ -1,4 +1,5 @@
-//! The document behind the overview: the cluster as a whole, its nodes and keyspaces.
+//! The JSON document of the console's overview page: the health and traffic of the cluster, its
+//! nodes, keyspaces, tenants and backups. Field names are those that the page's script reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::traffic::{KeyspaceTraffic, Traffic};
 /// The whole document.
 #[derive(Debug, Serialize)]
 pub(crate) struct Overview<'a> {
-    /// The node that answers.
+    /// The node that serves the page.
     node: u64,
     cluster: String,
     /// Whether the page may offer changes.
@@ -45,13 +46,13 @@ struct Node<'a> {
     /// joining, draining or removed; empty = none of them.
     standing: &'a str,
     requests_per_s: Option<u64>,
-    /// The reason why it does not answer.
+    /// The reason why it does not respond.
     silence: Option<&'a str>,
-    /// Absent if it does not answer.
+    /// Absent if it does not respond.
     status: Option<Status<'a>>,
 }
 
-/// The state of a node, as it says itself.
+/// The state of a node, as it reports it.
 #[derive(Debug, Serialize)]
 struct Status<'a> {
     version: &'a str,
@@ -93,7 +94,7 @@ struct Keyspace<'a> {
     traffic: Option<KeyspaceTraffic>,
 }
 
-/// A tenant, with its connections to the node that answers.
+/// A tenant (a keyspace with its own CA), with its connections to the node that serves the page.
 #[derive(Debug, Serialize)]
 struct Tenant<'a> {
     name: &'a str,
@@ -125,7 +126,6 @@ struct Backup<'a> {
 }
 
 impl<'a> Overview<'a> {
-    /// Describes `snapshot`.
     pub fn of(snapshot: &'a Snapshot, may_write: bool) -> Self {
         let map = &snapshot.map;
         let moves = snapshot.moves();
@@ -147,7 +147,7 @@ impl<'a> Overview<'a> {
             moves: moves.map_or(0, |moves| moves.moves.len()),
             splits: moves.map_or(0, |moves| moves.splits.len()),
             nodes: map.nodes.values().map(node).collect(),
-            latencies: Latencies::of(&snapshot.answers),
+            latencies: Latencies::of(&snapshot.reports),
             keyspaces: map.keyspaces.values().map(keyspace).collect(),
             tenants: snapshot.tenants.iter().map(Tenant::of).collect(),
             backups: snapshot.assessment.backups.iter().map(Schedule::of).collect(),
@@ -157,7 +157,7 @@ impl<'a> Overview<'a> {
 
 impl<'a> Node<'a> {
     fn of(snapshot: &'a Snapshot, node: &'a NodeDescriptor, standing: &'a str) -> Self {
-        let answer = snapshot.answers.get(&node.id).map(|answer| answer.status.as_ref());
+        let report = snapshot.reports.get(&node.id).map(|report| report.status.as_ref());
         let traffic = snapshot.traffic.as_ref();
         let leads = snapshot.assessment.led_by(node.id);
         Self {
@@ -167,8 +167,8 @@ impl<'a> Node<'a> {
             http: &node.http_address,
             standing,
             requests_per_s: traffic.and_then(|traffic| traffic.nodes.get(&node.id).copied()),
-            silence: answer.and_then(Result::err).map(String::as_str),
-            status: answer.and_then(Result::ok).map(|status| Status::of(status, leads)),
+            silence: report.and_then(Result::err).map(String::as_str),
+            status: report.and_then(Result::ok).map(|status| Status::of(status, leads)),
         }
     }
 }
@@ -261,7 +261,7 @@ impl<'a> Schedule<'a> {
 
 /// Returns the size of the largest replica of each range.
 fn range_sizes(snapshot: &Snapshot) -> BTreeMap<u64, u64> {
-    let statuses = snapshot.answers.values().flat_map(|answer| &answer.status);
+    let statuses = snapshot.reports.values().flat_map(|report| &report.status);
     let mut sizes = BTreeMap::new();
     for replica in statuses.flat_map(|status| &status.replicas) {
         let size = sizes.entry(replica.range_id).or_insert(0);

@@ -1,5 +1,6 @@
-//! The document behind the ring and the list of ranges: who holds and leads what, how many calls
-//! each range gets, and what moves or splits.
+//! The JSON document of the console's hash ring and list of ranges: the replicas, leader and
+//! request rates of each range, and the moves and splits in progress. Field names are those that
+//! the page's script reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ pub(crate) struct Ranges<'a> {
     ranges: Vec<Range<'a>>,
     moves: Vec<Moving<'a>>,
     splits: Vec<Splitting<'a>>,
-    /// The calls of the last hour by range, if they were asked for.
+    /// The request rates of the last hour by range, if the page has requested them.
     #[serde(skip_serializing_if = "Option::is_none")]
     heat: Option<BTreeMap<u64, Row>>,
 }
@@ -29,6 +30,7 @@ pub(crate) struct Ranges<'a> {
 struct Node<'a> {
     id: u64,
     zone: &'a str,
+    /// Whether the node responds.
     answers: bool,
 }
 
@@ -40,7 +42,7 @@ struct Range<'a> {
     start: String,
     /// First position after it; zeros = the top of the ring.
     end: String,
-    /// Absent = no node that answers leads it.
+    /// Absent if no responding node leads it.
     leader: Option<u64>,
     replicas: Vec<Replica>,
     /// Size of one replica.
@@ -61,7 +63,7 @@ struct Replica {
     behind: bool,
 }
 
-/// A change of the replicas of a range that is under way.
+/// A change of the replicas of a range that is in progress.
 #[derive(Debug, Serialize)]
 struct Moving<'a> {
     range: u64,
@@ -94,7 +96,7 @@ struct Reports<'a> {
 }
 
 impl<'a> Ranges<'a> {
-    /// Describes `snapshot`, with the calls of the last hour if `heat` is given.
+    /// Describes `snapshot`, with the request rates of the last hour if `heat` is given.
     pub fn of(snapshot: &'a Snapshot, may_write: bool, heat: Option<&Heat>) -> Self {
         let map = &snapshot.map;
         let reports = Reports::of(snapshot);
@@ -106,8 +108,8 @@ impl<'a> Ranges<'a> {
             names.get(&range.keyspace).copied().unwrap_or(SYSTEM_KEYSPACE)
         };
         let node = |id: &NodeId| {
-            let answer = snapshot.answers.get(id);
-            answer.is_some_and(|answer| answer.status.is_ok())
+            let report = snapshot.reports.get(id);
+            report.is_some_and(|report| report.status.is_ok())
         };
         let nodes = map.nodes.values();
         let nodes = nodes.map(|n| Node { id: n.id.0, zone: &n.zone, answers: node(&n.id) });
@@ -117,7 +119,7 @@ impl<'a> Ranges<'a> {
             ranges: ranges.into_iter().map(|range| reports.range(range, name(range))).collect(),
             moves: moves(snapshot, map),
             splits: splits(snapshot, map),
-            heat: heat.map(|heat| heat.rows(snapshot.made)),
+            heat: heat.map(|heat| heat.rows(snapshot.taken_at)),
         }
     }
 }
@@ -127,20 +129,20 @@ impl<'a> Reports<'a> {
         let health = &snapshot.assessment.ranges;
         let mut led = BTreeMap::new();
         let mut calls: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-        for (id, answer) in &snapshot.answers {
-            for replica in answer.status.iter().flat_map(|status| &status.replicas) {
+        for (id, report) in &snapshot.reports {
+            for replica in report.status.iter().flat_map(|status| &status.replicas) {
                 let range = RangeId(replica.range_id);
                 if health.get(&range).is_some_and(|one| one.leader == Some(*id)) {
                     led.insert(range, replica);
                 }
             }
-            for range in answer.calls.iter().flat_map(|calls| &calls.ranges) {
+            for range in report.calls.iter().flat_map(|calls| &calls.ranges) {
                 let (reads, writes) = calls.entry(range.range_id).or_default();
                 *reads += range.calls_per_s.saturating_sub(range.writes_per_s);
                 *writes += range.writes_per_s;
             }
         }
-        let waits = holdfast_health::waits(snapshot.answers.values().flat_map(|one| &one.status));
+        let waits = holdfast_health::waits(snapshot.reports.values().flat_map(|one| &one.status));
         Self { health, led, calls, waits }
     }
 
@@ -175,7 +177,7 @@ impl<'a> Reports<'a> {
 /// Returns the moves that this node knows, with the progress that the leaders of their ranges
 /// report.
 fn moves<'a>(snapshot: &'a Snapshot, map: &ClusterMap) -> Vec<Moving<'a>> {
-    let known = snapshot.answers.values().flat_map(|answer| &answer.moves);
+    let known = snapshot.reports.values().flat_map(|report| &report.moves);
     let progress = known.flat_map(|moves| &moves.moves);
     let progress: BTreeMap<u64, _> =
         progress.filter_map(|one| Some((one.range_id, one.snapshot.as_ref()?))).collect();

@@ -1,4 +1,5 @@
-//! Rates and durations of requests, from the counters of all nodes at several times.
+//! Computes the request rates and latency percentiles that the console shows, from the differences
+//! between recent samples of all nodes' counters.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,18 +8,18 @@ use holdfast_model::NodeId;
 use holdfast_wire::v1::{KeyspaceActivity, NodeFigures};
 use serde::Serialize;
 
-use super::nodes::Answers;
+use super::nodes::NodeReports;
 
 /// Rates are means over this time.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of samples that are kept; they are about a second apart.
 const SAMPLES_MAX: usize = 16;
-/// Upper bound of the first bucket of durations, microseconds.
+/// Upper bound of the first latency bucket.
 const FIRST_US: f64 = 50.0;
 /// Each bound is this many times the one before.
 const FACTOR: f64 = 1.5;
 
-/// The counters of the nodes that answered at one time.
+/// The counters of the nodes that responded at one time.
 #[derive(Debug)]
 struct Sample {
     at: Duration,
@@ -33,15 +34,11 @@ pub(crate) struct Samples(VecDeque<Sample>);
 /// Requests on keys of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Traffic {
-    /// Reads per second.
     pub reads_per_s: u64,
-    /// Writes per second.
     pub writes_per_s: u64,
-    /// Duration below which half of the requests stay, microseconds; `None` without requests.
+    /// Median latency; `None` without requests.
     pub p50_us: Option<u64>,
-    /// The same for 99 %.
     pub p99_us: Option<u64>,
-    /// The same for 99.9 %.
     pub p999_us: Option<u64>,
     /// Requests per second by node.
     #[serde(skip)]
@@ -61,13 +58,13 @@ pub(crate) struct KeyspaceTraffic {
 }
 
 impl Samples {
-    /// Adds the counters in `answers`, which arrived at `now`.
-    pub fn add(&mut self, now: Duration, answers: &Answers) {
-        let figures = answers
+    /// Adds the counters in `reports`, which arrived at `now`.
+    pub fn add(&mut self, now: Duration, reports: &NodeReports) {
+        let figures = reports
             .iter()
-            .filter_map(|(id, answer)| Some((*id, answer.status.as_ref().ok()?.figures.clone()?)));
-        let keyspaces = answers.iter().filter_map(|(id, answer)| {
-            let used = answer.calls.as_ref()?.keyspaces.iter();
+            .filter_map(|(id, report)| Some((*id, report.status.as_ref().ok()?.figures.clone()?)));
+        let keyspaces = reports.iter().filter_map(|(id, report)| {
+            let used = report.calls.as_ref()?.keyspaces.iter();
             Some((*id, used.map(|one| (one.keyspace.clone(), one.clone())).collect()))
         });
         self.0.push_back(Sample {
@@ -153,8 +150,8 @@ fn add_difference(sums: &mut Vec<u64>, now: &[u64], before: &[u64]) -> u64 {
     total
 }
 
-/// Returns the duration that the share `q` of the counted requests does not exceed, microseconds:
-/// interpolated within its bucket, as requests are spread there evenly.
+/// Returns the quantile `q` of the latencies in the histogram `counts`, in microseconds. It is
+/// interpolated linearly within its bucket.
 fn quantile(counts: &[u64], q: f64) -> Option<u64> {
     let all: u64 = counts.iter().sum();
     let wanted = all as f64 * q;
@@ -176,29 +173,37 @@ fn quantile(counts: &[u64], q: f64) -> Option<u64> {
 mod tests {
     use holdfast_wire::v1::StatusResponse;
 
-    use super::super::nodes::Answer;
+    use super::super::nodes::NodeReport;
     use super::*;
 
-    fn answers(nodes: &[(u64, u64, u64)]) -> Answers {
-        let answer = |(id, reads, writes): &(u64, u64, u64)| {
+    fn reports(nodes: &[(u64, u64, u64)]) -> NodeReports {
+        let report = |(id, reads, writes): &(u64, u64, u64)| {
             let figures = NodeFigures {
                 reads: vec![*reads, 0, 0],
                 writes: vec![0, *writes, 0],
                 ..NodeFigures::default()
             };
             let status = StatusResponse { figures: Some(figures), ..StatusResponse::default() };
-            (NodeId(*id), Answer { detour: None, status: Ok(status), calls: None, moves: None })
+            (
+                NodeId(*id),
+                NodeReport {
+                    client_port_error: None,
+                    status: Ok(status),
+                    calls: None,
+                    moves: None,
+                },
+            )
         };
-        nodes.iter().map(answer).collect()
+        nodes.iter().map(report).collect()
     }
 
     #[test]
     fn rates_are_the_growth_of_all_counters_over_time() {
         let mut samples = Samples::default();
-        samples.add(Duration::from_secs(1), &answers(&[(1, 100, 10), (2, 500, 0)]));
+        samples.add(Duration::from_secs(1), &reports(&[(1, 100, 10), (2, 500, 0)]));
         assert_eq!(samples.traffic(), None);
         // Node 2 was restarted, node 3 has come just now.
-        samples.add(Duration::from_secs(3), &answers(&[(1, 300, 30), (2, 40, 0), (3, 9, 9)]));
+        samples.add(Duration::from_secs(3), &reports(&[(1, 300, 30), (2, 40, 0), (3, 9, 9)]));
         let traffic = samples.traffic().unwrap();
         assert_eq!((traffic.reads_per_s, traffic.writes_per_s), (120, 10));
         assert_eq!(traffic.nodes, BTreeMap::from([(NodeId(1), 110), (NodeId(2), 20)]));
@@ -208,7 +213,7 @@ mod tests {
     fn samples_cover_the_window_and_no_more() {
         let mut samples = Samples::default();
         for second in 0..100 {
-            samples.add(Duration::from_secs(second), &answers(&[(1, second * 7, 0)]));
+            samples.add(Duration::from_secs(second), &reports(&[(1, second * 7, 0)]));
         }
         let first = samples.0.front().map(|sample| sample.at);
         assert_eq!(first, Some(Duration::from_secs(88)));
