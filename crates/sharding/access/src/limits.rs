@@ -65,8 +65,8 @@ impl Limits {
     /// Checks every limit against its floor and ceiling.
     ///
     /// # Errors
-    /// The name of the key and its bounds, for the configuration's error message.
-    pub fn validate(&self) -> Result<(), String> {
+    /// The dotted name of the key, and the problem with its value.
+    pub fn validate(&self) -> Result<(), (String, String)> {
         let deadline_max = millis(ceiling::REQUEST_DEADLINE_MAX);
         let rules: [(&str, u64, u64, u64); 10] = [
             (
@@ -117,9 +117,8 @@ impl Limits {
         ];
         for (key, value, least, most) in rules {
             if value < least || value > most {
-                return Err(format!(
-                    "limits.{key}: must be between {least} and {most}, got {value}"
-                ));
+                let problem = format!("must be between {least} and {most}, got {value}");
+                return Err((format!("limits.{key}"), problem));
             }
         }
         Ok(())
@@ -231,8 +230,8 @@ mod tests {
     #[test]
     fn a_limit_cannot_be_raised_over_its_ceiling() {
         let limits = Limits { key_bytes_max: 4097, ..Limits::default() };
-        let error = limits.validate().unwrap_err();
-        assert!(error.contains("limits.key_bytes_max") && error.contains("4097"), "{error}");
+        let (key, problem) = limits.validate().unwrap_err();
+        assert!(key == "limits.key_bytes_max" && problem.contains("4097"), "{key}: {problem}");
         assert!(Limits { key_bytes_max: 255, ..Limits::default() }.validate().is_err());
     }
 

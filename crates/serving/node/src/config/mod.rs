@@ -187,10 +187,7 @@ impl Config {
         self.admission.validate()?;
         self.disk.validate()?;
         self.backup.validate()?;
-        self.limits.validate().map_err(|problem| {
-            let (key, text) = problem.split_once(": ").unwrap_or(("limits", &problem));
-            ConfigError::invalid(key, text)
-        })?;
+        self.limits.validate().map_err(|(key, problem)| ConfigError::invalid(key, problem))?;
         self.log.validate()?;
         self.shutdown.validate()
     }
