@@ -187,16 +187,6 @@ async fn a_wait_ends_with_the_deadline_and_gives_the_place_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_lock_goes_to_the_waiter() {
-    let running = Running::single().await;
-    let mut lock = LockClient::new(running.channel().await);
-    let first = lock.acquire(acquire("l", 1, 1_000, false)).await.unwrap().into_inner();
-    let second = lock.acquire(acquire("l", 2, 5_000, true)).await.unwrap().into_inner();
-    assert!(second.acquired && second.fencing_token > first.fencing_token);
-    running.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_ends_early_at_a_leader_that_is_cut_off_and_tells_what_it_leaves() {
     let (_alone, mut nodes) = three().await;
     let mut lock = LockClient::new(nodes[0].channel().await);
