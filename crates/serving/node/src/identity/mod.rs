@@ -460,6 +460,10 @@ fn assert_continues(record: &Record, next: &Record) {
     let is_kept = membership(record).is_none_or(|joined| membership(next) == Some(joined));
     assert!(is_kept, "a directory keeps its cluster and node id");
     assert!(next.known.len() >= record.known.len(), "no known node is forgotten");
+    let is_same = |(old, new): (&KnownNode, &KnownNode)| {
+        old.node_id == new.node_id && old.store_id == new.store_id
+    };
+    assert!(record.known.iter().zip(&next.known).all(is_same), "a known node keeps its store id");
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::prepare::{Prepared, prepare};
 use super::{Node, StartError, World};
 use crate::config::Config;
 use crate::loads::NodeLoads;
-use crate::peers::{PeerService, SharedListener};
+use crate::peers::{PeerService, PeerVerdict, SharedListener};
 use crate::registry::Registry;
 
 /// Time limit for bootstrapping a cluster with `--single`.
@@ -62,6 +62,8 @@ impl Node {
         self.check_original().await?;
         self.introduce().await?;
         self.check_address().await?;
+        let is_introduced = *self.transport.verdict().borrow() != PeerVerdict::Unknown;
+        assert!(is_introduced, "a node serves only after its peers were asked to accept it");
         self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
         let gateway = self.gateway.clone();

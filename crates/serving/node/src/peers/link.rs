@@ -26,7 +26,7 @@ use tonic::{Request, Status, Streaming};
 use super::addresses::Addresses;
 use super::agreement::own_ahead_ms;
 use super::conn::Conn;
-use super::introduce::{WithJournalEnd, handshake, handshake_at};
+use super::introduce::{PeerVerdict, WithJournalEnd, handshake, handshake_at};
 use super::lanes::Lanes;
 use super::outbox::Outbox;
 use super::round_trips::{self, RoundTrips};
@@ -251,6 +251,8 @@ pub(super) async fn open(
     mut client: PeerClient<Channel>,
     mut outbox: Outbox,
 ) -> Result<Opened, String> {
+    let is_introduced = *inner.verdict.borrow() != PeerVerdict::Unknown;
+    assert!(is_introduced, "no stream opens before this node was introduced");
     let inbound = inner.inbound.get().cloned().ok_or("this node is starting")?;
     let (release, released) = oneshot::channel::<Outbox>();
     let rest = released.map(stream::iter).flatten_stream().flatten();

@@ -85,6 +85,11 @@ impl RangeLocks {
         }
     }
 
+    /// Asserts that some task holds the lock of `range`.
+    pub(super) fn assert_taken(&self, range: RangeId) {
+        assert!(self.taken.lock().contains(&range), "a replica changes under its range's lock");
+    }
+
     fn begin_creation(self: &Arc<Self>) -> Creation {
         self.creations.lock().in_flight += 1;
         Creation(self.clone())
@@ -169,10 +174,11 @@ impl Registry {
 
     pub(super) async fn create_one(
         &self,
-        _lock: &RangeLock,
+        lock: &RangeLock,
         group: GroupId,
         descriptor: ReplicaDescriptor,
     ) -> Result<(), RegistryError> {
+        assert_eq!(lock.range, group.range, "a replica is created under its range's lock");
         if self.inner.range_locks.was_destroyed(group) {
             let replica = group.replica.0;
             let range = group.range.0;
@@ -294,6 +300,7 @@ impl Registry {
     }
 
     pub(super) async fn destroy_here(&self, group: GroupId) -> Result<(), RegistryError> {
+        self.inner.range_locks.assert_taken(group.range);
         let store = &self.inner.store;
         let pool = &self.inner.deps.pool;
         if let Some(hosted) = self.hosted().get(&group.range).filter(|h| h.group == group) {

@@ -66,6 +66,7 @@ impl Registry {
     pub(super) async fn keep_if_forked(&self, hosted: &Hosted) -> bool {
         let Some(failure) = hosted.replica.failure().filter(|it| it.is_fork) else { return false };
         let group = hosted.group;
+        self.inner.range_locks.assert_taken(group.range);
         if let Err(error) = self.await_durable(hosted).await {
             tracing::error!(%group, %error, "cannot save the last writes of a forked replica");
         }

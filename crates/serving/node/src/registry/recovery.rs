@@ -262,6 +262,7 @@ impl Registry {
         old: &Hosted,
         replica: Replica,
     ) -> Result<Arc<Hosted>, RegistryError> {
+        self.inner.range_locks.assert_taken(old.group.range);
         let hosted = Arc::new(Hosted {
             group: old.group,
             descriptor: old.descriptor.clone(),

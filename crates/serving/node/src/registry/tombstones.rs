@@ -66,6 +66,8 @@ impl Tombstones {
             ids.changes += 1;
             evict_oldest(&mut ids.highest, group.range, RANGES_MAX);
         }
+        let highest = ids.highest.get(&group.range);
+        assert!(highest >= Some(&group.replica), "a removed id is refused at once");
         ids.changes
     }
 
