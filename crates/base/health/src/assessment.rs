@@ -92,6 +92,10 @@ impl Assessment {
         let survival = margins::describe(map, &ranges) + scope;
         let mut assessment = Self { nodes, ranges, backups, survival, findings: Vec::new() };
         assessment.findings = findings::of(map, observations, &assessment);
+        let is_unknown = |range: &RangeHealth| range.availability == Availability::Unspecified;
+        let has_outage = assessment.findings.iter().any(|finding| finding.kind == Kind::Outage);
+        let has_unknown = assessment.ranges.values().any(is_unknown);
+        assert!(has_outage || !has_unknown, "a range in an unknown state is an outage");
         assessment
     }
 

@@ -127,6 +127,8 @@ pub(crate) fn judge(
         let found = by_leader(map, &view, range, reports).unwrap_or_else(|| {
             by_followers(range, reports, &|node| is(Presence::Unobserved, node))
         });
+        let is_led = found.leader.is_some();
+        assert!(is_led || !can_commit(found.availability), "an available range has a leader");
         let has_failed = |node| reports.iter().any(|one| one.node == node && one.has_failed());
         let lost = voters(range).filter(|node| is(Presence::Down, *node) || has_failed(*node));
         let is_majority_lost = 2 * lost.count() >= voters(range).count();
