@@ -11,7 +11,7 @@ use holdfast_tidy::{SourceFile, mask, sources};
 use crate::none;
 
 /// The crates whose modules are ordered.
-const CRATES: [&str; 2] = ["cluster", "gateway"];
+const CRATES: [&str; 3] = ["cluster", "gateway", "node"];
 
 /// A module may use only the modules that are listed after it: those of a later bullet, and those
 /// further to the right in its own. So there are no cycles. Test modules are exempt.
