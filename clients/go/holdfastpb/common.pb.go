@@ -904,6 +904,7 @@ type ErrorInfo struct {
 	DeadlinePassed bool                   `protobuf:"varint,9,opt,name=deadline_passed,json=deadlinePassed,proto3" json:"deadline_passed,omitempty"`
 	Suspended      bool                   `protobuf:"varint,10,opt,name=suspended,proto3" json:"suspended,omitempty"`
 	RangeEpoch     uint64                 `protobuf:"varint,11,opt,name=range_epoch,json=rangeEpoch,proto3" json:"range_epoch,omitempty"`
+	Reason         string                 `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1015,6 +1016,13 @@ func (x *ErrorInfo) GetRangeEpoch() uint64 {
 	return 0
 }
 
+func (x *ErrorInfo) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 var File_holdfast_v1_common_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_common_proto_rawDesc = "" +
@@ -1073,7 +1081,7 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"\n" +
 	"owner_hash\x18\x03 \x01(\x06H\x00R\townerHash\x12\x1b\n" +
 	"\blease_id\x18\x04 \x01(\x04H\x00R\aleaseIdB\b\n" +
-	"\x06holder\"\x89\x03\n" +
+	"\x06holder\"\xa1\x03\n" +
 	"\tErrorInfo\x12*\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x16.holdfast.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
@@ -1087,7 +1095,8 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"\tsuspended\x18\n" +
 	" \x01(\bR\tsuspended\x12\x1f\n" +
 	"\vrange_epoch\x18\v \x01(\x04R\n" +
-	"rangeEpoch*s\n" +
+	"rangeEpoch\x12\x16\n" +
+	"\x06reason\x18\f \x01(\tR\x06reason*s\n" +
 	"\tReadLevel\x12\x1a\n" +
 	"\x16READ_LEVEL_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17READ_LEVEL_LINEARIZABLE\x10\x01\x12\x14\n" +

@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::origin::Foreign;
-use holdfast_kv::{AuthRefusal, Refusal};
+use holdfast_kv::AuthRefusal;
 use holdfast_model::Revision;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use serde::Serialize;
@@ -109,7 +109,7 @@ impl Problem {
                 (StatusCode::SERVICE_UNAVAILABLE, "Unavailable", detail.to_owned())
             }
             // The refusal has no error code of its own.
-            _ if effect == Effect::Once && info.message == Refusal::SessionPayload.to_string() => {
+            _ if effect == Effect::Once && error.is_sequence_number_reused() => {
                 let detail = "the Idempotency-Key was already used for a different request; use a \
                               new one for each write";
                 (StatusCode::UNPROCESSABLE_ENTITY, "Invalid", detail.to_owned())

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use holdfast_kv::{AuthRefusal, Refusal};
-use holdfast_model::limits::REQUEST_BYTES_MAX;
+use holdfast_kv::AuthRefusal;
 use holdfast_model::{NodeId, RangeEpoch, millis};
 use holdfast_runtime::request::RequestId;
 use holdfast_wire::ErrorInfoExt;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Status;
+
+use crate::reasons;
 
 /// The leader of a range, as far as the answering node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +48,12 @@ pub enum ApiError {
         /// The given value.
         given: u64,
     },
+    /// The results of a transaction exceed `limit` bytes.
+    #[error("the results of a transaction are at most {limit} bytes")]
+    ResultTooLarge { limit: u64 },
+    /// A session has already executed another write under this sequence number.
+    #[error("the sequence number was already used for a different operation")]
+    SequenceNumberReused,
     /// A transaction writes a key more than once.
     #[error("a transaction must not write the same key more than once")]
     DuplicateKey,
@@ -219,6 +226,9 @@ pub enum ApiError {
     /// The node is starting or stopping; nothing was proposed.
     #[error("{0}; nothing was proposed")]
     NotReady(String),
+    /// The replica's state changed while its hash was computed; try again.
+    #[error("range {range} applied entries meanwhile; nothing was proposed")]
+    StateChanged { range: u64 },
     /// The range rejects clients on purpose; nothing was executed.
     #[error(
         "the keyspace is suspended, because a restore or a migration is in progress or it has \
@@ -311,6 +321,7 @@ impl ApiError {
                 | Self::TooStale { .. }
                 | Self::Behind { .. }
                 | Self::NotReady(_)
+                | Self::StateChanged { .. }
                 | Self::Suspended
                 | Self::Deadline(_)
         )
@@ -401,6 +412,7 @@ impl ApiError {
             outcome_unknown: self.is_unknown(),
             deadline_passed: self.is_late(),
             bound: self.bound(),
+            reason: reasons::name_of(self).to_owned(),
             suspended: *self == Self::Suspended,
             ..ErrorInfo::default()
         };
@@ -420,8 +432,20 @@ impl ApiError {
     /// Whether a transaction was refused because its results are too large, here or at another
     /// node.
     pub fn is_result_too_large(&self) -> bool {
-        let refusal = Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 };
-        self.info().message == refusal.to_string()
+        matches!(self.identified(), Self::ResultTooLarge { .. })
+    }
+
+    /// Whether a write reused a sequence number of its session, here or at another node.
+    pub fn is_sequence_number_reused(&self) -> bool {
+        matches!(self.identified(), Self::SequenceNumberReused)
+    }
+
+    /// Returns the original variant of a forwarded error that has a reason, or else `self`.
+    fn identified(&self) -> &Self {
+        match self {
+            Self::Forwarded(info) => reasons::error_of(info).unwrap_or(self),
+            _ => self,
+        }
     }
 
     /// The gRPC status with its typed detail.
@@ -440,7 +464,8 @@ impl ApiError {
     fn code(&self) -> ErrorCode {
         match self {
             Self::Malformed(_) => ErrorCode::Malformed,
-            Self::Invalid(_) => ErrorCode::Invalid,
+            Self::Invalid(_) | Self::ResultTooLarge { .. } => ErrorCode::Invalid,
+            Self::SequenceNumberReused => ErrorCode::Invalid,
             Self::TooLarge { .. } => ErrorCode::TooLarge,
             Self::DuplicateKey => ErrorCode::DuplicateKey,
             Self::UnknownKeyspace(_) | Self::UnknownRange(_) => ErrorCode::UnknownKeyspace,
@@ -465,7 +490,7 @@ impl ApiError {
             Self::NotHere(_) | Self::Split { .. } => ErrorCode::NotHere,
             Self::TooStale { .. } => ErrorCode::TooStale,
             Self::Behind { .. } => ErrorCode::Behind,
-            Self::NotReady(_) | Self::Suspended => ErrorCode::NotReady,
+            Self::NotReady(_) | Self::StateChanged { .. } | Self::Suspended => ErrorCode::NotReady,
             Self::Deadline(_) => ErrorCode::Deadline,
             Self::OutcomeUnknown { .. } | Self::ResultsLost { .. } => ErrorCode::OutcomeUnknown,
             Self::Forwarded(info) => info.code(),
@@ -488,7 +513,7 @@ impl ApiError {
     }
 }
 
-/// The code that etcd's clients expect for a refusal; the text identifies the refusal.
+/// The code that etcd's clients expect for a refusal.
 fn code_of(refusal: AuthRefusal) -> ErrorCode {
     use AuthRefusal as R;
     match refusal {
@@ -526,8 +551,6 @@ impl ApiError {
             ErrorCode::LeaseNotFound => ApiError::LeaseNotFound,
             ErrorCode::LockNotHeld => ApiError::LockNotHeld,
             ErrorCode::PermissionDenied => ApiError::PermissionDenied,
-            ErrorCode::DiskFull if info.message == Self::DiskFull.to_string() => Self::DiskFull,
-            ErrorCode::Overloaded if info.message == Self::GaveWay.to_string() => Self::GaveWay,
             ErrorCode::Corrupt => ApiError::Corrupt,
             ErrorCode::NotHere if info.range_epoch != 0 => {
                 ApiError::Split { epoch: RangeEpoch(info.range_epoch) }
@@ -535,34 +558,13 @@ impl ApiError {
             ErrorCode::NotReady if info.suspended => ApiError::Suspended,
             ErrorCode::Behind => ApiError::Behind { revision: info.bound },
             ErrorCode::DuplicateKey => ApiError::DuplicateKey,
-            ErrorCode::Invalid | ErrorCode::FailedPrecondition => {
-                let refusal = REFUSALS.iter().find(|refusal| refusal.to_string() == info.message);
-                refusal
-                    .map_or_else(|| ApiError::Forwarded(Box::new(info)), |one| ApiError::Auth(*one))
-            }
-            _ => ApiError::Forwarded(Box::new(info)),
+            _ => match reasons::error_of(&info) {
+                Some(error @ (Self::DiskFull | Self::GaveWay | Self::Auth(_))) => error.clone(),
+                _ => ApiError::Forwarded(Box::new(info)),
+            },
         }
     }
 }
-
-/// Refusals without data. Their text identifies them when they come from another node.
-const REFUSALS: [AuthRefusal; 15] = [
-    AuthRefusal::RootUserNotExist,
-    AuthRefusal::RootRoleNotExist,
-    AuthRefusal::UserAlreadyExist,
-    AuthRefusal::UserEmpty,
-    AuthRefusal::UserNotFound,
-    AuthRefusal::RoleAlreadyExist,
-    AuthRefusal::RoleNotFound,
-    AuthRefusal::RoleEmpty,
-    AuthRefusal::AuthFailed,
-    AuthRefusal::PermissionNotGiven,
-    AuthRefusal::RoleNotGranted,
-    AuthRefusal::PermissionNotGranted,
-    AuthRefusal::AuthNotEnabled,
-    AuthRefusal::InvalidAuthManagement,
-    AuthRefusal::AuthOldRevision,
-];
 
 /// Shortens a message that is too long for a response.
 fn brief(mut message: String) -> String {

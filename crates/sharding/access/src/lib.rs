@@ -23,6 +23,7 @@ pub mod lingering;
 pub mod lock_owners;
 pub mod origin;
 pub mod rates;
+mod reasons;
 pub mod roles;
 pub mod users;
 

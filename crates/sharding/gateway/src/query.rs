@@ -263,10 +263,9 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         R::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
         R::FutureRevision { newest } => ApiError::FutureRevision { newest: newest.0 },
         R::DuplicateKey => ApiError::DuplicateKey,
-        R::SessionPayload
-        | R::TooManyKeys { .. }
-        | R::ResultTooLarge { .. }
-        | R::Malformed { .. } => ApiError::Invalid(text),
+        R::SessionPayload => ApiError::SequenceNumberReused,
+        R::ResultTooLarge { limit } => ApiError::ResultTooLarge { limit },
+        R::TooManyKeys { .. } | R::Malformed { .. } => ApiError::Invalid(text),
     }
 }
 

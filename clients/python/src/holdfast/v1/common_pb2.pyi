@@ -189,7 +189,7 @@ class Guard(_message.Message):
     def __init__(self, name: _Optional[bytes] = ..., fencing_token: _Optional[int] = ..., owner_hash: _Optional[int] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class ErrorInfo(_message.Message):
-    __slots__ = ("code", "message", "retryable", "leader_node_id", "leader_address", "bound", "retry_after_ms", "outcome_unknown", "deadline_passed", "suspended", "range_epoch")
+    __slots__ = ("code", "message", "retryable", "leader_node_id", "leader_address", "bound", "retry_after_ms", "outcome_unknown", "deadline_passed", "suspended", "range_epoch", "reason")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RETRYABLE_FIELD_NUMBER: _ClassVar[int]
@@ -201,6 +201,7 @@ class ErrorInfo(_message.Message):
     DEADLINE_PASSED_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     RANGE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
     code: ErrorCode
     message: str
     retryable: bool
@@ -212,4 +213,5 @@ class ErrorInfo(_message.Message):
     deadline_passed: bool
     suspended: bool
     range_epoch: int
-    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., retryable: bool = ..., leader_node_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., bound: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., outcome_unknown: bool = ..., deadline_passed: bool = ..., suspended: bool = ..., range_epoch: _Optional[int] = ...) -> None: ...
+    reason: str
+    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., retryable: bool = ..., leader_node_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., bound: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., outcome_unknown: bool = ..., deadline_passed: bool = ..., suspended: bool = ..., range_epoch: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...

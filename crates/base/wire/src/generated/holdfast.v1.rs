@@ -212,6 +212,10 @@ pub struct ErrorInfo {
     /// If `ERROR_CODE_NOT_HERE` means that the range has split, its current epoch. 0 otherwise.
     #[prost(uint64, tag = "11")]
     pub range_epoch: u64,
+    /// A stable identifier of some errors that share their code with others, such as `USER_NOT_FOUND`.
+    /// Nodes use it for forwarded requests. Empty for all other errors, and from earlier releases.
+    #[prost(string, tag = "12")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// The consistency guarantee of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use holdfast_gateway::api::{APPLIED_MEANWHILE, Answer, ApiError, Operation, RequiredRole, Write};
+use holdfast_gateway::api::{Answer, ApiError, Operation, RequiredRole, Write};
 use holdfast_grpc::timeout;
 use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
@@ -315,9 +315,11 @@ pub(crate) fn alarm_name(kind: EtcdAlarmKind) -> &'static str {
 /// repeat the call by themselves.
 fn hash_again(error: ApiError, attempts: usize) -> Result<(), ApiError> {
     match error {
-        ApiError::NotReady(_) if attempts < HASH_ATTEMPTS_MAX => Ok(()),
-        ApiError::NotReady(reason) if reason.ends_with(APPLIED_MEANWHILE) => {
-            let text = format!("{reason}; use HashKV while writes are in progress");
+        ApiError::NotReady(_) | ApiError::StateChanged { .. } if attempts < HASH_ATTEMPTS_MAX => Ok(()),
+        ApiError::StateChanged { range } => {
+            let text = format!(
+                "range {range} applied entries meanwhile; use HashKV while writes are in progress"
+            );
             Err(ApiError::FailedPrecondition(text))
         }
         error => Err(error),
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     fn a_state_that_keeps_changing_is_read_17_times_and_no_client_begins_again() {
-        let changed = || ApiError::NotReady(format!("range 1 {APPLIED_MEANWHILE}"));
+        let changed = || ApiError::StateChanged { range: 1 };
         let more = (1..=20).filter(|attempts| hash_again(changed(), *attempts).is_ok());
         assert_eq!(more.count(), 16);
         let refused = crate::error_of(&hash_again(changed(), 17).unwrap_err());

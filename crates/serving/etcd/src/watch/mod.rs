@@ -157,7 +157,7 @@ impl Multiplexer {
         if let Some((id, long)) = self.long.take() {
             let messages = match long.await {
                 // It exceeds the size of a message. The other watches continue.
-                Err(Failure::Api(error @ ApiError::Invalid(_))) => return self.failed(id, &error),
+                Err(Failure::Api(error)) if is_invalid(&error) => return self.failed(id, &error),
                 planned => planned?,
             };
             self.splice.insert(messages).await;
@@ -369,7 +369,7 @@ impl Multiplexer {
                 return Err(Status::unavailable(status.message()));
             }
             // An oversized response concerns only this watch, and the client would close them all.
-            _ if self.drops_reasons && !matches!(error, ApiError::Invalid(_)) => {
+            _ if self.drops_reasons && !is_invalid(error) => {
                 return Err(status);
             }
             _ if is_overload(error) => ended(header, id, None, reason_of(error, &status)),
@@ -407,6 +407,11 @@ fn is_of_this_node(status: &Status) -> bool {
 /// that for compacted history, and the header identifies a suspended keyspace.
 fn follows_creation(error: &ApiError) -> bool {
     matches!(error, ApiError::Compacted { .. } | ApiError::Suspended)
+}
+
+/// Whether this node rejects one watch or its response, so that the others can continue.
+fn is_invalid(error: &ApiError) -> bool {
+    matches!(error, ApiError::Invalid(_) | ApiError::ResultTooLarge { .. })
 }
 
 fn is_overload(error: &ApiError) -> bool {

@@ -13,7 +13,7 @@ use crate::auth::{Access, Identity};
 use crate::disk::Effort;
 use crate::local::{Leadership, leader_lost};
 use crate::map_feed::MapUpdate;
-use crate::types::{APPLIED_MEANWHILE, ApiError, Call, Items, RequiredRole};
+use crate::types::{ApiError, Call, Items, RequiredRole};
 
 impl AdminService {
     /// Serves [`crate::api::Gateway::map`].
@@ -218,8 +218,7 @@ impl AdminService {
         };
         let reader = replica.reader();
         let hash = self.disk.read_disk(Effort::Everything, call.deadline, reader, hash).await?;
-        let (applied_index, hash) = hash
-            .ok_or_else(|| ApiError::NotReady(format!("range {} {APPLIED_MEANWHILE}", range.0)))?;
+        let (applied_index, hash) = hash.ok_or(ApiError::StateChanged { range: range.0 })?;
         let replica_id = replica.options().replica.0;
         Ok(v1::StateHashResponse { replica_id, applied_index, hash })
     }

@@ -116,8 +116,8 @@ impl Gateway {
     ///
     /// # Errors
     /// [`ApiError::NotHere`]: this node hosts no replica of the range.
-    /// [`ApiError::NotReady`]: the node does not serve, or, with
-    /// [`APPLIED_MEANWHILE`](crate::api::APPLIED_MEANWHILE), the state has changed; call again.
+    /// [`ApiError::NotReady`]: the node does not serve.
+    /// [`ApiError::StateChanged`]: the replica applied entries meanwhile; try again.
     pub fn state_hash<'a>(
         &'a self,
         call: &'a Call,

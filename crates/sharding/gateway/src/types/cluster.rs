@@ -11,10 +11,6 @@ use holdfast_wire::v1;
 use super::{Call, Items, Reply};
 use crate::roles::UserChange;
 
-/// The end of the reason why [`crate::api::Gateway::state_hash`] fails if the state changes while
-/// it is read.
-pub const APPLIED_MEANWHILE: &str = "applied entries meanwhile";
-
 /// Defines [`Change`] and [`ChangeResponse`]. A row has the variant, its request and response
 /// messages, and its name in the audit log.
 macro_rules! changes {

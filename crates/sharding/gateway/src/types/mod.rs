@@ -14,7 +14,7 @@ pub use backup::{BackupPage, Fill, RangeRequest};
 pub use call::{
     Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };
-pub use cluster::{APPLIED_MEANWHILE, Change, ChangeRequest, ChangeResponse, ClusterAdmin};
+pub use cluster::{Change, ChangeRequest, ChangeResponse, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionFor,
