@@ -8,6 +8,11 @@ use tonic::{Code, Status};
 
 use crate::transport::{Connection, Failure};
 
+/// The `last` error of a wait for a lock that timed out only because the lock was held.
+pub(crate) const LOCK_HELD: &str = "another client held the lock";
+/// The same for a semaphore or an election.
+pub(crate) const SLOTS_HELD: &str = "other clients held all slots";
+
 /// The reason why a request failed.
 ///
 /// Check [`Error::is_unknown`] first. If it returns `true`, a write may have been applied or may
@@ -168,6 +173,12 @@ impl Error {
     /// Returns whether a write may have been applied despite the error.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
+    }
+
+    /// Returns whether a wait for a lock, permit or leadership timed out because others held it.
+    #[doc(hidden)]
+    pub fn is_held_by_others(&self) -> bool {
+        matches!(self, Self::Deadline { last, .. } if [LOCK_HELD, SLOTS_HELD].contains(&&**last))
     }
 
     /// Returns whether the request itself is at fault, so that retrying cannot help.

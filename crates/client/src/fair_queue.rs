@@ -29,7 +29,7 @@ use holdfast_runtime::{Deadline, Elapsed, sleep};
 
 use crate::attempts::as_unknown;
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, SLOTS_HELD};
 use crate::guard::Guard;
 use crate::lease::{KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
@@ -234,7 +234,7 @@ impl FairQueue {
             let claim =
                 claim.unwrap_or_else(|_| Err(late("no response while joining the queue")))?;
             let turn = deadline.limit(self.wait_for_turn(&claim)).await;
-            match turn.unwrap_or_else(|_| Err(late("other clients held all slots"))) {
+            match turn.unwrap_or_else(|_| Err(late(SLOTS_HELD))) {
                 Ok(Some((slot, token))) => return Ok(self.hold(claim, slot, token)),
                 // The lease expired: join again at the end of the queue.
                 Ok(None) => {}

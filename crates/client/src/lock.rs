@@ -15,7 +15,7 @@ use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
 use crate::client::{Client, check_deadline};
-use crate::error::Error;
+use crate::error::{Error, LOCK_HELD};
 use crate::guard::Guard;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
@@ -134,7 +134,7 @@ impl Lock {
                 }
             }
             if limit.deadline.remaining() <= BEAT_MIN {
-                let last = "another client held the lock".to_owned();
+                let last = LOCK_HELD.to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last });
             }
             sleep(self.client.inner.jitter(BEAT_MIN)).await;

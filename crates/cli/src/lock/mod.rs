@@ -99,7 +99,7 @@ async fn acquire(client: &Client, args: LockArgs<'_>, holder: &str) -> Result<Op
     };
     match held {
         Ok(held) => Ok(Some(held)),
-        Err(Error::Deadline { last, .. }) if last.contains("held") => Ok(None),
+        Err(error) if error.is_held_by_others() => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -118,7 +118,7 @@ async fn acquire_lock(
             left = limit.saturating_sub(started.elapsed());
         }
         match ended {
-            Err(Error::Deadline { last, .. }) if left >= WAIT_MIN && last.contains("held") => {}
+            Err(error) if left >= WAIT_MIN && error.is_held_by_others() => {}
             ended => return ended,
         }
     }
@@ -339,7 +339,7 @@ pub async fn elect(
     };
     let guard = match elected {
         Ok(guard) => guard,
-        Err(Error::Deadline { last, .. }) if last.contains("held") => {
+        Err(error) if error.is_held_by_others() => {
             let text = format!("{name}: another candidate is the leader");
             output::verdict(output, &json!({"elected": false}), &text);
             return Ok(Exit::No);

@@ -37,7 +37,11 @@ impl Catalog {
         let (Error::Corrupt { object, .. }
         | Error::WrongKey { object, .. }
         | Error::TooNew { object, .. }
-        | Error::Store(StoreError::Missing { object } | StoreError::Failed { object, .. })) = error
+        | Error::Store(
+            StoreError::Missing { object }
+            | StoreError::Failed { object, .. }
+            | StoreError::Archived { object, .. },
+        )) = error
         else {
             return None;
         };

@@ -19,7 +19,7 @@ use holdfast_model::millis;
 use crate::catalog::{Backup, Catalog};
 pub use crate::damage::record_verdicts;
 use crate::format::{MANIFEST, backup_time_ms, is_object_name};
-use crate::store::ObjectInfo;
+use crate::store::{ObjectInfo, StoreError};
 use crate::verify::{Depth, Fault, verify};
 use crate::{Error, Result, verdict};
 
@@ -246,7 +246,7 @@ impl<'a> Checks<'a> {
         let mut report = verify(self.catalog, &[id], Depth::Quick, &()).await?;
         if report.faults.is_empty() && !defect!(DAMAGE_FORGOTTEN) {
             report = match verify(self.catalog, &[id], Depth::Complete, &()).await {
-                Err(Error::Store(error)) if error.is_archived() => return Ok(State::Archived),
+                Err(Error::Store(StoreError::Archived { .. })) => return Ok(State::Archived),
                 report => report?,
             };
         }

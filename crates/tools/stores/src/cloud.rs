@@ -12,7 +12,7 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::time::Instant;
 
 use crate::connection::{Client, Connection};
-use crate::failure::{Failure, cause, first_of, may_lack_checksums};
+use crate::failure::{Failure, cause, first_of, is_archived, may_lack_checksums};
 use crate::location::Bucket;
 use crate::proxy;
 
@@ -99,6 +99,9 @@ impl Cloud {
                 _ => {}
             }
             let reason = failure.explain(&cause, route.as_ref());
+            if is_archived(&cause) {
+                return Err(StoreError::Archived { action, object, reason });
+            }
             return Err(StoreError::Failed { action, object, reason });
         }
     }

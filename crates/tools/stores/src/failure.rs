@@ -15,13 +15,14 @@ const CAUSE_CHARS_MAX: usize = 700;
 const FULL: [&str; 3] = ["status code: 507", "StorageFull", "QuotaExceeded"];
 const BUSY: [&str; 4] =
     ["status code: 5", "status code: 408", "status code: 429", "RequestTimeout<"];
+const ARCHIVED: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 const DENIED: [&str; 4] = ["status code: 401", "status code: 403", "InvalidToken", "invalid_grant"];
 
 /// Texts of permanent failures, each with its remedy.
 const REMEDIES: [(&[&str], &str); 6] = [
     (&["NoSuchBucket", "ContainerNotFound"], "create the bucket first"),
     (
-        &["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"],
+        &ARCHIVED,
         "the object is archived; restore it with the provider's tools, such as `aws s3api \
          restore-object`, and exclude the store from the lifecycle rule that archives objects",
     ),
@@ -94,6 +95,11 @@ impl Failure {
             route.map(|route| format!("the request went through the proxy {}", route.proxy));
         proxy.into_iter().chain(remedy).fold(cause.to_owned(), |text, more| text + "; " + &more)
     }
+}
+
+/// Whether the store has responded that the object is archived.
+pub(crate) fn is_archived(cause: &str) -> bool {
+    says(cause, &ARCHIVED)
 }
 
 /// Whether an upload may have failed because the server does not know checksums. A checksum that

@@ -85,6 +85,10 @@ pub enum StoreError {
         /// The ID of the last backup.
         last: String,
     },
+    /// The object exists, but a lifecycle rule has moved it out of reach. The fields are those of
+    /// [`StoreError::Failed`].
+    #[error("cannot {action} {object}: {reason}")]
+    Archived { action: &'static str, object: String, reason: String },
     /// Any other failure.
     #[error("cannot {action} {object}: {reason}")]
     Failed {
@@ -95,11 +99,4 @@ pub enum StoreError {
         /// The cause, with the remedy if there is one.
         reason: String,
     },
-}
-
-impl StoreError {
-    /// Returns whether the object exists, but a lifecycle rule has moved it out of reach.
-    pub fn is_archived(&self) -> bool {
-        matches!(self, Self::Failed { reason, .. } if reason.contains("the object is archived"))
-    }
 }

@@ -154,11 +154,15 @@ async fn only_old_leftovers_with_known_names_are_deleted() {
 async fn successor_that_cannot_be_read_counts_only_if_it_is_archived() {
     let world = World::new();
     let chains = chains(&world).await;
-    for (reason, expired) in [("I/O error", None), ("the object is archived", Some(1))] {
+    for (is_archived, expired) in [(false, None), (true, Some(1))] {
         let object = format!("{}/000001.data", chains[1].directory());
         *world.store.on_get.lock() = Some(Box::new(move |name| {
-            let error =
-                StoreError::Failed { action: "read", object: name.into(), reason: reason.into() };
+            let (action, reason) = ("read", "injected".to_owned());
+            let error = if is_archived {
+                StoreError::Archived { action, object: name.into(), reason }
+            } else {
+                StoreError::Failed { action, object: name.into(), reason }
+            };
             (name == object).then_some((error, false))
         }));
         let plan = prune::plan(&world.catalog().await, 15 * HOUR, u64::MAX, None).await;
