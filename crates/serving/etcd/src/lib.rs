@@ -102,7 +102,7 @@ fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
 /// Puts a service behind the guard, which reports errors like etcd's transport, and counts calls.
 fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> Counted<Guard<S>> {
     let limit = options.message_bytes_max();
-    let guard = Guard::in_words_of(too_large, service, limit, gateway.arrivals());
+    let guard = Guard::with_statuses(too_large, service, limit, gateway.arrivals());
     Counted::new(guard, Service::new(gateway.clone(), options.clone()))
 }
 

@@ -1,4 +1,7 @@
-//! Refuses requests that are meant for another cluster; see [`holdfast_wire::cluster_id`].
+//! Rejects requests that are meant for another cluster.
+//!
+//! A client may send the ID of the cluster that it expects as metadata, in the format of
+//! [`holdfast_wire::cluster_id`].
 
 use holdfast_gateway::api::{ApiError, Gateway};
 use holdfast_wire::cluster_id::{self, KEY, NO_CLUSTER};
@@ -7,8 +10,8 @@ use tonic::Status;
 
 static CLUSTER_HEADER: HeaderName = HeaderName::from_static(KEY);
 
-/// Returns the refusal of a request with these headers, unless it names this node's cluster or
-/// none. A node that belongs to no cluster yet has no data that a request could reach.
+/// Returns an error if the headers contain an ID other than that of this node's cluster. A node
+/// that belongs to no cluster yet accepts any ID, since it has no data that a request could reach.
 pub(super) fn refusal(gateway: &Gateway, headers: &HeaderMap) -> Option<Status> {
     let named = headers.get(&CLUSTER_HEADER)?;
     let Some(wanted) = cluster_id::parse(named.as_bytes()) else {

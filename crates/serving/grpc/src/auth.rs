@@ -1,4 +1,4 @@
-//! Service `Auth`.
+//! The gRPC service `Auth`: login, and the users and roles of the cluster.
 
 use holdfast_gateway::api::{Operation, Password, note_open_password};
 use holdfast_runtime::net::ConnectionInfo;
@@ -13,10 +13,10 @@ impl v1::auth_server::Auth for Service {
         &self,
         request: Request<v1::LoginRequest>,
     ) -> Result<Response<v1::LoginResponse>, Status> {
-        note_readable(&request);
-        self.administer(request, |gateway, call, asked| {
+        warn_if_plaintext(&request);
+        self.administer(request, |gateway, call, message| {
             Box::pin(async move {
-                gateway.login(call, &asked.name, Password::new(asked.password)).await
+                gateway.login(call, &message.name, Password::new(message.password)).await
             })
         })
         .await
@@ -44,31 +44,31 @@ impl v1::auth_server::Auth for Service {
         request: Request<v1::ChangeUsersRequest>,
     ) -> Result<Response<v1::ChangeUsersResponse>, Status> {
         if let Some(Change::AddUser(_) | Change::SetPassword(_)) = &request.get_ref().change {
-            note_readable(&request);
+            warn_if_plaintext(&request);
         }
-        self.administer(request, |gateway, call, asked| gateway.change_users(call, asked)).await
+        self.administer(request, |gateway, call, message| gateway.change_users(call, message)).await
     }
 
     async fn export(
         &self,
         request: Request<v1::ExportUsersRequest>,
     ) -> Result<Response<v1::ExportUsersResponse>, Status> {
-        self.administer(request, |gateway, call, asked| gateway.export_users(call, asked)).await
+        self.administer(request, |gateway, call, message| gateway.export_users(call, message)).await
     }
 
     async fn import(
         &self,
         request: Request<v1::ImportUsersRequest>,
     ) -> Result<Response<v1::ImportUsersResponse>, Status> {
-        self.administer(request, |gateway, call, asked| gateway.import_users(call, asked)).await
+        self.administer(request, |gateway, call, message| gateway.import_users(call, message)).await
     }
 }
 
-/// Warns if others could read a password on its way from another machine.
-fn note_readable<T>(request: &Request<T>) {
-    let Some(ends) = request.extensions().get::<ConnectionInfo>() else { return };
-    let from = ends.remote.ip().to_canonical();
-    if !ends.is_encrypted && !from.is_loopback() {
+/// Logs a warning if a password arrives from another machine without TLS.
+fn warn_if_plaintext<T>(request: &Request<T>) {
+    let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return };
+    let from = connection.remote.ip().to_canonical();
+    if !connection.is_encrypted && !from.is_loopback() {
         note_open_password(from);
     }
 }

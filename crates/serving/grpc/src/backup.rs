@@ -1,4 +1,7 @@
-//! Service `Backup`: reading and filling single ranges.
+//! The gRPC service `Backup`, with which backups read a range and restores write to one.
+//!
+//! To "fill" a range is to load restored data into it. A restore suspends the range, so that it
+//! rejects clients, imports the data, advances its revision, and resumes it.
 
 use holdfast_gateway::api::{BackupPage, Fill, Operation};
 use holdfast_model::RangeId;
@@ -8,7 +11,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::Service;
 use super::call::until_sent;
 
-type Filled = Result<Response<v1::FillResponse>, Status>;
+type FillResult = Result<Response<v1::FillResponse>, Status>;
 
 #[async_trait]
 impl v1::backup_server::Backup for Service {
@@ -24,27 +27,27 @@ impl v1::backup_server::Backup for Service {
         Ok(until_sent(Some(held), Response::new(page)))
     }
 
-    async fn suspend(&self, request: Request<v1::FillRequest>) -> Filled {
+    async fn suspend(&self, request: Request<v1::FillRequest>) -> FillResult {
         self.fill(request, |request| (request.range_id, Fill::Suspend)).await
     }
 
-    async fn import(&self, request: Request<v1::ImportRequest>) -> Filled {
+    async fn import(&self, request: Request<v1::ImportRequest>) -> FillResult {
         self.fill(request, |request| (request.range_id, Fill::Import(request))).await
     }
 
-    async fn advance(&self, request: Request<v1::AdvanceRequest>) -> Filled {
+    async fn advance(&self, request: Request<v1::AdvanceRequest>) -> FillResult {
         let step = |v1::AdvanceRequest { range_id, above }| (range_id, Fill::Advance { above });
         self.fill(request, step).await
     }
 
-    async fn resume(&self, request: Request<v1::FillRequest>) -> Filled {
+    async fn resume(&self, request: Request<v1::FillRequest>) -> FillResult {
         self.fill(request, |request| (request.range_id, Fill::Resume)).await
     }
 }
 
 impl Service {
-    /// Serves a request that `step` converts into a range and what to do with it.
-    async fn fill<T>(&self, request: Request<T>, step: fn(T) -> (u64, Fill)) -> Filled {
+    /// Serves a request that `step` converts into a range ID and the step to run on that range.
+    async fn fill<T>(&self, request: Request<T>, step: fn(T) -> (u64, Fill)) -> FillResult {
         let started = self.gateway.now();
         let call = self.call(&request, false);
         let (range, fill) = step(request.into_inner());

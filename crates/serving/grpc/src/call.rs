@@ -1,4 +1,7 @@
-//! The metadata of a gRPC request: its deadline and its caller.
+//! The start and end of every gRPC request.
+//!
+//! At the start, the request's metadata becomes the gateway's [`Call`]: the caller's identity and
+//! the deadline. At the end, the result is counted in the metrics and converted for tonic.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::{Reconnect, Service};
 
-/// Metadata keys that can carry a token; the first one counts.
+/// Metadata keys that can carry a token, in order of precedence.
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 /// gRPC's deadline header.
 static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -22,13 +25,13 @@ static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
 impl Service {
-    /// Builds the [`Call`] of a request.
+    /// Builds the [`Call`] of a request. A `direct` request is not forwarded to another node.
     pub(super) fn call<T>(&self, request: &Request<T>, direct: bool) -> Result<Call, ApiError> {
-        let asked = timeout(request.metadata())?;
+        let requested = timeout(request.metadata())?;
         let ends = self.ends.as_ref().or_else(|| request.extensions().get());
         Ok(Call {
-            identity: self.gateway.caller(ends, shown(request.metadata())),
-            deadline: answer_by(self.gateway.limits().deadline(asked)),
+            identity: self.gateway.caller(ends, token_header(request.metadata())),
+            deadline: answer_by(self.gateway.limits().deadline(requested)),
             direct,
         })
     }
@@ -40,7 +43,7 @@ impl Service {
         Ok(Call { deadline, ..self.call(request, false)? })
     }
 
-    /// Ends a unary call: counts it and converts its result for gRPC.
+    /// Finishes a unary request: counts it in the metrics and converts its result for gRPC.
     pub(super) fn done<T>(
         &self,
         operation: Operation,
@@ -57,7 +60,8 @@ impl Service {
         })
     }
 
-    /// Ends a call that writes: its answer may contain long values as well.
+    /// Finishes a write. Its response may contain long previous values, so it counts against the
+    /// memory budget for large responses.
     pub(super) fn written<T: Message>(
         &self,
         operation: Operation,
@@ -71,7 +75,7 @@ impl Service {
     }
 }
 
-/// Has a large answer keep its room until `response` has been sent, or was given up.
+/// Keeps the memory reservation `held` until `response` has been sent or dropped.
 pub(super) fn until_sent<T>(held: Option<AnswerHeld>, mut response: Response<T>) -> Response<T> {
     if let Some(held) = held {
         response.extensions_mut().insert(held);
@@ -79,16 +83,17 @@ pub(super) fn until_sent<T>(held: Option<AnswerHeld>, mut response: Response<T>)
     response
 }
 
-/// Identifies the caller of a gRPC service by the token or API key that its request carries, or
-/// else by the certificate of its connection. Requests to `holdfast.v1.Kv` do not name that.
+/// Identifies the caller of a gRPC service by the token or API key in its request, or else by the
+/// certificate of its connection. Requests to `holdfast.v1.Kv` lack the extension with the
+/// connection.
 pub fn identity(gateway: &Gateway, metadata: &MetadataMap, extensions: &Extensions) -> Identity {
-    gateway.caller(extensions.get::<ConnectionInfo>(), shown(metadata))
+    gateway.caller(extensions.get::<ConnectionInfo>(), token_header(metadata))
 }
 
 /// Returns the header that carries a token.
-fn shown(metadata: &MetadataMap) -> Option<&[u8]> {
-    let shown = TOKEN_HEADERS.iter().find_map(|name| metadata.as_ref().get(name));
-    shown.map(|value| value.as_bytes())
+fn token_header(metadata: &MetadataMap) -> Option<&[u8]> {
+    let token_header = TOKEN_HEADERS.iter().find_map(|name| metadata.as_ref().get(name));
+    token_header.map(|value| value.as_bytes())
 }
 
 /// Returns the time that the caller of a gRPC service allows, if the request states one.
@@ -107,7 +112,7 @@ pub fn timeout(metadata: &MetadataMap) -> Result<Option<Duration>, ApiError> {
     parsed.map(Some).ok_or_else(|| ApiError::Invalid(text()))
 }
 
-/// Returns the same from the head of a request; `None` also if it is malformed.
+/// Like [`timeout`], for HTTP headers. Returns `None` also if the header is malformed.
 pub(super) fn time_limit(headers: &HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(&TIMEOUT_HEADER)?.to_str().ok()?)
 }
@@ -138,18 +143,18 @@ mod tests {
 
     #[test]
     fn a_token_is_shown_under_either_key() {
-        let shown = |headers: &[(&'static str, &str)]| {
+        let token_header = |headers: &[(&'static str, &str)]| {
             let mut metadata = MetadataMap::new();
             for (name, value) in headers {
                 metadata.insert(*name, value.parse().unwrap());
             }
-            shown(&metadata).map(<[u8]>::to_vec)
+            token_header(&metadata).map(<[u8]>::to_vec)
         };
         let one = Some(b"one".to_vec());
-        assert_eq!(shown(&[]), None);
-        assert_eq!(shown(&[("token", "one")]), one);
-        assert_eq!(shown(&[("authorization", "one")]), one);
-        assert_eq!(shown(&[("authorization", "two"), ("token", "one")]), one);
+        assert_eq!(token_header(&[]), None);
+        assert_eq!(token_header(&[("token", "one")]), one);
+        assert_eq!(token_header(&[("authorization", "one")]), one);
+        assert_eq!(token_header(&[("authorization", "two"), ("token", "one")]), one);
     }
 
     #[test]

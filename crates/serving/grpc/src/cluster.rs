@@ -63,8 +63,9 @@ impl v1::cluster_server::Cluster for Service {
         &self,
         request: Request<v1::MapRequest>,
     ) -> Result<Response<v1::MapResponse>, Status> {
-        let answer = self.administer(request, |gateway, call, _| gateway.current_map(call)).await?;
-        Ok(answer.map(|map| self.map_message(&map)))
+        let response =
+            self.administer(request, |gateway, call, _| gateway.current_map(call)).await?;
+        Ok(response.map(|map| self.map_message(&map)))
     }
 
     type WatchMapStream = BoxStream<'static, Result<v1::MapResponse, Status>>;
@@ -132,8 +133,8 @@ impl v1::cluster_server::Cluster for Service {
     ) -> Result<Response<v1::HotKeysResponse>, Status> {
         let started = self.gateway.now();
         let call = self.call(&request, false);
-        let asked = request.into_inner();
-        let result = call.and_then(|call| self.gateway.hot_keys(&call, asked));
+        let message = request.into_inner();
+        let result = call.and_then(|call| self.gateway.hot_keys(&call, message));
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -144,9 +145,9 @@ impl v1::cluster_server::Cluster for Service {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<Self::CheckStream>, Status> {
         let call = self.call(&request, false).map_err(|error| error.status())?;
-        let answers = self.gateway.check(&call, request.into_inner());
-        let answers = answers.map(|answer| answer.map_err(|error| error.status()));
-        Ok(Response::new(answers.boxed()))
+        let responses = self.gateway.check(&call, request.into_inner());
+        let responses = responses.map(|response| response.map_err(|error| error.status()));
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn cut(
@@ -165,7 +166,7 @@ impl v1::cluster_server::Cluster for Service {
 }
 
 impl Service {
-    /// Serves one administrative call, from its message to its answer.
+    /// Serves one unary administrative request with `serve`, and counts it in the metrics.
     pub(super) async fn administer<A, B>(
         &self,
         request: Request<A>,

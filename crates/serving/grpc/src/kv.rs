@@ -1,4 +1,8 @@
-//! Service `Kv`: keys and values.
+//! The gRPC service `Kv`: reads, writes, transactions, scans and watches of keys.
+//!
+//! Each method converts its message, calls the gateway, and converts the result. A read may return
+//! `held`, its reservation in the node's memory budget for large responses, which is kept until the
+//! response has been sent.
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -54,7 +58,7 @@ impl v1::kv_server::Kv for Service {
     ) -> Result<Response<v1::DeleteResponse>, Status> {
         let started = self.gateway.now();
         let call = self.call(&request, request.get_ref().direct);
-        let result = async { self.delete_some(&call?, request.into_inner()).await };
+        let result = async { self.delete_key_or_prefix(&call?, request.into_inner()).await };
         let result = result.await;
         self.written(Operation::Delete, started, result)
     }
@@ -129,8 +133,8 @@ impl v1::kv_server::Kv for Service {
         request: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let call = self.call(&request, request.get_ref().direct);
-        let begun = call.and_then(|call| Ok((call, scan(request.into_inner())?)));
-        let (call, scan) = begun.map_err(|error| error.status())?;
+        let parsed = call.and_then(|call| Ok((call, scan(request.into_inner())?)));
+        let (call, scan) = parsed.map_err(|error| error.status())?;
         let pages = self.gateway.scan(&call, scan);
         let pages = pages.map(|page| page.map(scan_response).map_err(|error| error.status()));
         Ok(Response::new(pages.boxed()))
@@ -144,8 +148,8 @@ impl v1::kv_server::Kv for Service {
     ) -> Result<Response<Self::WatchStream>, Status> {
         // A watch stream has no deadline of its own; the header's applies to opening each watch.
         let call = self.call(&request, false).map_err(|error| error.status())?;
-        let answers = watch::serve(self.gateway.clone(), call, request.into_inner());
-        Ok(Response::new(answers))
+        let responses = watch::serve(self.gateway.clone(), call, request.into_inner());
+        Ok(Response::new(responses))
     }
 }
 
@@ -195,7 +199,7 @@ impl Service {
         }
     }
 
-    async fn delete_some(
+    async fn delete_key_or_prefix(
         &self,
         call: &Call,
         request: v1::DeleteRequest,
@@ -326,17 +330,17 @@ fn batch_write(request: v1::BatchWriteRequest) -> Result<BatchWrite, ApiError> {
 }
 
 fn batch_write_item(item: v1::BatchWriteItem) -> Result<BatchWriteItem, ApiError> {
-    use v1::batch_write_item::Operation as Asked;
+    use v1::batch_write_item::Operation as ItemOperation;
     let condition = messages::condition(item.condition)?;
     let operation = match item.operation {
-        Some(Asked::Put(put)) => messages::txn_put(put, condition)?.into(),
-        Some(Asked::Delete(v1::TxnDelete { key, return_previous })) => {
+        Some(ItemOperation::Put(put)) => messages::txn_put(put, condition)?.into(),
+        Some(ItemOperation::Delete(v1::TxnDelete { key, return_previous })) => {
             Delete { key, return_previous, condition }.into()
         }
-        Some(Asked::Increment(_)) if condition.is_some() => {
+        Some(ItemOperation::Increment(_)) if condition.is_some() => {
             return Err(ApiError::Invalid("an increment cannot have a condition".into()));
         }
-        Some(Asked::Increment(v1::TxnIncrement { key, delta })) => {
+        Some(ItemOperation::Increment(v1::TxnIncrement { key, delta })) => {
             Increment { key, delta, ttl_ms: 0 }.into()
         }
         None => return Err(ApiError::Invalid("batch item has no operation".into())),

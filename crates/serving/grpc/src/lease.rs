@@ -1,4 +1,6 @@
-//! Service `Lease`.
+//! The gRPC service `Lease`. A lease is a renewable TTL that several keys share.
+//!
+//! Renewals arrive on a stream. Consecutive ones that the gateway can renew together form a batch.
 
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
@@ -93,7 +95,7 @@ impl v1::lease_server::Lease for Service {
 }
 
 impl Service {
-    /// Carries out renewals of a stream, with the deadline that a unary call would have.
+    /// Executes a batch of renewals, with the deadline that a unary request would have.
     async fn renew_batch(
         self,
         mut call: Call,

@@ -1,10 +1,14 @@
-//! The public gRPC API `holdfast.v1` as a translation onto [`holdfast_gateway::api`].
+//! The public gRPC API `holdfast.v1`, and the HTTP server of a node's client port.
 //!
-//! Owns: a client port with its connections and tonic services ([`port()`]), reading of deadlines
-//! and identities, conversion of messages, the guard that services of other protocols use as well.
+//! Each service converts its messages into requests to [`holdfast_gateway::api`]. Another protocol,
+//! such as etcd's, shares the port through an [`Adapter`]. Every reactor (a thread that serves
+//! connections) builds its own [`Port`].
+//!
+//! Owns: a client port with its connections and tonic services ([`port()`]), parsing of deadlines
+//! and identities, conversion of messages, and the size check that other protocols use as well.
 //! Must never know: ranges, replicas, the location of data.
 //! Invariants:
-//! * Every answer carries a header, every error a typed detail.
+//! * Every response carries a header, and every error a typed detail.
 //! * A message that is too long or cannot be decoded gets INVALID_ARGUMENT, whatever tonic would
 //!   return.
 //! * Keys and values are slices of the request's frame, never copies.
@@ -40,52 +44,53 @@ use tonic_health::ServingStatus;
 pub use batches::in_batches;
 pub use call::{identity, timeout};
 pub use transport::{
-    Direct, Guard, Guarded, Leaving, LongMessages, Port, Reconnect, Splice, Wording,
+    Direct, Guard, Guarded, LongMessages, PacedBody, Port, Reconnect, Splice, ToStatus,
 };
 
-/// Adds services of a gateway to the others.
+/// Adds an adapter's services to tonic's router.
 pub type Mount = Arc<dyn Fn(&Gateway, Routes) -> Routes + Send + Sync>;
 
-/// Makes the routes that answer the requests on a client port that are not gRPC.
+/// Builds the routes for plain HTTP requests ("pages") on a client port.
 pub type Pages = Arc<dyn Fn(&Gateway) -> Routes + Send + Sync>;
 
-/// Makes services of a gateway that are called without the general router.
+/// Builds the services that bypass tonic's router, which saves allocations.
 pub type Directly = Arc<dyn Fn(&Gateway) -> Vec<Box<dyn Direct>> + Send + Sync>;
 
 /// Services of another protocol on the client port, besides our own.
 #[derive(Clone)]
 pub struct Adapter {
-    /// The keyspace of calls that name none.
+    /// The keyspace of requests that do not specify one.
     pub keyspace: String,
-    /// Makes the services with most of the requests; called once for every reactor.
+    /// Builds the services that get most of the requests. Called once for every reactor.
     pub directly: Directly,
-    /// Adds the others; likewise.
+    /// Adds the remaining services. Called once for every reactor.
     pub mount: Mount,
-    /// Makes the routes for plain HTTP; likewise. Only those of the first adapter are served.
+    /// Builds the routes for plain HTTP, once for every reactor. Only the first adapter's are
+    /// served.
     pub pages: Pages,
-    /// Their descriptors, for the reflection service.
+    /// The protobuf descriptors of the services, for the reflection service.
     pub descriptors: &'static [u8],
 }
 
-/// One more client port, with its own adapters.
+/// An additional client port, with its own adapters.
 #[derive(Clone)]
 pub struct ClientPort {
-    /// The configuration key it comes from, for messages.
+    /// The configuration key that defines the port, for error messages.
     pub key: &'static str,
     /// The address it listens on, `ip:port`.
     pub address: String,
-    /// The address at which clients reach it, `host:port`; empty = at the host of the main port, if
-    /// it listens there.
+    /// The address at which clients reach it, `host:port`. If empty, they use the host of the main
+    /// port, provided that this port listens there.
     pub advertise: String,
     /// The protocols that are served there besides `holdfast.v1`.
     pub adapters: Vec<Adapter>,
 }
 
-/// The services of the client port: `holdfast.v1`, those of `adapters`, reflection and health.
+/// Builds the services of a client port: `holdfast.v1`, those of `adapters`, reflection and health.
 ///
-/// Health answers SERVING for the process and for each of the services. `Cluster.Status` reports
-/// whether the node is ready, so that an empty node can be founded through a load balancer that
-/// checks health. Streams end when `stop` is requested.
+/// The health service always reports SERVING, so that an empty node can be bootstrapped through a
+/// load balancer that checks health. `Cluster.Status` reports whether the node is ready. Streams
+/// end when `stop` is requested.
 ///
 /// # Errors
 /// The descriptors compiled into the binary cannot be read: a defect of the build.
@@ -147,6 +152,7 @@ fn services_of(descriptors: &[u8]) -> Vec<String> {
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     gateway: Gateway,
-    /// The connection, if it serves only one. Otherwise each request names its own.
+    /// The connection, if this instance serves only one. Otherwise it is an extension of each
+    /// request.
     ends: Option<ConnectionInfo>,
 }

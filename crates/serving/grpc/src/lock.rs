@@ -1,4 +1,6 @@
-//! Service `Lock`.
+//! The gRPC service `Lock`: named locks with a TTL.
+//!
+//! Each grant has a fencing token, a number that increases every time the lock is granted.
 
 use bytes::Bytes;
 use holdfast_gateway::api::{

@@ -1,4 +1,7 @@
 //! Conversions between the messages of the public API and the types of [`holdfast_gateway::api`].
+//!
+//! A *condition* of a write tests the written key. A *guard* tests that the caller still holds a
+//! lock. A *session tag* numbers a write, so that a range recognizes its retry.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use holdfast_kv::command::{
 use holdfast_model::{ClientId, RangeId, Revision, limits as ceiling};
 use holdfast_wire::v1;
 
-/// Maximum number of keys of a range read in a transaction that names no limit.
+/// Maximum number of keys of a range read in a transaction that sets no limit.
 const TXN_RANGE_KEYS: u32 = 1_000;
 
 pub(super) fn read_options(message: Option<v1::ReadOptions>) -> Result<ReadOptions, ApiError> {
@@ -78,7 +81,7 @@ pub(super) fn condition(message: Option<v1::Condition>) -> Result<Option<Conditi
     }
 }
 
-/// Converts a TTL for the state machine, where 0 means none; callers cannot ask for 0.
+/// Converts a TTL for the state machine, where 0 means none. An explicit 0 is an error.
 pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
     match ttl_ms {
         None => Ok(0),
@@ -226,7 +229,7 @@ fn txn_result(result: kv::TxnResult) -> v1::TxnResult {
             v1::TxnResult { entries, count, ..Default::default() }
         }
         kv::TxnResult::Increment(value) => v1::TxnResult { count: 1, value, ..Default::default() },
-        // The public API has no nested transactions to ask for.
+        // The public API cannot request nested transactions.
         kv::TxnResult::Txn { .. } => v1::TxnResult::default(),
     }
 }

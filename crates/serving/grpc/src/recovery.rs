@@ -1,4 +1,4 @@
-//! Service `Recovery`.
+//! The gRPC service `Recovery`, which rebuilds a cluster after a majority of its nodes is lost.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

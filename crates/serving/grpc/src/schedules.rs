@@ -1,4 +1,5 @@
-//! The service `BackupSchedules`.
+//! The gRPC service `BackupSchedules`. The cluster records each schedule, and a process must claim
+//! a schedule before it runs its backups.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

@@ -1,4 +1,7 @@
-//! Service `Session`: exactly-once sessions of ranges.
+//! The gRPC service `Session`.
+//!
+//! A session is the state with which one range recognizes a client's retried write, and executes it
+//! only once. The client's watermark tells the range which results it may forget.
 
 use holdfast_gateway::api::{ApiError, Operation, Session, SessionFor, SessionOf, SessionSubject};
 use holdfast_gateway::convert;

@@ -1,9 +1,10 @@
-//! The watch stream of service `Kv`: many watches on one connection.
+//! The watch stream of service `Kv`, which multiplexes many watches on one gRPC stream.
 //!
-//! Requests are read as they arrive. The answers of all watches leave through one channel, whose
-//! bound is the back-pressure: if a client does not read, its watches stop here and fall back to
-//! reading history at the client's own pace, and memory stays bounded. Answers wait only while they
-//! are small: one that is large is alone in memory until it has been sent.
+//! One task reads the client's requests (create, cancel, progress) and polls the open watches. The
+//! responses of all watches go through one bounded channel, which provides backpressure. If the
+//! client does not read, its watches are no longer polled, and later catch up from history at the
+//! client's pace. So memory stays bounded. Only small responses queue up: a large one is the only
+//! response in memory until it has been sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,71 +20,72 @@ use holdfast_kv::{RevisionEvents, UNPACKED_EVENTS_MAX};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{spawn, yield_now};
-use holdfast_wire::v1::{self, watch_request::Request as Asked};
+use holdfast_wire::v1::{self, watch_request::Request as RequestKind};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tonic::{Status, Streaming};
 
-/// Answers that may wait for the client to read them.
-const ANSWERS_WAITING_MAX: usize = 16;
-/// Their bytes. A larger answer waits until all before it have been sent, and no other follows it
-/// until it has been sent itself.
+/// Maximum number of responses that wait for the client to read them.
+const RESPONSES_WAITING_MAX: usize = 16;
+/// Their maximum total size. A larger response waits until all earlier ones have been sent, and
+/// blocks later ones until it has been sent itself.
 const WAITING_BYTES_MAX: u32 = 1024 * 1024;
-/// Bytes of events of one part of an answer; a single event may be larger.
+/// Bytes of events in one part of a fragmented response; a single event may be larger.
 const PART_BYTES: usize = 1024 * 1024;
-/// Items of one watch in a row after which other tasks run. Thousands of busy streams would
-/// otherwise delay the heartbeats of their reactor.
-const ITEMS_PER_TURN: usize = 4;
+/// Consecutive items of one watch after which the task yields. Thousands of busy streams would
+/// otherwise delay the Raft heartbeats that run on the same thread.
+const ITEMS_PER_YIELD: usize = 4;
 
-type Answer = Result<v1::WatchResponse, Status>;
-/// Responses that are made when they can be sent.
+type ResponseResult = Result<v1::WatchResponse, Status>;
+/// Responses that are built only when they can be sent.
 type Responses = Box<dyn Iterator<Item = v1::WatchResponse> + Send>;
-/// The room that an answer takes until it has been sent.
-type Room = Option<OwnedSemaphorePermit>;
+/// A response's share of [`WAITING_BYTES_MAX`], which it holds until it has been sent.
+type Permit = Option<OwnedSemaphorePermit>;
 
-/// Creates the channel through which the answers of a stream leave.
-fn channel() -> (Answers, BoxStream<'static, Answer>) {
-    let (waiting, receiver) = mpsc::channel::<(Answer, Room)>(ANSWERS_WAITING_MAX);
-    let room = Arc::new(Semaphore::new(WAITING_BYTES_MAX as usize));
-    let leaving = stream::unfold((receiver, None), |(mut receiver, sent)| async move {
-        // HTTP/2 asks for the next answer once the last one has been sent.
+/// Creates the channel for the responses of a stream.
+fn channel() -> (ResponseSender, BoxStream<'static, ResponseResult>) {
+    let (waiting, receiver) = mpsc::channel::<(ResponseResult, Permit)>(RESPONSES_WAITING_MAX);
+    let capacity = Arc::new(Semaphore::new(WAITING_BYTES_MAX as usize));
+    let outgoing = stream::unfold((receiver, None), |(mut receiver, sent)| async move {
+        // HTTP/2 polls for the next response once the last one has been sent.
         drop(sent);
-        let (answer, room) = receiver.recv().await?;
-        Some((answer, (receiver, room)))
+        let (response, capacity) = receiver.recv().await?;
+        Some((response, (receiver, capacity)))
     });
-    (Answers { waiting, room }, leaving.boxed())
+    (ResponseSender { waiting, capacity }, outgoing.boxed())
 }
 
 /// The sending side of that channel.
 #[derive(Clone)]
-struct Answers {
-    waiting: mpsc::Sender<(Answer, Room)>,
+struct ResponseSender {
+    waiting: mpsc::Sender<(ResponseResult, Permit)>,
     /// A permit for each byte.
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// The client no longer reads the stream.
 #[derive(Debug)]
-struct Left;
+struct Disconnected;
 
-impl Answers {
-    /// Waits for room and sends an answer.
-    async fn send(&self, answer: Answer) -> Result<(), Left> {
-        let bytes = answer.as_ref().map_or(0, Message::encoded_len);
+impl ResponseSender {
+    /// Waits for capacity and sends a response.
+    async fn send(&self, response: ResponseResult) -> Result<(), Disconnected> {
+        let bytes = response.as_ref().map_or(0, Message::encoded_len);
         let bytes = u32::try_from(bytes).unwrap_or(WAITING_BYTES_MAX).min(WAITING_BYTES_MAX);
-        // The semaphore is never closed. If the client has left, its answers give back the room.
-        let room = self.room.clone().acquire_many_owned(bytes).await.ok();
-        self.waiting.send((answer, room)).await.map_err(|_| Left)
+        // The semaphore is never closed. If the client disconnects, its responses release their
+        // permits.
+        let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
+        self.waiting.send((response, capacity)).await.map_err(|_| Disconnected)
     }
 
-    /// Whether there is no room for another answer, because a large one has not been sent yet.
+    /// Returns whether no response fits, because a large one has not been sent yet.
     fn is_full(&self) -> bool {
-        self.room.available_permits() == 0
+        self.capacity.available_permits() == 0
     }
 
-    /// Waits until there is room for a small answer.
-    async fn have_room(&self) {
-        drop(self.room.acquire().await);
+    /// Waits until a small response fits.
+    async fn wait_for_capacity(&self) {
+        drop(self.capacity.acquire().await);
     }
 
     /// Waits until the client no longer reads the stream.
@@ -97,24 +99,24 @@ pub(super) fn serve(
     gateway: Gateway,
     call: Call,
     requests: Streaming<v1::WatchRequest>,
-) -> BoxStream<'static, Answer> {
-    let (answers, leaving) = channel();
+) -> BoxStream<'static, ResponseResult> {
+    let (sender, outgoing) = channel();
     let progress = watch::Sender::new(0);
     let (watches, items) = (BTreeMap::new(), SelectAll::new());
-    let last_word = answers.clone();
-    let multiplexer = Multiplexer { gateway, call, answers, progress, watches, items };
+    let on_panic = sender.clone();
+    let multiplexer = Multiplexer { gateway, call, sender, progress, watches, items };
     let serving = contain(Box::pin(multiplexer.run(requests)));
     spawn(async move {
         if let Err(Panicked(request)) = serving.await {
             // This fails if the client has gone, which does no harm.
-            let _ = last_word.send(Err(ApiError::Defect(request).status())).await;
+            let _ = on_panic.send(Err(ApiError::Defect(request).status())).await;
         }
     });
-    leaving
+    outgoing
 }
 
 /// An item of one watch, with the watch's id.
-struct Given {
+struct TaggedItem {
     id: u64,
     item: Result<WatchItem, ApiError>,
 }
@@ -123,7 +125,7 @@ struct Given {
 struct OpenWatch {
     handle: AbortHandle,
     observer: Arc<dyn Observer>,
-    /// Whether the client joins answers that come in parts.
+    /// Whether the client can reassemble a response that is sent in parts.
     parts: bool,
 }
 
@@ -144,11 +146,11 @@ impl Drop for OpenWatch {
 struct Multiplexer {
     gateway: Gateway,
     call: Call,
-    answers: Answers,
+    sender: ResponseSender,
     /// Counts the client's requests for progress; every watch follows it.
     progress: watch::Sender<u64>,
     watches: BTreeMap<u64, OpenWatch>,
-    items: SelectAll<BoxStream<'static, Given>>,
+    items: SelectAll<BoxStream<'static, TaggedItem>>,
 }
 
 impl Multiplexer {
@@ -156,13 +158,13 @@ impl Multiplexer {
         let mut reading = true;
         let (mut last_id, mut in_a_row) = (0, 0);
         while reading || !self.watches.is_empty() {
-            let is_full = self.answers.is_full();
-            let answers = tokio::select! {
+            let is_full = self.sender.is_full();
+            let batch = tokio::select! {
                 request = requests.next(), if reading => match request {
-                    Some(Ok(request)) => single(self.asked(request)),
+                    Some(Ok(request)) => single(self.on_request(request)),
                     Some(Err(status)) => {
-                        // The stream broke or was refused, so this is its last answer.
-                        let _ = self.answers.send(Err(status)).await;
+                        // The stream broke or was rejected, so this is its last response.
+                        let _ = self.sender.send(Err(status)).await;
                         return;
                     }
                     // A client that sends no more requests keeps its watches.
@@ -171,35 +173,35 @@ impl Multiplexer {
                         single(None)
                     }
                 },
-                // The next event may be as large, and is not in memory before it is asked for.
-                () = self.answers.have_room(), if is_full => single(None),
-                Some(given) = self.items.next(), if !is_full && !self.items.is_empty() => {
-                    in_a_row = if given.id == last_id { in_a_row + 1 } else { 1 };
-                    last_id = given.id;
-                    self.given(given)
+                // The next event may be large too, and is not loaded until its watch is polled.
+                () = self.sender.wait_for_capacity(), if is_full => single(None),
+                Some(tagged) = self.items.next(), if !is_full && !self.items.is_empty() => {
+                    in_a_row = if tagged.id == last_id { in_a_row + 1 } else { 1 };
+                    last_id = tagged.id;
+                    self.on_item(tagged)
                 }
-                () = self.answers.closed() => return,
+                () = self.sender.closed() => return,
             };
-            for answer in answers {
-                let more = answer.more;
-                if self.answers.send(Ok(answer)).await.is_err() {
+            for response in batch {
+                let more = response.more;
+                if self.sender.send(Ok(response)).await.is_err() {
                     return;
                 }
                 if more {
                     yield_now().await;
                 }
             }
-            if in_a_row == ITEMS_PER_TURN {
+            if in_a_row == ITEMS_PER_YIELD {
                 in_a_row = 0;
                 yield_now().await;
             }
         }
     }
 
-    fn asked(&mut self, request: v1::WatchRequest) -> Option<v1::WatchResponse> {
+    fn on_request(&mut self, request: v1::WatchRequest) -> Option<v1::WatchResponse> {
         match request.request {
-            Some(Asked::Create(create)) => self.create(create),
-            Some(Asked::Cancel(cancel)) => {
+            Some(RequestKind::Create(create)) => self.create(create),
+            Some(RequestKind::Cancel(cancel)) => {
                 drop(self.watches.remove(&cancel.watch_id)?);
                 Some(v1::WatchResponse {
                     watch_id: cancel.watch_id,
@@ -207,7 +209,7 @@ impl Multiplexer {
                     ..Default::default()
                 })
             }
-            Some(Asked::Progress(_)) => {
+            Some(RequestKind::Progress(_)) => {
                 self.progress.send_modify(|count| *count += 1);
                 None
             }
@@ -221,14 +223,14 @@ impl Multiplexer {
 
     fn create(&mut self, create: v1::WatchCreate) -> Option<v1::WatchResponse> {
         let id = create.watch_id;
-        let most = self.gateway.limits().watches_per_stream_max;
+        let limit = self.gateway.limits().watches_per_stream_max;
         if self.watches.contains_key(&id) {
             let error =
                 ApiError::Invalid(format!("watch_id {id} is already in use on this stream"));
             return Some(refused(id, &error));
         }
-        if self.watches.len() >= most {
-            let error = ApiError::too_large("number of watches on the stream", most, most + 1);
+        if self.watches.len() >= limit {
+            let error = ApiError::too_large("number of watches on the stream", limit, limit + 1);
             return Some(refused(id, &error));
         }
         let mut call = self.call.clone();
@@ -243,10 +245,10 @@ impl Multiplexer {
         None
     }
 
-    /// The answers for an item; none if the client has cancelled its watch.
-    fn given(&mut self, given: Given) -> Responses {
-        let Given { id, item } = given;
-        // The client has cancelled this watch and was answered; nothing may follow that.
+    /// Returns the responses for an item; none if the client has cancelled its watch.
+    fn on_item(&mut self, tagged: TaggedItem) -> Responses {
+        let TaggedItem { id, item } = tagged;
+        // The cancellation of this watch has been confirmed, and nothing may follow that.
         let Some(parts) = self.watches.get(&id).map(|open| open.parts) else { return single(None) };
         let item = if parts { item } else { item.map(in_one_message) };
         let error = match &item {
@@ -282,8 +284,8 @@ fn in_one_message(item: WatchItem) -> WatchItem {
     WatchItem::Canceled { error, resume_token: <_>::default() }
 }
 
-fn with_id(id: u64, items: Abortable<Items<WatchItem>>) -> BoxStream<'static, Given> {
-    items.map(move |item| Given { id, item }).boxed()
+fn with_id(id: u64, items: Abortable<Items<WatchItem>>) -> BoxStream<'static, TaggedItem> {
+    items.map(move |item| TaggedItem { id, item }).boxed()
 }
 
 fn watch_of(create: v1::WatchCreate, progress: watch::Receiver<u64>) -> Watch {
@@ -306,7 +308,7 @@ fn watch_of(create: v1::WatchCreate, progress: watch::Receiver<u64>) -> Watch {
     }
 }
 
-/// The answer for a watch that could not be created: created and cancelled at once.
+/// Returns the response for a watch that could not be created: created and cancelled at once.
 fn refused(watch_id: u64, error: &ApiError) -> v1::WatchResponse {
     v1::WatchResponse {
         watch_id,
@@ -318,15 +320,15 @@ fn refused(watch_id: u64, error: &ApiError) -> v1::WatchResponse {
 }
 
 /// Returns the response to an item, in parts if its events exceed `part_bytes`. Only the last part
-/// has the token, so that a client that loses one of them asks for all of them again.
+/// has the resume token, so a client that loses one part receives all of them again.
 fn responses(watch_id: u64, item: WatchItem, part_bytes: usize) -> Responses {
-    let answer = v1::WatchResponse { watch_id, ..Default::default() };
+    let response = v1::WatchResponse { watch_id, ..Default::default() };
     single(Some(match item {
         WatchItem::Created { header, resume_token } => v1::WatchResponse {
             header: Some(convert::header(&header)),
             created: true,
             resume_token,
-            ..answer
+            ..response
         },
         WatchItem::Events { header, revisions, resume_token } => {
             let is_bulk = revisions.iter().any(RevisionEvents::has_runs);
@@ -337,7 +339,7 @@ fn responses(watch_id: u64, item: WatchItem, part_bytes: usize) -> Responses {
                 events,
                 more,
                 resume_token: if more { <_>::default() } else { resume_token.clone() },
-                ..answer.clone()
+                ..response.clone()
             };
             return Box::new(convert::event_parts(events, part_bytes).map(part));
         }
@@ -345,13 +347,13 @@ fn responses(watch_id: u64, item: WatchItem, part_bytes: usize) -> Responses {
             header: Some(convert::header(&header)),
             progress: true,
             resume_token,
-            ..answer
+            ..response
         },
         WatchItem::Canceled { error, resume_token } => v1::WatchResponse {
             canceled: true,
             cancel_error: Some(error.info()),
             resume_token,
-            ..answer
+            ..response
         },
     }))
 }
@@ -366,23 +368,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_answer_is_alone_in_memory_until_it_has_been_sent() {
-        let answer = |bytes: u32| {
+        let response = |bytes: u32| {
             let resume_token = vec![0; bytes as usize].into();
             Ok(v1::WatchResponse { resume_token, ..Default::default() })
         };
-        let (answers, mut leaving) = channel();
+        let (sender, mut outgoing) = channel();
         for _ in 0..2 {
-            answers.send(answer(10)).await.unwrap();
+            sender.send(response(10)).await.unwrap();
         }
-        let mut large = pin!(answers.send(answer(2 * WAITING_BYTES_MAX)));
+        let mut large = pin!(sender.send(response(2 * WAITING_BYTES_MAX)));
         for _ in 0..2 {
             assert!(large.as_mut().now_or_never().is_none(), "others are before it");
-            assert!(leaving.next().await.is_some());
+            assert!(outgoing.next().await.is_some());
         }
-        let (sent, next) = tokio::join!(large, leaving.next());
-        assert!(sent.is_ok() && next.is_some() && answers.is_full());
-        assert!(leaving.next().now_or_never().is_none(), "none is waiting");
-        assert!(!answers.is_full(), "the client has taken it, since it asks for more");
+        let (sent, next) = tokio::join!(large, outgoing.next());
+        assert!(sent.is_ok() && next.is_some() && sender.is_full());
+        assert!(outgoing.next().now_or_never().is_none(), "none is waiting");
+        assert!(!sender.is_full(), "the client has taken it, since it asks for more");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_gateway::api::{AnswerHeld, ApiError};
 use holdfast_gateway::excerpt::Quoting;
-use holdfast_grpc::{Leaving, Reconnect, Splice};
+use holdfast_grpc::{PacedBody, Reconnect, Splice};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::spawn;
 use holdfast_wire::names::{METHODS, Message, Method};
@@ -94,7 +94,7 @@ fn in_pieces(mut answers: Answers, pieces: Pieces, held: Option<AnswerHeld>) -> 
         }
     });
     let text = tonic::body::Body::new(Body::from_stream(ReceiverStream::new(receiver)));
-    Body::new(Leaving::new(text, held))
+    Body::new(PacedBody::new(text, held))
 }
 
 /// Writes the message that has begun, while it arrives. Returns whether all of it was written.

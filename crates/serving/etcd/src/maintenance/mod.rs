@@ -315,7 +315,9 @@ pub(crate) fn alarm_name(kind: EtcdAlarmKind) -> &'static str {
 /// repeat the call by themselves.
 fn hash_again(error: ApiError, attempts: usize) -> Result<(), ApiError> {
     match error {
-        ApiError::NotReady(_) | ApiError::StateChanged { .. } if attempts < HASH_ATTEMPTS_MAX => Ok(()),
+        ApiError::NotReady(_) | ApiError::StateChanged { .. } if attempts < HASH_ATTEMPTS_MAX => {
+            Ok(())
+        }
         ApiError::StateChanged { range } => {
             let text = format!(
                 "range {range} applied entries meanwhile; use HashKV while writes are in progress"

@@ -444,7 +444,10 @@ async fn next_item(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatc
 }
 
 /// Returns an item of the first woken watch that has one; pending if the task has to yield first.
-fn next_ready(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatch>) -> Poll<Option<Given>> {
+fn next_ready(
+    woken: &ReadyQueue<i64>,
+    watches: &mut BTreeMap<i64, OpenWatch>,
+) -> Poll<Option<Given>> {
     // Once the task has used its budget, each watch would only wake itself again.
     for _ in (0..EMPTY_POLLS_MAX).take_while(|_| has_budget_remaining()) {
         let Some(id) = woken.pop() else { return Poll::Ready(None) };

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{ApiError, Header, Items, Observer, Watch, WatchItem};
 use holdfast_model::Revision;
-use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
 use holdfast_runtime::{ReadyQueue, ReadyWaker};
+use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
 use holdfast_wire::etcd::etcdserverpb::watch_create_request::FilterType;
 use tokio::sync::watch;
 

@@ -1,4 +1,7 @@
-//! The connections of a client port, up to a limit.
+//! Accepts the connections of a client port, up to a limit, and spawns a task for each.
+//!
+//! Incoming bytes pass two filters before the HTTP server reads them: [`Opening`] repairs the first
+//! request of old etcd clients, and [`FrameJoiner`] merges small HTTP/2 frames.
 
 use std::io;
 use std::pin::Pin;
@@ -14,17 +17,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::authority::Opening;
 use super::connection;
-use super::joining::Joining;
+use super::joining::FrameJoiner;
 use super::port::Port;
 
 impl Port {
-    /// Serves the connections of `listener` until `stop` is requested and the calls in progress
-    /// are answered. Each connection takes one of `places`; while there is none, new ones are
-    /// closed.
-    pub async fn serve(self, listener: Box<dyn Listener>, places: Arc<Semaphore>, stop: Stop) {
+    /// Serves the connections of `listener` until `stop` is requested and the requests in flight
+    /// have finished. Each connection takes one of `permits`. While none is free, new connections
+    /// are closed.
+    pub async fn serve(self, listener: Box<dyn Listener>, permits: Arc<Semaphore>, stop: Stop) {
         // Each connection holds a receiver until it has ended.
         let closing = watch::Sender::new(());
-        let accepting = counted(listener, places, stop.clone()).for_each(|stream| {
+        let accepting = counted(listener, permits, stop.clone()).for_each(|stream| {
             let (port, ends) = (self.clone(), stream.stream.info());
             let mut closing = closing.subscribe();
             spawn(async move { connection::serve(port, stream, ends, closing.changed()).await });
@@ -36,13 +39,13 @@ impl Port {
     }
 }
 
-/// A connection that counts until it is closed.
+/// A connection that counts against the limit until it is closed.
 #[derive(Debug)]
 struct Counted {
     stream: net::Stream,
     /// Set until the beginning of the connection has been read.
     opening: Option<Opening>,
-    joining: Joining,
+    joining: FrameJoiner,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -55,18 +58,18 @@ impl AsyncRead for Counted {
         let Self { stream, opening, joining, .. } = &mut *self;
         let before = buffer.filled().len();
         let read = match opening {
-            Some(begun) => read_opening(begun, stream, context, buffer),
+            Some(state) => read_opening(state, stream, context, buffer),
             None => Pin::new(stream).poll_read(context, buffer),
         };
-        opening.take_if(|begun| begun.is_over());
+        opening.take_if(|state| state.is_over());
         let count = joining.join(&mut buffer.filled_mut()[before..]);
         buffer.set_filled(before + count);
         read
     }
 }
 
-/// Reads the beginning of a connection. That takes apart what a client has sent before there is any
-/// request, so a panic in it ends the connection like one in a request ends the request.
+/// Reads the beginning of a connection. This parses client input outside any request, so it catches
+/// panics itself. A panic closes only this connection.
 fn read_opening(
     opening: &mut Opening,
     from: &mut (impl AsyncRead + Unpin),
@@ -96,32 +99,32 @@ impl AsyncWrite for Counted {
     }
 }
 
-/// Returns the connections of `listener`. While all of `places` are taken, new ones are closed at
-/// once, so that a client learns it instead of hanging. Connections that send nothing are closed
-/// after a while, or when the node stops.
+/// Returns the connections of `listener`. While all `permits` are taken, new ones are closed at
+/// once, so that a client fails instead of hanging. Connections that send nothing are closed after
+/// a timeout, or when the node stops.
 fn counted(
     listener: Box<dyn Listener>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     stop: Stop,
 ) -> impl Stream<Item = Counted> + Send {
-    let placed = net::accepted(listener).filter_map(move |stream| {
-        let place = places.clone().try_acquire_owned();
-        if place.is_err() {
+    let admitted = net::accepted(listener).filter_map(move |stream| {
+        let permit = permits.clone().try_acquire_owned();
+        if permit.is_err() {
             tracing::warn!(
                 from = %stream.ends().remote,
                 "closed a client connection because listen.connections_max was reached"
             );
         }
-        std::future::ready(place.ok().map(|place| (stream, place)))
+        std::future::ready(permit.ok().map(|permit| (stream, permit)))
     });
-    // Handshakes are limited by their places.
-    net::established(placed, usize::MAX).map(move |(stream, place)| {
+    // The permits already limit the number of concurrent handshakes.
+    net::established(admitted, usize::MAX).map(move |(stream, permit)| {
         let stop = stop.clone();
         let stream = stream.opened_within(async move {
             stop.or(holdfast_runtime::sleep(net::OPENING_MAX)).await;
         });
         let opening = Some(Opening::default());
-        Counted { stream, opening, joining: Joining::default(), _permit: place }
+        Counted { stream, opening, joining: FrameJoiner::default(), _permit: permit }
     })
 }
 

@@ -31,12 +31,12 @@ const NAME: &[u8] = b"etcd";
 /// The bytes of a connection up to its first HEADERS frame, which is held until it is complete.
 #[derive(Debug, Default)]
 pub(super) struct Opening {
-    /// Read, but not passed on yet: at most a frame and the bytes read behind it.
+    /// Bytes that were read but not passed on yet: at most a frame and the bytes after it.
     bytes: Vec<u8>,
-    /// Bytes that may be passed on, from the first in `bytes`; some may not have arrived.
-    free: usize,
-    preface: bool,
-    over: bool,
+    /// The number of leading `bytes` that may be passed on. Some may not have arrived yet.
+    released: usize,
+    has_preface: bool,
+    is_done: bool,
 }
 
 impl Opening {
@@ -47,74 +47,76 @@ impl Opening {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while !self.hand_on(buffer) {
+        while !self.pass_on(buffer) {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut *from).poll_read(context, buffer))?;
             let read = &buffer.filled()[before..];
             if read.is_empty() {
-                self.over = true;
-                self.hand_on(buffer);
+                self.is_done = true;
+                self.pass_on(buffer);
                 break;
             }
             self.bytes.extend_from_slice(read);
             buffer.set_filled(before);
-            self.look();
+            self.parse();
         }
         Poll::Ready(Ok(()))
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.over && self.bytes.is_empty()
+        self.is_done && self.bytes.is_empty()
     }
 
-    /// Passes on the bytes that are free; returns whether there were any.
-    fn hand_on(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
-        let free = if self.over { self.bytes.len() } else { self.free.min(self.bytes.len()) };
-        let count = free.min(buffer.remaining());
+    /// Copies released bytes to `buffer`, and returns whether there were any.
+    fn pass_on(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        let released =
+            if self.is_done { self.bytes.len() } else { self.released.min(self.bytes.len()) };
+        let count = released.min(buffer.remaining());
         buffer.put_slice(&self.bytes[..count]);
         self.bytes.drain(..count);
-        self.free = self.free.saturating_sub(count);
+        self.released = self.released.saturating_sub(count);
         count > 0
     }
 
-    /// Frees all bytes before the first HEADERS frame, and ends with that frame.
-    fn look(&mut self) {
-        while !self.over {
-            let Some(bytes) = self.bytes.get(self.free..) else { return };
-            if !self.preface {
-                self.over = !PREFACE.starts_with(&bytes[..bytes.len().min(PREFACE.len())]);
+    /// Releases all bytes before the first HEADERS frame. Once that is complete, repairs it and
+    /// stops.
+    fn parse(&mut self) {
+        while !self.is_done {
+            let Some(bytes) = self.bytes.get(self.released..) else { return };
+            if !self.has_preface {
+                self.is_done = !PREFACE.starts_with(&bytes[..bytes.len().min(PREFACE.len())]);
                 if bytes.len() < PREFACE.len() {
                     return;
                 }
-                self.preface = true;
-                self.free += PREFACE.len();
+                self.has_preface = true;
+                self.released += PREFACE.len();
                 continue;
             }
             let &[high, middle, low, kind, flags, ..] = bytes else { return };
             let payload = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
             let frame = FRAME_HEAD + payload;
             if kind != HEADERS {
-                self.free += frame;
+                self.released += frame;
             } else if payload > PAYLOAD_MAX {
-                self.over = true;
+                self.is_done = true;
             } else if bytes.len() >= frame {
                 let block = fields(&bytes[..frame], flags);
                 if let Some(url) = block.and_then(|block| authority_url(&bytes[..frame], block)) {
                     self.rename(url, payload);
                 }
-                self.over = true;
+                self.is_done = true;
             } else {
                 return;
             }
         }
     }
 
-    /// Replaces the value at `url`, length included, by [`NAME`] in the frame at `free`.
+    /// Replaces the value at `url`, length included, by [`NAME`] in the frame at `released`.
     fn rename(&mut self, url: Range<usize>, payload: usize) {
         let name = [&[NAME.len() as u8], NAME].concat();
         let shorter = (payload + name.len() - url.len()) as u32;
-        self.bytes.splice(self.free + url.start..self.free + url.end, name);
-        self.bytes[self.free..self.free + 3].copy_from_slice(&shorter.to_be_bytes()[1..]);
+        self.bytes.splice(self.released + url.start..self.released + url.end, name);
+        self.bytes[self.released..self.released + 3].copy_from_slice(&shorter.to_be_bytes()[1..]);
     }
 }
 
@@ -166,10 +168,10 @@ fn integer(frame: &[u8], at: usize, prefix: u32) -> Option<(usize, usize)> {
         return Some((value, at + 1));
     }
     // Longer ones do not fit into a frame.
-    for (place, byte) in frame.get(at + 1..)?.iter().take(3).enumerate() {
-        value += usize::from(byte & 0x7f) << (7 * place);
+    for (position, byte) in frame.get(at + 1..)?.iter().take(3).enumerate() {
+        value += usize::from(byte & 0x7f) << (7 * position);
         if byte & 0x80 == 0 {
-            return Some((value, at + 2 + place));
+            return Some((value, at + 2 + position));
         }
     }
     None

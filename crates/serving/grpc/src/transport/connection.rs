@@ -1,7 +1,7 @@
-//! HTTP on one connection of a client port.
+//! The HTTP server of one connection on a client port: its HTTP/2 settings, timeouts and shutdown.
 //!
-//! This takes the place of tonic's server, which clones the whole [`Port`] for each request, and
-//! boxes its future and its answer once more.
+//! This replaces tonic's server, which clones the whole [`Port`] for each request, and boxes its
+//! future and its response once more.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::Status;
 
-use super::contained::{Answered, Serving};
+use super::contained::{ResponseBody, Serving};
 use super::port::{Port, Router};
 use super::reconnect::Reconnect;
 use crate::call::time_limit;
@@ -30,13 +30,13 @@ const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 const STREAMS_MAX: u32 = 4_096;
 /// Idle time after which a ping checks whether a connection is alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
-/// Time for the answer to that ping.
+/// Timeout of that ping.
 const PING_MAX: Duration = Duration::from_secs(20);
-/// Time in which a connection above its tenant's limit must close once it is told to.
+/// Time that a connection above its tenant's limit has to close after GOAWAY.
 const REFUSED_MAX: Duration = Duration::from_secs(3);
 
-/// Serves the requests of `stream` until the client closes it, or until `closing` has ended or
-/// the client is to reconnect, and the calls in progress are answered.
+/// Serves the requests of `stream` until the client closes it. If `closing` completes or the client
+/// is told to reconnect, shuts down gracefully, which lets the requests in flight finish.
 pub(super) async fn serve(
     port: Port,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -53,15 +53,16 @@ pub(super) async fn serve(
     let router = RefCell::new(Router::new(port, ends, reconnect.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
         let limit = time_limit(request.headers());
-        in_time(router.borrow_mut().answer(request), limit)
+        with_timeout(router.borrow_mut().respond(request), limit)
     });
     let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let served = match select(select(pin!(closing), pin!(reconnect.due())), connection).await {
         Either::Left((_, mut connection)) => {
             connection.as_mut().graceful_shutdown();
-            match is_refused {
-                true => timeout(REFUSED_MAX, connection).await.unwrap_or(Ok(())),
-                false => connection.await,
+            if is_refused {
+                timeout(REFUSED_MAX, connection).await.unwrap_or(Ok(()))
+            } else {
+                connection.await
             }
         }
         Either::Right((served, _)) => served,
@@ -71,7 +72,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Returns the settings of a connection, which may speak HTTP/1.1 if the port `has_pages`.
+/// Returns the settings of a connection. It may use HTTP/1.1 if the port serves plain HTTP
+/// (`has_pages`).
 fn builder(has_pages: bool) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     // Without a timer, the head of a request could take forever.
@@ -79,13 +81,13 @@ fn builder(has_pages: bool) -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        // gRPC has no use for it, and each answer would pay for it.
+        // gRPC does not use this header, and it would cost time for each response.
         .auto_date_header(false)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
-        // Allows as many calls cancelled while the node is busy as there can be. With a lower
-        // limit, a few of them would end the connection, with its watches.
+        // A client may cancel all its requests while the node is busy. With a lower limit, a few
+        // cancellations would close the connection, and with it the client's watches.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         // These are counted over the whole life of a connection, which may be months.
         .max_local_error_reset_streams(None)
@@ -94,17 +96,17 @@ fn builder(has_pages: bool) -> Builder<TokioExecutor> {
     if has_pages { builder } else { builder.http2_only() }
 }
 
-/// Gives up a call whose answer has not begun within `limit`, such as one whose request never
-/// arrives whole. Services that have their request answer earlier, with the reason: like theirs,
-/// this time counts from the first poll, not from the arrival of the request.
-async fn in_time(
+/// Fails a request whose response has not begun within `limit`, for example because its body never
+/// arrives completely. A service that has the whole request times out earlier, with a better error.
+/// Both timeouts count from the first poll, not from the arrival of the request.
+async fn with_timeout(
     mut serving: Serving,
     limit: Option<Duration>,
-) -> Result<Response<Answered>, Infallible> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let Some(limit) = limit else { return Ok(serving.await) };
-    let answer = timeout(limit, &mut serving).await;
+    let response = timeout(limit, &mut serving).await;
     let expired = || Status::deadline_exceeded("deadline exceeded: grpc-timeout has passed");
-    Ok(answer.unwrap_or_else(|_| serving.refused(expired())))
+    Ok(response.unwrap_or_else(|_| serving.refused(expired())))
 }
 
 #[cfg(test)]
@@ -123,10 +125,10 @@ mod tests {
             sleep(takes).await;
             Ok(Status::unavailable("no quorum").into_http())
         };
-        let answer = in_time(Serving::begin(None, || Box::pin(service)), limit);
+        let respond = with_timeout(Serving::begin(None, || Box::pin(service)), limit);
         sleep(LIMIT / 2).await;
-        let Ok(answer) = answer.await;
-        Status::from_header_map(answer.headers()).unwrap().code()
+        let Ok(respond) = respond.await;
+        Status::from_header_map(respond.headers()).unwrap().code()
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,9 @@
-//! Panics while a request is served: the request is answered with INTERNAL, and the node goes on.
+//! Catches panics while a request is served: the request fails with INTERNAL, and the node keeps
+//! running.
 //!
-//! Everything between the arrival of a request and the last frame of its answer is polled here, so
-//! that a panic in it ends only that request ([`holdfast_runtime::request`]). A mutation may have
-//! been carried out by then, and the answer says so.
+//! Everything between the arrival of a request and the last frame of its response is polled here,
+//! so that a panic ends only that request ([`holdfast_runtime::request`]). A write may have been
+//! applied by then, and the error says so.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -17,35 +18,40 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-use super::leaving::Leaving;
+use super::leaving::PacedBody;
 use super::reconnect::Reconnect;
 use super::splice::Splice;
 
-/// The future of a service's answer.
-pub(super) type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
+/// The future of a service's response.
+pub(super) type ResponseFuture =
+    BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
-/// The future of a service's answer, which is logged if it is slow.
-type Served = Either<TimedRequest<Answer>, Answer>;
+/// The same future, which is logged as a slow request if it is timed and takes too long.
+type Served = Either<TimedRequest<ResponseFuture>, ResponseFuture>;
 
-/// An answer that a panic turns into a status.
+/// A response future that turns a panic into an error status.
 pub(super) struct Serving {
     request: RequestId,
-    answer: Result<Contained<Served>, Panicked>,
-    /// Whether the client expects plain HTTP, and would take the status 200 of gRPC for success.
+    response: Result<Contained<Served>, Panicked>,
+    /// Whether the client expects plain HTTP, and would mistake gRPC's status 200 for success.
     is_page: bool,
     reconnect: Option<Reconnect>,
 }
 
 impl Serving {
-    /// Begins to serve a new request by calling `service`. It is timed if it has `arrived`.
-    pub(super) fn begin(arrived: Option<Arrived>, service: impl FnOnce() -> Answer) -> Self {
+    /// Starts a request by calling `service`. The request is timed if `arrived` is given.
+    pub(super) fn begin(
+        arrived: Option<Arrived>,
+        service: impl FnOnce() -> ResponseFuture,
+    ) -> Self {
         let request = RequestId::current_or_new();
         let service = || match arrived {
             Some(arrived) => Either::Left(arrived.serve(service(), outcome)),
             None => Either::Right(service()),
         };
-        let answer = contained(request, service).map(|answer| Contained::new(request, answer));
-        Self { request, answer, is_page: false, reconnect: None }
+        let response =
+            contained(request, service).map(|response| Contained::new(request, response));
+        Self { request, response, is_page: false, reconnect: None }
     }
 
     /// Sets the connection that an error of this request can close.
@@ -58,22 +64,23 @@ impl Serving {
         Self { is_page: true, ..self }
     }
 
-    /// Returns an answer to this request that consists of `status`.
-    pub(super) fn refused(&self, status: Status) -> Response<Answered> {
+    /// Returns a response to this request that consists of `status`.
+    pub(super) fn refused(&self, status: Status) -> Response<ResponseBody> {
         let code = match status.code() {
             _ if !self.is_page => StatusCode::OK,
             tonic::Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::GATEWAY_TIMEOUT,
         };
-        let mut response = status.into_http().map(|body| Answered::new(self.request, body, None));
+        let mut response =
+            status.into_http().map(|body| ResponseBody::new(self.request, body, None));
         *response.status_mut() = code;
         response
     }
 }
 
 /// Returns the outcome that the head of a response shows. gRPC sends an error there.
-fn outcome(answer: &Result<Response<tonic::body::Body>, Infallible>) -> Outcome {
-    let status = answer.as_ref().ok().and_then(|it| Status::from_header_map(it.headers()));
+fn outcome(response: &Result<Response<tonic::body::Body>, Infallible>) -> Outcome {
+    let status = response.as_ref().ok().and_then(|it| Status::from_header_map(it.headers()));
     Outcome::Grpc(status.map_or(tonic::Code::Ok, |status| status.code()))
 }
 
@@ -82,53 +89,53 @@ fn status(panicked: Panicked) -> Status {
 }
 
 impl Future for Serving {
-    type Output = Response<Answered>;
+    type Output = Response<ResponseBody>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let request = self.request;
-        let answer = match &mut self.answer {
-            Ok(answer) => ready!(Pin::new(answer).poll(context)),
+        let response = match &mut self.response {
+            Ok(response) => ready!(Pin::new(response).poll(context)),
             Err(panicked) => Err(*panicked),
         };
-        Poll::Ready(match answer {
-            Ok(Ok(mut answer)) => {
-                Splice::apply(&mut answer);
-                let held = answer.extensions_mut().remove::<AnswerHeld>();
-                let mut answer = answer.map(|body| Answered::new(request, body, held));
+        Poll::Ready(match response {
+            Ok(Ok(mut response)) => {
+                Splice::apply(&mut response);
+                let held = response.extensions_mut().remove::<AnswerHeld>();
+                let mut response = response.map(|body| ResponseBody::new(request, body, held));
                 match self.reconnect.take() {
-                    Some(one) if answer.body().is_end_stream() => one.inspect(answer.headers()),
-                    reconnect => answer.body_mut().reconnect = reconnect,
+                    Some(one) if response.body().is_end_stream() => one.inspect(response.headers()),
+                    reconnect => response.body_mut().reconnect = reconnect,
                 }
-                answer
+                response
             }
             Err(panicked) => self.refused(status(panicked)),
         })
     }
 }
 
-/// The body of an answer, which a panic ends with a status.
-pub(super) struct Answered {
+/// The body of a response. A panic while it is polled ends it with an error status.
+pub(super) struct ResponseBody {
     request: RequestId,
     /// `None` once it has ended.
-    body: Option<Leaving<tonic::body::Body>>,
+    body: Option<PacedBody<tonic::body::Body>>,
     reconnect: Option<Reconnect>,
 }
 
-impl Answered {
+impl ResponseBody {
     fn new(request: RequestId, body: tonic::body::Body, held: Option<AnswerHeld>) -> Self {
         let held = held.filter(|_| !body.is_end_stream());
-        Self { request, body: Some(Leaving::new(body, held)), reconnect: None }
+        Self { request, body: Some(PacedBody::new(body, held)), reconnect: None }
     }
 
     fn end(&mut self) {
         if let Some(body) = self.body.take() {
-            // A panic while the body is dropped no longer changes the answer.
+            // A panic while the body is dropped no longer changes the response.
             let _ = contained(self.request, move || drop(body));
         }
     }
 }
 
-impl Body for Answered {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -167,7 +174,7 @@ impl Body for Answered {
     }
 }
 
-impl Drop for Answered {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.end();
     }

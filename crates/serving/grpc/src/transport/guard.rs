@@ -1,12 +1,15 @@
 //! Checks gRPC frames before tonic does, so that bad ones get a proper error.
 //!
-//! tonic reports an over-long message as OUT_OF_RANGE and a cut or oddly flagged one as INTERNAL,
-//! both without a typed detail. The guard reads the five bytes before every message of a request
-//! (flag, length) while the body passes through, and fails the body with the right status.
+//! tonic reports an over-long message as OUT_OF_RANGE, and a truncated or compressed one as
+//! INTERNAL, both without a typed detail. [`Guard`] wraps a service, reads the five bytes before
+//! every request message (flag, length) while the body passes through, and fails the body with the
+//! right status.
+//!
 //! Invariants:
-//! * Nothing of an over-long message is buffered.
-//! * The parts of long messages in memory count against a budget of the node ([`Arrivals`]). A slow
-//!   message is given up only when the budget gets scarce, since links may be slow.
+//! * No part of an over-long message is buffered.
+//! * The received parts of long messages count against the node's memory budget for incoming
+//!   requests ([`Arrivals`]). Links may be slow, so a slow message is aborted only when that budget
+//!   runs low.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -29,39 +32,39 @@ use tower_service::Service;
 
 /// Bytes before a message: a flag and a length.
 const PREFIX_BYTES: usize = 5;
-/// Time that a long message has to arrive, however scarce the budget is: as long as any request
-/// may take.
+/// Time that a long message always has to arrive, even if the budget is low. It equals the longest
+/// deadline of a request.
 const ARRIVAL_MIN: Duration = REQUEST_DEADLINE_MAX;
 /// Pause between two checks of the budget after that.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Converts a refusal into the status of a protocol.
-pub type Wording = fn(&ApiError) -> Status;
+/// Converts an error into the status that a protocol uses for it.
+pub type ToStatus = fn(&ApiError) -> Status;
 
 /// A service whose request messages have a maximum length.
 #[derive(Clone, Debug)]
 pub struct Guard<S> {
     service: S,
     message_bytes_max: usize,
-    wording: Wording,
+    to_status: ToStatus,
     arrivals: Arrivals,
 }
 
 impl<S> Guard<S> {
     /// Guards `service`, with the statuses of `holdfast.v1`.
     pub(crate) fn new(service: S, message_bytes_max: usize, arrivals: &Arrivals) -> Self {
-        Self::in_words_of(ApiError::status, service, message_bytes_max, arrivals)
+        Self::with_statuses(ApiError::status, service, message_bytes_max, arrivals)
     }
 
     /// Guards `service`, with the statuses of another protocol. The errors to convert are
     /// [`ApiError::TooLarge`], [`ApiError::Malformed`] and [`ApiError::Overloaded`].
-    pub fn in_words_of(
-        wording: Wording,
+    pub fn with_statuses(
+        to_status: ToStatus,
         service: S,
         message_bytes_max: usize,
         arrivals: &Arrivals,
     ) -> Self {
-        Self { service, message_bytes_max, wording, arrivals: arrivals.clone() }
+        Self { service, message_bytes_max, to_status, arrivals: arrivals.clone() }
     }
 }
 
@@ -84,11 +87,11 @@ where
     fn call(&mut self, request: Request<B>) -> S::Future {
         let frames =
             FrameReader::new(self.message_bytes_max, self.arrivals.of(request.extensions().get()));
-        let wording = self.wording;
+        let to_status = self.to_status;
         self.service.call(request.map(|body| Guarded {
             body,
             frames,
-            wording,
+            to_status,
             late: None,
             ended: false,
         }))
@@ -100,13 +103,13 @@ where
 pub struct Guarded<B> {
     body: B,
     frames: FrameReader,
-    wording: Wording,
-    /// The next check whether the incomplete message must be given up.
+    to_status: ToStatus,
+    /// The timer for the next check whether the incomplete message must be aborted.
     late: Option<Late>,
     ended: bool,
 }
 
-/// The time after which a long message may have to be given up.
+/// A timer that implements `Debug`.
 struct Late(BoxFuture<'static, ()>);
 
 impl std::fmt::Debug for Late {
@@ -116,9 +119,9 @@ impl std::fmt::Debug for Late {
 }
 
 impl<B> Guarded<B> {
-    /// Ready once an incomplete message has taken too long and others need its room.
+    /// Returns an error once an incomplete message has taken too long and others need its memory.
     fn poll_late(&mut self, context: &mut Context<'_>) -> Poll<ApiError> {
-        if !self.frames.holds_part() {
+        if !self.frames.has_partial_message() {
             self.late = None;
             return Poll::Pending;
         }
@@ -131,7 +134,7 @@ impl<B> Guarded<B> {
                     format!("the request took over {time} s to arrive while others were waiting");
                 return Poll::Ready(ApiError::Deadline(text));
             }
-            late.0 = Box::pin(sleep(LOOK_EVERY));
+            late.0 = Box::pin(sleep(CHECK_INTERVAL));
         }
     }
 }
@@ -150,28 +153,28 @@ where
         if self.ended {
             return Poll::Ready(None);
         }
-        self.frames.asked_on();
+        self.frames.release_decoded();
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 let error = ready!(self.poll_late(context));
                 self.ended = true;
-                return Poll::Ready(Some(Err((self.wording)(&error))));
+                return Poll::Ready(Some(Err((self.to_status)(&error))));
             }
         };
         let checked = match frame {
             Some(Ok(frame)) => match frame.data_ref().map_or(Ok(()), |d| self.frames.read(d)) {
                 Ok(()) => Some(Ok(frame)),
-                Err(error) => Some(Err((self.wording)(&error))),
+                Err(error) => Some(Err((self.to_status)(&error))),
             },
             Some(Err(error)) => Some(Err(Status::from_error(error.into()))),
             None => match self.frames.finish() {
                 Ok(()) => None,
-                Err(error) => Some(Err((self.wording)(&error))),
+                Err(error) => Some(Err((self.to_status)(&error))),
             },
         };
         self.ended = !matches!(checked, Some(Ok(_)));
-        if !self.frames.holds_part() {
+        if !self.frames.has_partial_message() {
             self.late = None;
         }
         Poll::Ready(checked)
@@ -196,7 +199,8 @@ struct FrameReader {
     /// Bytes of the message still to come.
     message_bytes: usize,
     arrivals: Arrivals,
-    /// The last message. It counts until it is decoded, that is until the reader asks for more.
+    /// The reservation of the last message. It is kept until the message is decoded, that is, until
+    /// the body is polled again.
     arrival: Option<Arrival>,
 }
 
@@ -206,8 +210,8 @@ impl FrameReader {
         Self { limit, prefix, prefix_bytes: 0, message_bytes: 0, arrivals, arrival: None }
     }
 
-    /// Notes that the reader asks for more, which means that it has decoded every complete message.
-    fn asked_on(&mut self) {
+    /// Called when the body is polled again, which means that every complete message is decoded.
+    fn release_decoded(&mut self) {
         if self.message_bytes == 0 {
             self.arrival = None;
         }
@@ -254,8 +258,8 @@ impl FrameReader {
         Ok(rest)
     }
 
-    /// Whether a message that counts has arrived only in part.
-    fn holds_part(&self) -> bool {
+    /// Returns whether a message that counts against the budget has arrived only in part.
+    fn has_partial_message(&self) -> bool {
         self.message_bytes > 0 && self.arrival.as_ref().is_some_and(Arrival::is_counted)
     }
 
@@ -346,8 +350,8 @@ mod tests {
 
     fn guarded(parts: Vec<Bytes>, arrivals: &Arrivals) -> Guarded<Comes> {
         let frames = FrameReader::new(1 << 20, arrivals.clone());
-        let wording = ApiError::status;
-        Guarded { body: Comes(parts), frames, wording, late: None, ended: false }
+        let to_status = ApiError::status;
+        Guarded { body: Comes(parts), frames, to_status, late: None, ended: false }
     }
 
     async fn next(body: &mut Guarded<Comes>) -> Result<Frame<Bytes>, tonic::Code> {

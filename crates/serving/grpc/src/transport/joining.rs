@@ -1,4 +1,4 @@
-//! Joins the small DATA frames that arrive together, before `h2` reads them.
+//! Joins the small HTTP/2 DATA frames that arrive together, before the `h2` library reads them.
 //!
 //! Most gRPC clients send one frame per message. `h2` closes a connection that has more than about
 //! 8,000 small frames unread, long before flow control would stop a burst of lease renewals or
@@ -7,14 +7,15 @@
 //! for its window as usual.
 //!
 //! Invariants:
-//! * The bytes of each stream keep their order, and pass no frame of another type or with a flag.
+//! * The bytes of each stream keep their order, and never overtake a frame of another type or one
+//!   with a flag.
 //! * Nothing is held back: a frame that has arrived only in part stays as it is.
 
 use super::authority::{FRAME_HEAD, PAYLOAD_MAX, PREFACE};
 
 /// The position of a connection among its frames.
 #[derive(Debug, Default)]
-pub(super) struct Joining {
+pub(super) struct FrameJoiner {
     /// The number of bytes of the preface that have arrived.
     preface_bytes: usize,
     is_http1: bool,
@@ -30,7 +31,7 @@ struct Small<'a> {
     payload: &'a [u8],
 }
 
-impl Joining {
+impl FrameJoiner {
     /// Rewrites the next `bytes` of the connection in place, and returns how many remain.
     pub(super) fn join(&mut self, bytes: &mut [u8]) -> usize {
         let mut read = bytes.len().min(PREFACE.len() - self.preface_bytes);
@@ -56,7 +57,7 @@ impl Joining {
         written
     }
 
-    /// Passes over those of `bytes` that belong to the current frame, and returns their number.
+    /// Skips those of `bytes` that belong to the current frame, and returns their number.
     fn pass(&mut self, bytes: &[u8]) -> usize {
         const LENGTH_BYTES: usize = 3;
         let mut count = 0;
@@ -81,7 +82,7 @@ fn joined(bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
     let (first, second) = (take_small(&mut rest)?, take_small(&mut rest)?);
     let mut frames = vec![first, second];
     frames.extend(std::iter::from_fn(|| take_small(&mut rest)));
-    // Busy streams take turns.
+    // The frames of busy streams are interleaved.
     frames.sort_by_key(|frame| frame.stream);
     let count = available - rest.len();
     let mut joined = Vec::with_capacity(count);
@@ -117,7 +118,7 @@ mod tests {
     }
 
     fn rewritten(mut bytes: Vec<u8>, read_bytes: usize) -> Vec<u8> {
-        let mut joining = Joining::default();
+        let mut joining = FrameJoiner::default();
         let join = |read: &mut [u8]| {
             let count = joining.join(read);
             read[..count].to_vec()

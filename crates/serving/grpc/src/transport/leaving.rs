@@ -1,12 +1,13 @@
-//! Sending large answers to clients that may have stopped reading.
+//! Sends large responses to clients that may have stopped reading.
 //!
-//! HTTP/2 takes the next frame of an answer when the previous one has been sent, and the answer
-//! stays in memory until its last frame has. So an answer that takes some of the room for large
-//! ones is sent in pieces, and if no piece could be sent for a while, the whole answer is given up.
-//! Otherwise a client could keep the answer, and its room, for as long as it keeps its connection.
+//! A large response has a reservation ([`AnswerHeld`]) in the node's memory budget, and stays in
+//! memory until its last frame has been sent. A client that stops reading could keep both for as
+//! long as it keeps its connection. So the response is sent in pieces. HTTP/2 polls for the next
+//! piece when the previous one has been sent, and if it does not poll for a minute, the whole
+//! response is dropped.
 //!
-//! Between two pieces, the reactor polls its sockets. A fast client would otherwise keep it busy
-//! with one answer for dozens of pieces.
+//! Between two pieces, the task yields so that its thread (the reactor) polls its sockets. A fast
+//! client would otherwise keep the thread busy with one response for dozens of pieces.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
@@ -26,15 +27,15 @@ const PIECE_BYTES: usize = 256 * 1_024;
 /// Time that the client may take for a piece.
 const PIECE_MAX: Duration = Duration::from_secs(60);
 
-/// The body of an answer.
-pub enum Leaving<B> {
-    /// An answer that takes none of the room for large ones.
+/// A response body that is dropped if it is large and the client stops reading.
+pub enum PacedBody<B> {
+    /// A response without a memory reservation, which is sent unchanged.
     Small(B),
-    /// An answer that is sent in pieces, and given up if the client stops reading.
+    /// A response that is sent in pieces.
     Large(Arc<Mutex<Large<B>>>),
 }
 
-/// The unsent rest of an answer; empty once the answer was given up.
+/// The unsent rest of a large response; empty once the response is aborted.
 #[derive(Debug)]
 pub struct Large<B> {
     /// `None` also while it is polled for its next frame.
@@ -43,37 +44,43 @@ pub struct Large<B> {
     frame: Bytes,
     _held: Option<AnswerHeld>,
     /// Whether something was sent since the last check.
-    has_moved: bool,
-    is_given_up: bool,
+    has_progressed: bool,
+    is_aborted: bool,
     /// Length of the pieces since the reactor last polled its sockets.
     sent_bytes: usize,
 }
 
-impl<B: Send + 'static> Leaving<B> {
-    /// Sends `body`, and releases `held` when it was sent or given up. Must be called in a runtime.
+impl<B: Send + 'static> PacedBody<B> {
+    /// Sends `body`, and releases `held` when it is sent or aborted. Must be called in a runtime.
     pub fn new(body: B, held: Option<AnswerHeld>) -> Self {
         if held.is_none() {
             return Self::Small(body);
         }
         let body = Some(body);
         let frame = Bytes::new();
-        let large =
-            Large { body, frame, _held: held, has_moved: true, is_given_up: false, sent_bytes: 0 };
+        let large = Large {
+            body,
+            frame,
+            _held: held,
+            has_progressed: true,
+            is_aborted: false,
+            sent_bytes: 0,
+        };
         let large = Arc::new(Mutex::new(large));
-        // It drops the answer, which may panic.
-        spawn(contain(Box::pin(watch(Arc::downgrade(&large)))));
+        // The watchdog drops the response, which may panic.
+        spawn(contain(Box::pin(watchdog(Arc::downgrade(&large)))));
         Self::Large(large)
     }
 }
 
-/// Gives up an answer of which nothing was sent for [`PIECE_MAX`].
-async fn watch<B>(large: Weak<Mutex<Large<B>>>) {
+/// Aborts a response of which nothing was sent for [`PIECE_MAX`].
+async fn watchdog<B>(large: Weak<Mutex<Large<B>>>) {
     loop {
         sleep(PIECE_MAX).await;
         let Some(large) = large.upgrade() else { return };
         let mut large = large.lock();
-        if !std::mem::take(&mut large.has_moved) {
-            large.is_given_up = true;
+        if !std::mem::take(&mut large.has_progressed) {
+            large.is_aborted = true;
             let rest = (large.body.take(), std::mem::take(&mut large.frame), large._held.take());
             drop(large);
             drop(rest);
@@ -93,8 +100,8 @@ where
     B: Body<Data = Bytes, Error = Status> + Unpin,
 {
     let mut rest = large.lock();
-    rest.has_moved = true;
-    if rest.is_given_up {
+    rest.has_progressed = true;
+    if rest.is_aborted {
         return Poll::Ready(Some(Err(Status::aborted("the client did not read the response"))));
     }
     if rest.sent_bytes >= PIECE_BYTES {
@@ -122,7 +129,7 @@ where
     Poll::Ready(Some(Ok(Frame::data(piece))))
 }
 
-impl<B> Body for Leaving<B>
+impl<B> Body for PacedBody<B>
 where
     B: Body<Data = Bytes, Error = Status> + Unpin,
 {
@@ -169,15 +176,15 @@ mod tests {
     use holdfast_gateway::api::AnswerRoom;
     use holdfast_runtime::request::survivable;
 
-    async fn next(leaving: &mut Leaving<tonic::body::Body>) -> Option<Result<Bytes, Status>> {
+    async fn next(leaving: &mut PacedBody<tonic::body::Body>) -> Option<Result<Bytes, Status>> {
         let frame = poll_fn(|context| Pin::new(&mut *leaving).poll_frame(context)).await?;
         Some(frame.map(|frame| frame.into_data().unwrap()))
     }
 
-    fn answer(text: &str, room: &Arc<Semaphore>) -> Leaving<tonic::body::Body> {
+    fn answer(text: &str, room: &Arc<Semaphore>) -> PacedBody<tonic::body::Body> {
         let body = tonic::body::Body::new(text.to_owned());
         let taken = room.clone().try_acquire_many_owned(10).unwrap();
-        Leaving::new(body, Some(AnswerRoom::of(taken).keep(10)))
+        PacedBody::new(body, Some(AnswerRoom::of(taken).keep(10)))
     }
 
     #[tokio::test(start_paused = true)]
@@ -240,7 +247,7 @@ mod tests {
         let (room, memory) = (Arc::new(Semaphore::new(10)), Arc::<AtomicBool>::default());
         let taken = room.clone().try_acquire_many_owned(10).unwrap();
         let body = tonic::body::Body::new(Keeps { memory: memory.clone(), has_said: false });
-        let mut leaving = Leaving::new(body, Some(AnswerRoom::of(taken).keep(10)));
+        let mut leaving = PacedBody::new(body, Some(AnswerRoom::of(taken).keep(10)));
         assert_eq!(next(&mut leaving).await.unwrap().unwrap().len(), PIECE_BYTES);
         assert_eq!(room.available_permits(), 0);
         sleep(3 * PIECE_MAX).await;

@@ -1,25 +1,34 @@
 //! HTTP/2 and gRPC on a client port, from accepting a connection to the last frame of a response.
 //!
-//! [`accept`] takes a connection, [`authority`] repairs its first request, and [`connection`] runs
-//! HTTP on it. [`port`] routes each request to its service, behind the checks of [`guard`].
-//! [`contained`] catches panics, [`leaving`] sends large responses, and [`ending`] closes streams
-//! when the node stops. [`reconnect`] closes a connection after certain errors. [`joining`] lets
-//! flow control apply to bursts of small messages.
+//! A request passes these modules in order:
+//! * [`accept`] accepts a connection.
+//! * [`authority`] repairs the first request of old etcd clients.
+//! * [`joining`] merges small frames, so that flow control applies to bursts of small messages.
+//! * [`connection`] runs the HTTP server.
+//! * [`port`] routes the request to its service.
+//! * [`guard`] checks the size and framing of its messages.
+//!
+//! These modules handle the response:
+//! * [`contained`] catches panics.
+//! * [`leaving`] sends large responses in pieces.
+//! * [`splice`] sends messages that are too long to encode at once.
+//! * [`shutdown`] ends streams when the node stops.
+//! * [`reconnect`] closes the connection after certain errors.
 
 mod accept;
 mod authority;
 mod connection;
 mod contained;
-mod ending;
 mod guard;
 mod joining;
 mod leaving;
 mod port;
 mod reconnect;
+mod shutdown;
 mod splice;
 
-pub use guard::{Guard, Guarded, Wording};
-pub use leaving::Leaving;
+pub use guard::{Guard, Guarded, ToStatus};
+pub use leaving::PacedBody;
 pub use port::{Direct, Port};
 pub use reconnect::Reconnect;
 pub use splice::{LongMessages, Splice};

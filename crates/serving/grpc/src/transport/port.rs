@@ -2,11 +2,15 @@
 //!
 //! Nearly all requests are gets and puts, so service `Kv` and its counterparts in other protocols
 //! are called directly. The others go through tonic's general router, which matches paths and boxes
-//! every service and answer once more.
+//! every service and response once more.
 //!
-//! A call of a service is HTTP/2 and has the content type of gRPC. All other requests go to the
-//! pages of another protocol, if there is one, and never to a service: a browser lets any web page
-//! post them to any server. Only the health service also takes the probes of proxies.
+//! A gRPC request uses HTTP/2 and has gRPC's content type. All other requests go to the *pages*,
+//! the plain HTTP routes of another protocol, if the port has any. They never reach a gRPC service,
+//! because a browser lets any web page post them to any server. The exception is the health
+//! service, which also accepts the probes of proxies.
+//!
+//! A *tenant* is an etcd keyspace with its own CA. A connection with a tenant's certificate may
+//! call only some methods.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -26,32 +30,31 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tower_service::Service as Tower;
 
-use super::contained::{Answer, Serving};
-use super::ending::Ending;
+use super::contained::{ResponseFuture, Serving};
 use super::guard::Guard;
 use super::reconnect::Reconnect;
+use super::shutdown::UntilStop;
 use crate::Service;
 
 type Kv = Guard<KvServer<Service>>;
 
-/// Methods of service `Kv` that answer with many messages.
+/// The streaming methods of service `Kv`.
 const KV_STREAMS: [&str; 2] = ["Scan", "Watch"];
 
-/// A service of another protocol that is called directly.
+/// A service of another protocol that bypasses tonic's router.
 pub trait Direct: Send + Sync {
     /// Its name, `package.Service`.
     fn name(&self) -> &'static str;
 
-    /// Calls the service.
-    fn ask(&mut self, request: Request<Body>) -> Answer;
+    fn dispatch(&mut self, request: Request<Body>) -> ResponseFuture;
 
-    /// Returns another handle of the service.
-    fn another(&self) -> Box<dyn Direct>;
+    /// Clones the service.
+    fn boxed_clone(&self) -> Box<dyn Direct>;
 }
 
 impl<S> Direct for S
 where
-    S: Tower<Request<Body>, Response = Response<Body>, Error = Infallible, Future = Answer>
+    S: Tower<Request<Body>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture>
         + NamedService
         + Clone
         + Send
@@ -62,11 +65,11 @@ where
         S::NAME
     }
 
-    fn ask(&mut self, request: Request<Body>) -> Answer {
+    fn dispatch(&mut self, request: Request<Body>) -> ResponseFuture {
         self.call(request)
     }
 
-    fn another(&self) -> Box<dyn Direct> {
+    fn boxed_clone(&self) -> Box<dyn Direct> {
         Box::new(self.clone())
     }
 }
@@ -95,24 +98,26 @@ impl Port {
         Self { gateway, direct, others, pages, stop: Arc::new(stop) }
     }
 
-    /// Whether HTTP/1.1 is answered.
+    /// Returns whether the port serves plain HTTP, including HTTP/1.1.
     pub(super) fn has_pages(&self) -> bool {
         self.pages.is_some()
     }
 
-    /// Makes an answer end when the node stops.
-    fn until_stop<F>(&self, answer: F) -> Answer
+    /// Makes a response end when the node stops.
+    fn until_stop<F>(&self, response: F) -> ResponseFuture
     where
         F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
     {
         let stop = self.stop.clone();
-        Box::pin(async move { Ok(answer.await?.map(|body| Body::new(Ending::new(body, stop)))) })
+        Box::pin(
+            async move { Ok(response.await?.map(|body| Body::new(UntilStop::new(body, stop)))) },
+        )
     }
 }
 
 impl Clone for Port {
     fn clone(&self) -> Self {
-        let direct = self.direct.iter().map(|one| one.another()).collect();
+        let direct = self.direct.iter().map(|one| one.boxed_clone()).collect();
         let gateway = self.gateway.clone();
         let others = self.others.clone();
         let pages = self.pages.clone();
@@ -151,7 +156,7 @@ fn parts_of(path: &str) -> Option<(&str, &str)> {
 pub(super) struct Router {
     port: Port,
     ends: ConnectionInfo,
-    /// It knows the connection, so its requests need no extension and no box around their body.
+    /// It stores the connection, so its requests need no extension and no box around their body.
     kv: Kv,
     reconnect: Reconnect,
     /// Whether the client has no certificate, and was not asked for a tenant's because the node
@@ -160,7 +165,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Returns the services of `port` for the connection with these `ends`.
+    /// Returns the services of `port` for the connection that `ends` describes.
     pub(super) fn new(port: Port, ends: ConnectionInfo, reconnect: Reconnect) -> Self {
         let limit = port.gateway.limits().request_bytes_max;
         let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
@@ -171,8 +176,8 @@ impl Router {
         Self { port, ends, kv, precedes_tenants, reconnect }
     }
 
-    /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
-    pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
+    /// Starts to serve a request. It never waits, since limits and budgets reject excess requests.
+    pub(super) fn respond(&mut self, request: Request<Incoming>) -> Serving {
         let roles = self.port.gateway.roles();
         if self.precedes_tenants && roles.are_enabled() && !roles.tenants().is_empty() {
             self.precedes_tenants = false;
@@ -187,8 +192,8 @@ impl Router {
         Serving::begin(Some(arrived), || self.route(request)).on(self.reconnect.clone())
     }
 
-    /// Answers a request that is not gRPC.
-    fn page(&mut self, mut request: Request<Incoming>) -> Answer {
+    /// Serves a request that is not gRPC.
+    fn page(&mut self, mut request: Request<Incoming>) -> ResponseFuture {
         if let Some(reason) = self.ends.refusal() {
             let mut refused = Response::new(Body::new(format!("{reason}\n")));
             *refused.status_mut() = StatusCode::TOO_MANY_REQUESTS;
@@ -196,16 +201,16 @@ impl Router {
         }
         if let Some(pages) = &mut self.port.pages {
             request.extensions_mut().insert(self.reconnect.clone());
-            let answer = pages.call(with_ends(Lingering::wrap(request), &self.ends));
-            return self.port.until_stop(answer);
+            let response = pages.call(with_connection(Lingering::wrap(request), &self.ends));
+            return self.port.until_stop(response);
         }
         let mut refused = Response::new(Body::empty());
         *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         Box::pin(ready(Ok(refused)))
     }
 
-    /// Calls the service that a request names.
-    fn route(&mut self, request: Request<Incoming>) -> Answer {
+    /// Calls the service in the request's path.
+    fn route(&mut self, request: Request<Incoming>) -> ResponseFuture {
         let Self { port, ends, kv, .. } = self;
         if let Some(refusal) = crate::addressed::refusal(&port.gateway, request.headers()) {
             return Box::pin(ready(Ok(refusal.into_http())));
@@ -221,19 +226,19 @@ impl Router {
         if let Some((service, method)) = parts_of(request.uri().path()) {
             if service == Kv::NAME {
                 let is_stream = KV_STREAMS.contains(&method);
-                let answer = kv.call(request);
-                return if is_stream { port.until_stop(answer) } else { answer };
+                let response = kv.call(request);
+                return if is_stream { port.until_stop(response) } else { response };
             }
             if let Some(direct) = port.direct.iter_mut().find(|one| one.name() == service) {
-                return direct.ask(with_ends(request, ends));
+                return direct.dispatch(with_connection(request, ends));
             }
         }
-        let answer = port.others.call(with_ends(request, ends));
-        port.until_stop(answer)
+        let response = port.others.call(with_connection(request, ends));
+        port.until_stop(response)
     }
 }
 
-/// Returns the error for a request on a tenant's connection that no service is to see.
+/// Returns an error if the connection exceeds its tenant's limit, or tenants may not call `path`.
 fn refusal_of_tenant(gateway: &Gateway, ends: &ConnectionInfo, path: &str) -> Option<Status> {
     if let Some(reason) = ends.refusal() {
         return Some(Status::resource_exhausted(reason));
@@ -242,8 +247,8 @@ fn refusal_of_tenant(gateway: &Gateway, ends: &ConnectionInfo, path: &str) -> Op
     is_refused.then(|| gateway.deny(ends, path).status())
 }
 
-/// Returns the request for a service that all connections share.
-fn with_ends<B>(request: Request<B>, ends: &ConnectionInfo) -> Request<Body>
+/// Attaches the connection to a request, for a service that all connections share.
+fn with_connection<B>(request: Request<B>, ends: &ConnectionInfo) -> Request<Body>
 where
     B: http_body::Body<Data = bytes::Bytes, Error = hyper::Error> + Send + 'static,
 {

@@ -18,7 +18,7 @@ use http_body::{Body, Frame};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::leaving::Leaving;
+use super::leaving::PacedBody;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
@@ -28,9 +28,9 @@ pub struct LongMessages {
     held: AnswerHeld,
 }
 
-/// The messages whose turn it is.
+/// The messages that are being sent.
 struct Sending {
-    parts: Leaving<Parts>,
+    parts: PacedBody<Parts>,
     /// Dropped with the messages, which wakes the stream that has inserted them.
     _sent: Option<oneshot::Sender<()>>,
 }
@@ -54,18 +54,19 @@ struct Spliced {
 }
 
 impl LongMessages {
-    /// Takes each of the `parts` when the client has received the previous one. Drops them and
-    /// `held` if the client stops reading.
+    /// Polls each of the `parts` when the client has received the previous one. If the client stops
+    /// reading, drops them and releases `held`, their memory reservation.
     pub fn new(parts: BoxStream<'static, Result<Bytes, Status>>, held: AnswerHeld) -> Self {
         Self { parts: Parts(parts), held }
     }
 }
 
 impl Splice {
-    /// Sends `messages` instead of those of `response`. Their memory is that of the response, so
-    /// the client's progress is measured on what it receives, which may be their JSON text.
+    /// Sends `messages` instead of those of `response`. Their memory reservation moves to the
+    /// response, so the client's progress is measured on what it receives, which may be their JSON
+    /// text.
     pub fn replace<T>(response: &mut tonic::Response<T>, messages: LongMessages) {
-        let sending = Sending { parts: Leaving::Small(messages.parts), _sent: None };
+        let sending = Sending { parts: PacedBody::Small(messages.parts), _sent: None };
         response.extensions_mut().insert(Self { waiting: Arc::new(Mutex::new(Some(sending))) });
         response.extensions_mut().insert(messages.held);
     }
@@ -74,7 +75,7 @@ impl Splice {
     /// may await this: while it is pending, tonic flushes everything that it has buffered.
     pub async fn insert(&self, messages: LongMessages) {
         let (sent, is_sent) = oneshot::channel();
-        let parts = Leaving::new(messages.parts, Some(messages.held));
+        let parts = PacedBody::new(messages.parts, Some(messages.held));
         *self.waiting.lock() = Some(Sending { parts, _sent: Some(sent) });
         let _ = is_sent.await;
     }
@@ -133,7 +134,7 @@ impl Body for Parts {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         loop {
             match ready!(self.0.poll_next_unpin(context)) {
-                // Proxies take a series of empty frames for abuse.
+                // Proxies treat a series of empty frames as abuse.
                 Some(Ok(part)) if part.is_empty() => {}
                 part => return Poll::Ready(part.map(|part| part.map(Frame::data))),
             }

@@ -1,9 +1,9 @@
-//! Answers that end when their node is about to stop.
+//! Ends streaming responses when the node shuts down.
 //!
-//! A client port that stops waits for requests in progress, and a watch never ends by itself. So an
-//! answer that has nothing to send when the node has been stopping for a moment ends with
-//! UNAVAILABLE, and the client continues at another node. Answers of one message are never in that
-//! state: they are either complete or not begun.
+//! A client port that stops waits for the requests in flight, and a watch never finishes by itself.
+//! So, after a short grace period, a response that has nothing to send ends with UNAVAILABLE, and
+//! the client continues at another node. Unary responses are not affected: they are either complete
+//! or not begun.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,28 +19,28 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-/// Time that answers of many messages may go on after the node begins to stop.
+/// Time for which streaming responses may continue after the node begins to stop.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// The body of an answer that ends when its node does.
-pub(super) struct Ending {
+/// A response body that ends when the node stops.
+pub(super) struct UntilStop {
     body: tonic::body::Body,
     stop: Arc<Stop>,
-    /// Completes when the node has been stopping for [`GRACE`]. Created when it is first waited
-    /// for, which never happens for an answer of one message. It is a set because a set polls only
-    /// futures that were woken, and a busy stream polls often.
-    is_time: Option<FuturesUnordered<BoxFuture<'static, ()>>>,
+    /// Completes when the node has been stopping for [`GRACE`]. It is created on first use, so
+    /// never for a unary response. It is a set because a set polls only futures that were woken,
+    /// and a busy stream polls often.
+    grace: Option<FuturesUnordered<BoxFuture<'static, ()>>>,
     is_over: bool,
 }
 
-impl Ending {
+impl UntilStop {
     pub(super) fn new(body: tonic::body::Body, stop: Arc<Stop>) -> Self {
-        Self { body, stop, is_time: None, is_over: false }
+        Self { body, stop, grace: None, is_over: false }
     }
 
-    fn poll_time(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_grace(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let stop = &self.stop;
-        let is_time = self.is_time.get_or_insert_with(|| {
+        let grace = self.grace.get_or_insert_with(|| {
             let stop = stop.clone();
             let ends: BoxFuture<'static, ()> = Box::pin(async move {
                 stop.wanted().await;
@@ -48,11 +48,11 @@ impl Ending {
             });
             FuturesUnordered::from_iter([ends])
         });
-        is_time.poll_next_unpin(context).map(|_| ())
+        grace.poll_next_unpin(context).map(|_| ())
     }
 }
 
-impl Body for Ending {
+impl Body for UntilStop {
     type Data = Bytes;
     type Error = Status;
 
@@ -66,7 +66,7 @@ impl Body for Ending {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
             return Poll::Ready(frame);
         }
-        ready!(self.poll_time(context));
+        ready!(self.poll_grace(context));
         self.is_over = true;
         let mut trailers = HeaderMap::new();
         Status::unavailable("the node is stopping; try another node").add_header(&mut trailers)?;
@@ -109,7 +109,7 @@ mod tests {
         }
     }
 
-    async fn next(ending: &mut Ending) -> Option<Frame<Bytes>> {
+    async fn next(ending: &mut UntilStop) -> Option<Frame<Bytes>> {
         poll_fn(|context| Pin::new(&mut *ending).poll_frame(context)).await.map(Result::unwrap)
     }
 
@@ -117,7 +117,7 @@ mod tests {
     async fn a_silent_answer_ends_soon_after_its_node_was_told_to_stop() {
         let tasks = Tasks::new();
         let body = tonic::body::Body::new(Talk(vec!["a"]));
-        let mut ending = Ending::new(body, Arc::new(tasks.stop_signal()));
+        let mut ending = UntilStop::new(body, Arc::new(tasks.stop_signal()));
         assert_eq!(next(&mut ending).await.unwrap().into_data().unwrap(), "a");
         let silent = holdfast_runtime::timeout(Duration::from_secs(60), next(&mut ending)).await;
         assert!(silent.is_err(), "it ended before its node");
@@ -133,7 +133,7 @@ mod tests {
         let tasks = Tasks::new();
         tasks.ask_to_stop();
         let body = tonic::body::Body::new(Talk(vec!["b", "a"]));
-        let mut ending = Ending::new(body, Arc::new(tasks.stop_signal()));
+        let mut ending = UntilStop::new(body, Arc::new(tasks.stop_signal()));
         for word in ["a", "b"] {
             sleep(GRACE).await;
             assert_eq!(next(&mut ending).await.unwrap().into_data().unwrap(), word);
