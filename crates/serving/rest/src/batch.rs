@@ -1,4 +1,6 @@
-//! Reads and writes of many keys, one status each.
+//! `POST /v1/mget` and `POST /v1/mset`: reads and writes of many keys, with a status for each key.
+//!
+//! A batch is not atomic, except for a read with `atomic`, which runs as a transaction.
 
 use std::fmt;
 
@@ -15,11 +17,11 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::asked::ApiRequest;
-use crate::forms::{self, EntryJson, Few};
-use crate::once::{FIRST, session};
+use crate::forms::{self, BoundedList, EntryJson};
+use crate::idempotency::{FIRST, session};
 use crate::problem::Problem;
-use crate::serve::keeping;
+use crate::request::ApiRequest;
+use crate::serve::with_reservation;
 use crate::txn::ahead_of_entries;
 use crate::write::ttl_from;
 
@@ -29,8 +31,8 @@ enum GivenKey {
     Other(OtherKey),
 }
 
-/// Reads a [`GivenKey`]. An untagged enum would first keep a copy of all that stands there, which
-/// can take many times its length in memory.
+/// Parses a [`GivenKey`]. An untagged enum would first buffer the whole JSON value, which can take
+/// many times its length in memory.
 struct KeyVisitor;
 
 impl<'de> Visitor<'de> for KeyVisitor {
@@ -74,10 +76,10 @@ impl GivenKey {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
-    keys: Few<GivenKey, BATCH_OPERATIONS_MAX>,
+    keys: BoundedList<GivenKey, BATCH_OPERATIONS_MAX>,
 }
 
-/// The answer to a batch.
+/// The response to a batch.
 #[derive(Serialize)]
 struct Results<T> {
     results: Vec<T>,
@@ -99,56 +101,56 @@ impl<'a> ReadResult<'a> {
 }
 
 /// `POST /v1/mget`.
-pub(crate) async fn read(mut asked: ApiRequest) -> Result<Response, Problem> {
-    let started = asked.gateway.now();
-    let read = asked.read_options()?;
+pub(crate) async fn read(mut request: ApiRequest) -> Result<Response, Problem> {
+    let started = request.gateway.now();
+    let read = request.read_options()?;
     let level = Some(read.level);
-    let Keys { keys: Few(keys) } = forms::read(&asked.take_body().0)?;
+    let Keys { keys: BoundedList(keys) } = forms::read(&request.take_body().0)?;
     let keys = keys.into_iter().map(GivenKey::bytes).collect::<Result<Vec<_>, _>>()?;
-    if asked.parameters.flag("atomic")? {
+    if request.parameters.flag("atomic")? {
         if read.level != ReadLevel::Linearizable {
             return Err(Problem::invalid("atomic requires read=linearizable"));
         }
-        return Box::pin(read_together(&asked, keys)).await;
+        return Box::pin(read_atomically(&request, keys)).await;
     }
-    let get = BatchGet { keyspace: asked.keyspace.clone(), keys, read };
-    let answer = asked.gateway.batch_get(&asked.call, get).await;
-    let mut found = asked.done(Operation::BatchGet, level, started, answer)?.value;
+    let get = BatchGet { keyspace: request.keyspace.clone(), keys, read };
+    let answer = request.gateway.batch_get(&request.call, get).await;
+    let mut found = request.done(Operation::BatchGet, level, started, answer)?.value;
     let held = found.iter_mut().flatten().find_map(|found| found.held.take());
     let results = found.iter().map(|item| match item {
         Ok(found) => {
-            let ahead_ms = asked.gateway.ahead_ms(found.now_ms);
-            let shown = |entry| EntryJson { ahead_ms, ..EntryJson::of(entry) };
-            ReadResult::of(found.entry.as_ref().map(shown))
+            let ahead_ms = request.gateway.ahead_ms(found.now_ms);
+            let to_json = |entry| EntryJson { ahead_ms, ..EntryJson::of(entry) };
+            ReadResult::of(found.entry.as_ref().map(to_json))
         }
         Err(error) => {
-            let problem = asked.problem(error);
+            let problem = request.problem(error);
             let status = problem.status().as_u16();
             ReadResult { status, entry: None, problem: Some(problem) }
         }
     });
     let response = forms::json(&Results { results: results.collect() })?;
-    Ok(keeping(held, response))
+    Ok(with_reservation(held, response))
 }
 
 /// Reads `keys` at one moment, in a transaction without writes.
-async fn read_together(asked: &ApiRequest, keys: Vec<Bytes>) -> Result<Response, Problem> {
-    let started = asked.gateway.now();
+async fn read_atomically(request: &ApiRequest, keys: Vec<Bytes>) -> Result<Response, Problem> {
+    let started = request.gateway.now();
     let success = keys.into_iter().map(|key| TxnOperation::Get(Get { key }).into()).collect();
     let operation = Txn { success, ..Txn::default() }.into();
-    let write = Write { keyspace: asked.keyspace.clone(), operation, session: None };
-    let answer = asked.gateway.write(&asked.call, write).await;
-    let Answer { header, value } = asked.done(Operation::Txn, None, started, answer)?;
-    let ran = match value {
-        Outcome::Txn(ran) if ran.results_lost => {
+    let write = Write { keyspace: request.keyspace.clone(), operation, session: None };
+    let answer = request.gateway.write(&request.call, write).await;
+    let Answer { header, value } = request.done(Operation::Txn, None, started, answer)?;
+    let txn = match value {
+        Outcome::Txn(txn) if txn.results_lost => {
             let text = "the history was compacted during the read";
-            return Err(asked.problem(&ApiError::NotReady(text.into())));
+            return Err(request.problem(&ApiError::NotReady(text.into())));
         }
-        Outcome::Txn(ran) => ran,
-        other => return Err(asked.problem(&ApiError::unexpected("transaction", &other))),
+        Outcome::Txn(txn) => txn,
+        other => return Err(request.problem(&ApiError::unexpected("transaction", &other))),
     };
-    let ahead_ms = ahead_of_entries(&asked.gateway, &header, &ran);
-    let results = ran.results.iter().map(|result| {
+    let ahead_ms = ahead_of_entries(&request.gateway, &header, &txn);
+    let results = txn.results.iter().map(|result| {
         let TxnResult::Get(Some(entry)) = result else { return ReadResult::of(None) };
         ReadResult::of(Some(EntryJson { ahead_ms: ahead_ms(entry), ..EntryJson::of(entry) }))
     });
@@ -172,7 +174,7 @@ struct GivenWrite {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entries {
-    entries: Few<GivenWrite, BATCH_OPERATIONS_MAX>,
+    entries: BoundedList<GivenWrite, BATCH_OPERATIONS_MAX>,
 }
 
 #[derive(Serialize)]
@@ -197,7 +199,7 @@ impl GivenWrite {
             (None, true) => Some(Condition::IfAbsent(())),
             (None, false) => None,
         };
-        let value = forms::given("value", self.value, self.value_base64)?;
+        let value = forms::bytes_of("value", self.value, self.value_base64)?;
         Ok(Put {
             key: forms::key(self.key, self.key_base64)?,
             value: value.ok_or_else(|| Problem::invalid("value is required"))?,
@@ -209,27 +211,27 @@ impl GivenWrite {
 }
 
 /// `POST /v1/mset`.
-pub(crate) async fn write(mut asked: ApiRequest) -> Result<Response, Problem> {
-    let started = asked.gateway.now();
-    let Entries { entries: Few(entries) } = forms::read(&asked.take_body().0)?;
+pub(crate) async fn write(mut request: ApiRequest) -> Result<Response, Problem> {
+    let started = request.gateway.now();
+    let Entries { entries: BoundedList(entries) } = forms::read(&request.take_body().0)?;
     let puts = entries.into_iter().map(GivenWrite::put).collect::<Result<Vec<_>, _>>()?;
-    let most = asked.gateway.limits().batch_operations_max;
-    if puts.len() > most {
-        // Before a session is opened for them.
-        let text = format!("batch has {} operations; the limit is {most}", puts.len());
+    let limit = request.gateway.limits().batch_operations_max;
+    if puts.len() > limit {
+        // This is checked before a session is opened for the batch.
+        let text = format!("batch has {} operations; the limit is {limit}", puts.len());
         return Err(Problem::invalid(text));
     }
-    let session = session(&asked, &puts.iter().map(|put| &put.key).collect::<Vec<_>>()).await?;
+    let session = session(&request, &puts.iter().map(|put| &put.key).collect::<Vec<_>>()).await?;
     let items = (FIRST..).zip(puts);
     let items = items.map(|(seq, put)| BatchWriteItem { operation: put.into(), seq }).collect();
-    let write = BatchWrite { keyspace: asked.keyspace.clone(), items, session };
-    let answer = asked.gateway.batch_write(&asked.call, write).await;
-    let written = asked.done(Operation::BatchWrite, None, started, answer)?.value;
-    let results = written.into_iter().map(|item| written_result(&asked, item));
+    let write = BatchWrite { keyspace: request.keyspace.clone(), items, session };
+    let answer = request.gateway.batch_write(&request.call, write).await;
+    let written = request.done(Operation::BatchWrite, None, started, answer)?.value;
+    let results = written.into_iter().map(|item| written_result(&request, item));
     forms::json(&Results { results: results.collect() })
 }
 
-fn written_result(asked: &ApiRequest, item: ItemWritten) -> WriteResult {
+fn written_result(request: &ApiRequest, item: ItemWritten) -> WriteResult {
     let problem = match item {
         Ok(Answer { value: Outcome::Applied(done), .. }) => {
             let revision = Some(done.revision.0);
@@ -239,8 +241,8 @@ fn written_result(asked: &ApiRequest, item: ItemWritten) -> WriteResult {
         Ok(Answer { value: Outcome::ConditionFailed { current }, .. }) => {
             Problem::condition(current.map(|entry| entry.revision))
         }
-        Ok(Answer { value, .. }) => asked.problem(&ApiError::unexpected("batch", &value)),
-        Err(error) => asked.problem(&error),
+        Ok(Answer { value, .. }) => request.problem(&ApiError::unexpected("batch", &value)),
+        Err(error) => request.problem(&error),
     };
     let status = problem.status().as_u16();
     WriteResult { status, revision: None, version: None, problem: Some(problem) }

@@ -1,4 +1,7 @@
-//! The checks that a request passes before its body is read.
+//! The checks that a request must pass before its body is read.
+//!
+//! Authenticating first keeps anonymous clients from using the memory for request bodies. A failure
+//! is recorded in the audit log, for which [`Steps`] describes the request.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
@@ -30,7 +33,7 @@ pub(crate) async fn admit(
     check_plain(&head.headers)
 }
 
-/// Refuses the headers that change the meaning of a body: ignoring one would store a wrong value.
+/// Rejects the headers that change the meaning of a body: ignoring one would store a wrong value.
 fn check_plain(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::invalid("Content-Range is not supported; send the whole body"));
@@ -38,10 +41,10 @@ fn check_plain(headers: &HeaderMap) -> Result<(), Problem> {
     if !has_only(headers, header::TRANSFER_ENCODING, "chunked") {
         return Err(Problem::invalid("Transfer-Encoding other than chunked is not supported"));
     }
-    match has_only(headers, header::CONTENT_ENCODING, "identity") {
-        true => Ok(()),
-        false => Err(Problem::encoded()),
+    if !has_only(headers, header::CONTENT_ENCODING, "identity") {
+        return Err(Problem::encoded());
     }
+    Ok(())
 }
 
 /// Whether a header lists no other coding than `allowed`.

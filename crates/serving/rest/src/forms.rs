@@ -1,5 +1,6 @@
-//! The JSON forms, those of `holdfast -o json`: bytes that are not UTF-8 are in base64, in a field
-//! whose name ends in `_base64`.
+//! The JSON encoding of entries and request bodies, which matches `holdfast -o json`.
+//!
+//! Bytes that are not UTF-8 are encoded in base64, in a field whose name ends in `_base64`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -39,7 +40,7 @@ pub(crate) fn encoded(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// An entry in JSON. One without a version stands for a removal: only its key and revision count.
+/// An entry in JSON. An entry with version 0 is a deletion, of which only key and revision matter.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryJson<'a> {
     pub entry: &'a Entry,
@@ -49,14 +50,15 @@ pub(crate) struct EntryJson<'a> {
     pub keys_only: bool,
     /// The entry before the change.
     pub previous: Option<&'a Entry>,
-    /// The age of a follower's answer.
+    /// The maximum age of the result of a follower read.
     pub staleness: Option<Staleness>,
-    /// The time by which the wall clock is ahead of that of the entry's range, milliseconds.
+    /// The lead of the wall clock over the replicated clock of the entry's range. It converts
+    /// the expiry into wall-clock time.
     pub ahead_ms: i64,
 }
 
 impl<'a> EntryJson<'a> {
-    /// The entry as it is.
+    /// Returns the plain entry, without any of the options.
     pub fn of(entry: &'a Entry) -> Self {
         let (keys_only, ahead_ms) = (false, 0);
         Self { entry, event: None, keys_only, previous: None, staleness: None, ahead_ms }
@@ -100,7 +102,7 @@ impl Serialize for EntryJson<'_> {
     }
 }
 
-/// Returns an answer in JSON, on a line of its own.
+/// Returns a JSON response that ends with a newline.
 pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
     let text = serde_json::to_vec(document);
     let mut text =
@@ -110,7 +112,7 @@ pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }
 
-/// Reads a request in JSON. An empty body stands for an object without fields.
+/// Parses a JSON request body. An empty body stands for an object without fields.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
     let mut parser = serde_json::Deserializer::from_slice(body);
@@ -118,53 +120,53 @@ pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     read.map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
 }
 
-/// A list of at most `MOST` items in a request. Those beyond are counted and not kept: empty ones
-/// would take up to a hundred times their length in memory.
-pub(crate) struct Few<T, const MOST: usize>(pub Vec<T>);
+/// A list of at most `MAX` items in a request. Excess items are only counted for the error: empty
+/// ones would take up to a hundred times their length in memory.
+pub(crate) struct BoundedList<T, const MAX: usize>(pub Vec<T>);
 
-impl<T, const MOST: usize> Default for Few<T, MOST> {
+impl<T, const MAX: usize> Default for BoundedList<T, MAX> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<'de, T: Deserialize<'de>, const MOST: usize> Deserialize<'de> for Few<T, MOST> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for BoundedList<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(FewVisitor(PhantomData))
+        deserializer.deserialize_seq(BoundedVisitor(PhantomData))
     }
 }
 
-/// Reads a [`Few`].
-struct FewVisitor<T, const MOST: usize>(PhantomData<T>);
+/// Reads a [`BoundedList`].
+struct BoundedVisitor<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for FewVisitor<T, MOST> {
-    type Value = Few<T, MOST>;
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedVisitor<T, MAX> {
+    type Value = BoundedList<T, MAX>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a list of at most {MOST} items")
+        write!(f, "a list of at most {MAX} items")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-        let mut few = Vec::new();
-        while few.len() < MOST {
+        let mut items = Vec::new();
+        while items.len() < MAX {
             match list.next_element()? {
-                Some(item) => few.push(item),
-                None => return Ok(Few(few)),
+                Some(item) => items.push(item),
+                None => return Ok(BoundedList(items)),
             }
         }
-        let mut given = MOST;
+        let mut given = MAX;
         while list.next_element::<IgnoredAny>()?.is_some() {
             given += 1;
         }
-        if given == MOST {
-            return Ok(Few(few));
+        if given == MAX {
+            return Ok(BoundedList(items));
         }
-        Err(A::Error::custom(format!("list has {given} items; the limit is {MOST}")))
+        Err(A::Error::custom(format!("list has {given} items; the limit is {MAX}")))
     }
 }
 
 /// Returns bytes that a request has as text or in base64; `None` if it has neither.
-pub(crate) fn given(
+pub(crate) fn bytes_of(
     name: &str,
     text: Option<String>,
     base64: Option<String>,
@@ -186,10 +188,10 @@ pub(crate) fn given(
 
 /// Returns the key that a request must have.
 pub(crate) fn key(text: Option<String>, base64: Option<String>) -> Result<Bytes, Problem> {
-    given("key", text, base64)?.ok_or_else(|| Problem::invalid("key is required"))
+    bytes_of("key", text, base64)?.ok_or_else(|| Problem::invalid("key is required"))
 }
 
-/// Returns the token of the next page, as part of an address.
+/// Encodes the token of the next page for use in a URL.
 pub(crate) fn token(bytes: &[u8]) -> Option<String> {
     (!bytes.is_empty()).then(|| BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
@@ -241,21 +243,23 @@ mod tests {
 
     #[test]
     fn a_list_that_is_too_long_is_refused_with_its_length() {
-        let few = |text: &str| read::<Few<u8, 2>>(text.as_bytes());
-        assert_eq!(few("[1, 2]").unwrap().0, [1, 2]);
-        assert!(few("[]").unwrap().0.is_empty() && few("{}").is_err() && few("[1, 2").is_err());
-        let refused = few("[1, 2, {}, [3]]").err().unwrap().json();
+        let items = |text: &str| read::<BoundedList<u8, 2>>(text.as_bytes());
+        assert_eq!(items("[1, 2]").unwrap().0, [1, 2]);
+        assert!(
+            items("[]").unwrap().0.is_empty() && items("{}").is_err() && items("[1, 2").is_err()
+        );
+        let refused = items("[1, 2, {}, [3]]").err().unwrap().json();
         assert!(refused.contains("4 items; the limit is 2"), "{refused}");
     }
 
     #[test]
     fn what_is_given_in_base64_is_read_and_both_forms_contradict_each_other() {
         let text = |text: &str| Some(text.to_owned());
-        assert_eq!(given("value", None, text("/wo=")).unwrap().unwrap(), &b"\xff\n"[..]);
-        assert_eq!(given("value", text("ä"), None).unwrap().unwrap(), "ä");
-        assert!(given("value", None, None).unwrap().is_none());
-        assert!(given("value", text("a"), text("YQ==")).is_err());
-        assert!(given("value", None, text("?")).is_err());
+        assert_eq!(bytes_of("value", None, text("/wo=")).unwrap().unwrap(), &b"\xff\n"[..]);
+        assert_eq!(bytes_of("value", text("ä"), None).unwrap().unwrap(), "ä");
+        assert!(bytes_of("value", None, None).unwrap().is_none());
+        assert!(bytes_of("value", text("a"), text("YQ==")).is_err());
+        assert!(bytes_of("value", None, text("?")).is_err());
         assert!(key(None, None).is_err());
     }
 }

@@ -1,4 +1,7 @@
-//! Reads of keys: one, a listing, the history of one.
+//! The handlers that read keys: a single key, a page of a listing, and the history of a key.
+//!
+//! A [`Tag`] is an ETag, which identifies the revision of a value. Expiry times use the replicated
+//! clock of a range; `ahead_ms` converts them into wall-clock time.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -9,10 +12,10 @@ use holdfast_kv::{Entry, EventKind, Versions};
 use holdfast_model::{Revision, millis};
 use serde::Serialize;
 
-use crate::asked::{ApiRequest, accepts_json};
 use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
-use crate::serve::keeping;
+use crate::request::{ApiRequest, accepts_json};
+use crate::serve::with_reservation;
 use crate::tags::{Tag, Tags};
 use crate::watch;
 
@@ -22,47 +25,47 @@ pub(crate) const REVISION: &str = "holdfast-revision";
 pub(crate) const VERSION: &str = "holdfast-version";
 /// Header: remaining time to live, milliseconds.
 const TTL: &str = "holdfast-ttl-ms";
-/// Header: highest possible age of a follower's answer, milliseconds.
+/// Header: maximum age of the result of a follower read, milliseconds.
 const STALENESS: &str = "holdfast-staleness-ms";
-/// Versions of a history that names no limit.
+/// The number of versions in a history without `limit`.
 const VERSIONS_DEFAULT: usize = 100;
 
 /// `GET /v1/keys/{key}`.
-pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
-    let started = asked.gateway.now();
-    let read = asked.read_options()?;
+pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
+    let started = request.gateway.now();
+    let read = request.read_options()?;
     let level = Some(read.level);
-    let revision = Revision(asked.parameters.number("revision")?.unwrap_or(0));
-    let required = Tags::required(&asked.headers)?;
-    let keyspace = asked.keyspace.clone();
-    let key = asked.subject.clone();
+    let revision = Revision(request.parameters.number("revision")?.unwrap_or(0));
+    let required = Tags::required(&request.headers)?;
+    let keyspace = request.keyspace.clone();
+    let key = request.subject.clone();
     let get = Get { keyspace, key, read, revision };
-    let answer = asked.gateway.get(&asked.call, get).await;
-    let answer = asked.done(Operation::Get, level, started, answer)?;
+    let answer = request.gateway.get(&request.call, get).await;
+    let answer = request.done(Operation::Get, level, started, answer)?;
     let GetResult { entry, now_ms, staleness, held } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };
-    let is_current = |tags: Tags| tags.include(&asked, answer.header.range, entry.revision);
+    let is_current = |tags: Tags| tags.include(&request, answer.header.range, entry.revision);
     if !required.is_none_or(is_current) {
         return Err(Problem::condition(Some(entry.revision)));
     }
-    let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
-    let as_json = accepts_json(&asked.headers);
-    let tag = Tag::of(&asked, &answer.header, entry.revision);
+    let now_ms = request.gateway.range_time_ms(&answer.header, now_ms);
+    let as_json = accepts_json(&request.headers);
+    let tag = Tag::of(&request, &answer.header, entry.revision);
     let mut headers = headers_of(&entry, tag, now_ms, staleness);
-    if Tags::parse(&asked.headers, header::IF_NONE_MATCH).is_some_and(is_current) {
+    if Tags::parse(&request.headers, header::IF_NONE_MATCH).is_some_and(is_current) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     if as_json {
-        let ahead_ms = asked.gateway.ahead_ms(now_ms);
-        let shown = EntryJson { staleness, ahead_ms, ..EntryJson::of(&entry) };
-        return Ok(keeping(held, (headers, forms::json(&shown)?).into_response()));
+        let ahead_ms = request.gateway.ahead_ms(now_ms);
+        let json = EntryJson { staleness, ahead_ms, ..EntryJson::of(&entry) };
+        return Ok(with_reservation(held, (headers, forms::json(&json)?).into_response()));
     }
     let kind = HeaderValue::from_static("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, kind);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let mut response = Response::new(Body::from(entry.value));
     *response.headers_mut() = headers;
-    Ok(keeping(held, response))
+    Ok(with_reservation(held, response))
 }
 
 /// Returns the headers of an entry; `now_ms` is the time of its range.
@@ -99,15 +102,15 @@ struct Listing<'a> {
 }
 
 /// `GET /v1/keys`.
-pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
-    let parameters = &asked.parameters;
+pub(crate) async fn list(request: ApiRequest) -> Result<Response, Problem> {
+    let parameters = &request.parameters;
     let keys_only = parameters.flag("keys_only")?;
-    let page_keys = limit_of(&asked)?.unwrap_or(0);
+    let page_keys = limit_of(&request)?.unwrap_or(0);
     let scan = Scan {
-        keyspace: asked.keyspace.clone(),
+        keyspace: request.keyspace.clone(),
         prefix: parameters.bytes("prefix").cloned().unwrap_or_default(),
         delimiter: parameters.bytes("delimiter").cloned().unwrap_or_default(),
-        read: asked.read_options()?,
+        read: request.read_options()?,
         keys_only,
         reverse: parameters.flag("reverse")?,
         snapshot: parameters.flag("snapshot")?,
@@ -115,29 +118,29 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
         page_keys,
         ..Scan::default()
     };
-    let page = Kv::scan(&asked.gateway, &asked.call, scan).next().await;
-    let page = page.transpose().map_err(|error| asked.problem(&error))?;
+    let page = Kv::scan(&request.gateway, &request.call, scan).next().await;
+    let page = page.transpose().map_err(|error| request.problem(&error))?;
     let page = page.ok_or_else(|| Problem::defect("the scan returned no page"))?;
-    let ahead_ms = asked.gateway.ahead_of_entries(&page);
+    let ahead_ms = request.gateway.ahead_of_entries(&page);
     let ScanPage { entries, prefixes, resume_token, watch_token, .. } = page;
-    let shown = entries.iter().map(|entry| {
+    let json = entries.iter().map(|entry| {
         let ahead_ms = if entry.expires_at_ms == 0 { 0 } else { ahead_ms(entry) };
         EntryJson { keys_only, ahead_ms, ..EntryJson::of(entry) }
     });
     let texts = prefixes.iter().filter_map(|prefix| std::str::from_utf8(prefix).ok());
     let others = prefixes.iter().filter(|prefix| std::str::from_utf8(prefix).is_err());
     forms::json(&Listing {
-        entries: shown.collect(),
+        entries: json.collect(),
         prefixes: texts.collect(),
         prefixes_base64: others.map(|prefix| forms::encoded(prefix)).collect(),
-        watch_id: watch::id_of(&watch_token).map_err(|error| asked.problem(&error))?,
+        watch_id: watch::id_of(&watch_token).map_err(|error| request.problem(&error))?,
         next: forms::token(&resume_token),
     })
 }
 
-/// Returns the limit of a list, at least 1, if the request names one.
-pub(crate) fn limit_of(asked: &ApiRequest) -> Result<Option<usize>, Problem> {
-    match asked.parameters.number("limit")? {
+/// Returns the parameter `limit`, which must be at least 1.
+pub(crate) fn limit_of(request: &ApiRequest) -> Result<Option<usize>, Problem> {
+    match request.parameters.number("limit")? {
         Some(0) => Err(Problem::invalid("limit must be at least 1")),
         limit => Ok(limit),
     }
@@ -145,7 +148,7 @@ pub(crate) fn limit_of(asked: &ApiRequest) -> Result<Option<usize>, Problem> {
 
 /// The history of a key.
 #[derive(Serialize)]
-struct Past<'a> {
+struct KeyHistory<'a> {
     versions: Vec<Version<'a>>,
     complete: bool,
 }
@@ -158,21 +161,21 @@ enum Version<'a> {
 }
 
 /// `GET /v1/history`.
-pub(crate) async fn history(asked: ApiRequest) -> Result<Response, Problem> {
-    let started = asked.gateway.now();
-    let read = asked.read_options()?;
+pub(crate) async fn history(request: ApiRequest) -> Result<Response, Problem> {
+    let started = request.gateway.now();
+    let read = request.read_options()?;
     let level = Some(read.level);
-    let key = asked.parameters.bytes("key").cloned();
+    let key = request.parameters.bytes("key").cloned();
     let key = key.ok_or_else(|| Problem::invalid("key is required"))?;
-    let limit = limit_of(&asked)?.unwrap_or(VERSIONS_DEFAULT);
-    let history = History { keyspace: asked.keyspace.clone(), key, limit, read };
-    let answer = Kv::history(&asked.gateway, &asked.call, history).await;
-    let answer = asked.done(Operation::Get, level, started, answer)?;
-    let ahead_ms = asked.gateway.ahead_ms(answer.header.clock_ms);
+    let limit = limit_of(&request)?.unwrap_or(VERSIONS_DEFAULT);
+    let history = History { keyspace: request.keyspace.clone(), key, limit, read };
+    let answer = Kv::history(&request.gateway, &request.call, history).await;
+    let answer = request.done(Operation::Get, level, started, answer)?;
+    let ahead_ms = request.gateway.ahead_ms(answer.header.clock_ms);
     let Versions { events, is_complete } = answer.value;
     let versions = events.iter().map(|event| match event.kind {
         EventKind::Put => Version::Stored(EntryJson { ahead_ms, ..EntryJson::of(&event.entry) }),
         EventKind::Delete => Version::Removed { deleted: true, revision: event.entry.revision.0 },
     });
-    forms::json(&Past { versions: versions.collect(), complete: is_complete })
+    forms::json(&KeyHistory { versions: versions.collect(), complete: is_complete })
 }

@@ -2,27 +2,27 @@
 //! [`holdfast_gateway::api`].
 //!
 //! Owns: the routes ([`ROUTES`]) and their description in OpenAPI ([`DESCRIPTION`]), the JSON
-//! forms, problems as answers, server-sent events and the places at which they continue.
+//! encoding, error responses, and server-sent events with the IDs from which they resume.
 //! Must never know: sockets, ranges, replicas.
 //! Invariants:
-//! * A request with a parameter that its route does not have is refused, so that a misspelt one is
-//!   never taken for its absence.
-//! * An answer of an error says whether the change may have happened, and whether the request may
-//!   be repeated.
+//! * A request with a parameter that its route does not have is rejected, so that a misspelt
+//!   parameter is never ignored.
+//! * An error response says whether the change may have been applied, and whether the request may
+//!   be retried.
 //! * A web page of another server can neither read nor write.
-//! * The id of an event says exactly what was delivered: a watch that continues there, at any node,
-//!   has neither gap nor repetition.
+//! * The ID of an event says exactly what was delivered: a watch that resumes from it, at any node,
+//!   has no gaps and no duplicates.
 
-mod asked;
 mod batch;
 mod body;
 mod forms;
+mod idempotency;
+mod key_quota;
 mod keys;
 mod locks;
-mod names;
-mod once;
 mod parameters;
 mod problem;
+mod request;
 mod routes;
 mod serve;
 mod tags;
@@ -33,7 +33,7 @@ mod write;
 pub use routes::{ROUTES, Route};
 pub use serve::Api;
 
-/// The beginning of the paths of single keys.
+/// The prefix of the paths of single keys.
 pub const KEYS: &str = "/v1/keys/";
 
 /// The description of the API, an OpenAPI document.

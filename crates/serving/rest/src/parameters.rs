@@ -1,4 +1,4 @@
-//! Parameters of a request: percent-encoded bytes, numbers, times.
+//! Parses the query parameters of a request: percent-encoded bytes, numbers, durations and flags.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Parameters {
         text.parse().map(Some).map_err(wrong)
     }
 
-    /// Returns a parameter that is a time.
+    /// Returns a parameter that is a duration.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, Problem> {
         self.text(name)?.map(|text| duration(name, text)).transpose()
     }
@@ -68,7 +68,7 @@ impl Parameters {
     }
 }
 
-/// Reads a time like `30`, `30s` or `1h30m`, which the request calls `name`.
+/// Parses a duration like `30`, `30s` or `1h30m`. `name` is the parameter, for the error.
 pub(crate) fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
     parse_duration(text).map_err(|_| {
         Problem::invalid(format!(
@@ -96,7 +96,7 @@ pub(crate) fn decoded(text: &str, is_query: bool) -> Option<Bytes> {
     Some(bytes.into())
 }
 
-/// The problem of a part of the address that cannot be decoded.
+/// Returns the problem for a part of the URL that cannot be decoded.
 pub(crate) fn not_encoded(what: &str) -> Problem {
     Problem::invalid(format!("invalid percent-encoding in {what}: expected two hex digits after %"))
 }

@@ -1,4 +1,7 @@
-//! Problems: the answers to requests that did not succeed, as `application/problem+json`.
+//! Error responses, in the format `application/problem+json` (RFC 9457).
+//!
+//! Besides the status and a description, a problem tells the client whether its write may have been
+//! applied, and whether it may retry. Both depend on the error and on the request's [`Effect`].
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -10,17 +13,16 @@ use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use serde::Serialize;
 use serde_json::Value;
 
-/// The content type of a problem.
 const PROBLEM: &str = "application/problem+json";
 /// Longest detail, bytes. It may repeat a text from the request.
 const DETAIL_BYTES_MAX: usize = 1_024;
 
-/// The effect of a request, on which it depends what its failure means.
+/// The effect of a request, which determines what its failure means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// It changes nothing.
     None,
-    /// It changes something each time it is carried out.
+    /// It changes something each time it is executed.
     Each,
     /// It changes something once, however often it is sent.
     Once,
@@ -38,7 +40,7 @@ pub(crate) enum Retry {
     Unknown,
 }
 
-/// A problem. Small, since every handler may return one.
+/// An error response. It is boxed, since every handler may return one.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Problem(Box<Details>);
 
@@ -71,7 +73,7 @@ impl Problem {
             kind: "about:blank",
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),
-            detail: brief(detail.into()),
+            detail: truncated(detail.into()),
             code,
             retry: Retry::Never,
             may_have_happened: false,
@@ -87,16 +89,16 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, "Invalid", detail)
     }
 
-    /// An answer that cannot be given because of a defect here.
+    /// A response that cannot be built because of a bug in this node.
     pub fn defect(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal", detail)
     }
 
-    /// The outcome of a call that failed.
+    /// Converts the error of a request that has `effect`.
     pub fn of(error: &ApiError, effect: Effect) -> Self {
         let info = error.info();
         let may_have_happened = info.outcome_unknown && effect != Effect::None;
-        // In the words of etcd, a caller without a token has an empty name.
+        // etcd reports a caller without a token as one with an empty user name.
         let (status, code, detail) = match error {
             ApiError::Auth(AuthRefusal::UserEmpty) => {
                 let detail =
@@ -143,7 +145,7 @@ impl Problem {
         problem
     }
 
-    /// A body that is longer than the route takes.
+    /// A body that exceeds the limit of its route.
     pub fn too_long(error: &ApiError) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "TooLarge", error.to_string())
     }
@@ -200,8 +202,8 @@ impl Problem {
         problem
     }
 
-    /// A write with an `Idempotency-Key` that was sent before: it may have happened then, and its
-    /// answer is forgotten.
+    /// A retried write with an `Idempotency-Key` that may have been applied earlier, but whose
+    /// result is no longer known.
     pub fn forgotten(detail: &str) -> Self {
         let mut problem = Self::new(StatusCode::CONFLICT, "Unknown", detail);
         problem.0.may_have_happened = true;
@@ -223,17 +225,14 @@ impl Problem {
         self
     }
 
-    /// Whether it has this code.
     pub fn is(&self, code: &str) -> bool {
         self.0.code == code
     }
 
-    /// Its status.
     pub fn status(&self) -> StatusCode {
         StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// Its JSON.
     pub fn json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
@@ -247,8 +246,8 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Cuts a detail that is too long.
-fn brief(mut detail: String) -> String {
+/// Truncates a detail that is too long.
+fn truncated(mut detail: String) -> String {
     if detail.len() > DETAIL_BYTES_MAX {
         let cut = (0..=DETAIL_BYTES_MAX).rev().find(|cut| detail.is_char_boundary(*cut));
         detail.truncate(cut.unwrap_or(0));

@@ -1,4 +1,7 @@
-//! The routes, in the words of the OpenAPI description; a test compares the two.
+//! The table of routes, and the matching of a request to its route.
+//!
+//! Paths are written as in the OpenAPI description; a test compares the two. The *subject* of a
+//! request is the key or lock name in its path.
 
 use axum::http::Method;
 use bytes::Bytes;
@@ -6,7 +9,7 @@ use bytes::Bytes;
 use crate::parameters::{Parameters, decoded, not_encoded};
 use crate::problem::Problem;
 
-/// The work that a request asks for.
+/// The handler of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
     ReadKey,
@@ -49,7 +52,7 @@ const fn route(
     Route { method, path, parameters, endpoint }
 }
 
-/// Every route. Of two that fit, the first counts.
+/// All routes. If two match, the first wins.
 pub const ROUTES: [Route; 17] = [
     route(
         "GET",
@@ -155,10 +158,11 @@ pub(crate) fn find<'a>(
             allowed.extend((route.method == "GET").then_some("HEAD"));
         }
     }
-    match allowed.is_empty() {
-        true => Err(Problem::no_route(path)),
-        false => Err(Problem::no_method(&allowed.join(", "))),
-    }
+    Err(if allowed.is_empty() {
+        Problem::no_route(path)
+    } else {
+        Problem::no_method(&allowed.join(", "))
+    })
 }
 
 /// Returns the key or name of a request, given the part of its path that [`find`] has returned.

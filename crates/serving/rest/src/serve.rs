@@ -1,7 +1,8 @@
-//! The way of a request: its route, its origin, its body, its handler.
+//! Serves a REST request: finds its route, checks its origin, reads its body, and runs its handler.
 //!
-//! The thread of the HTTP port also answers health checks, so long documents are read and written
-//! on a thread of their own. A single value passes through it unchanged, which takes no time.
+//! The thread of the HTTP port also serves health checks, so long JSON documents are parsed and
+//! encoded on a separate thread. A single raw value needs no conversion, and stays on the port's
+//! thread.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,24 +20,24 @@ use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
 use tokio::sync::Semaphore;
 
-use crate::asked::{ApiRequest, accepts_json, effect_of_write, is_json};
-use crate::names::Names;
+use crate::key_quota::KeyQuota;
 use crate::parameters::Parameters;
 use crate::problem::{Effect, Problem};
+use crate::request::{ApiRequest, accepts_json, effect_of_write, is_json};
 use crate::routes::{self, Endpoint};
 use crate::{DESCRIPTION, batch, keys, locks, txn, watch, write};
 
-/// Answers from this size on take room that all large ones share, bytes.
+/// Responses of at least this size count against the node's memory budget for large responses.
 const HELD_BYTES_MIN: usize = 256 * 1_024;
 /// Longest body of a request about a lock, bytes.
 const LOCK_BODY_BYTES_MAX: usize = 16 * 1_024;
 
-/// The API of a node. Until [`Api::arrived`] it answers that the node is starting.
+/// The REST API of a node. Until [`Api::arrived`] is called, it responds that the node is starting.
 #[derive(Debug)]
 pub struct Api {
     gateways: OnceLock<Gateways>,
-    places: Arc<Semaphore>,
-    names: Arc<Names>,
+    wait_permits: Arc<Semaphore>,
+    key_quota: Arc<KeyQuota>,
     /// The threads for long documents, started by the first one.
     thread: OnceLock<Reactors>,
 }
@@ -46,12 +47,12 @@ pub struct Api {
 struct Gateways {
     /// For the thread of the HTTP port.
     port: Gateway,
-    /// For the thread with long documents. Reads do not wait for each other there: one of its turns
-    /// may take long.
+    /// For the thread with long documents. Reads do not wait for each other there, since one task
+    /// may occupy that thread for a long time.
     documents: Gateway,
 }
 
-/// A request in progress on another thread; it ends when this is dropped.
+/// A request in progress on another thread, which is cancelled when this is dropped.
 struct Serving(JoinHandle<Result<Result<Response, Problem>, Panicked>>);
 
 impl Drop for Serving {
@@ -61,12 +62,17 @@ impl Drop for Serving {
 }
 
 impl Api {
-    /// Creates the API of a node that is starting. At most `waiting_max` of its requests wait at
-    /// the same time, watches included, so that others find a connection.
+    /// Creates the API of a node that is starting. At most `waiting_max` requests, including
+    /// watches, may wait at the same time, so that connections remain for other requests.
     pub fn new(waiting_max: usize) -> Arc<Self> {
-        let places = Arc::new(Semaphore::new(waiting_max));
-        let names = Arc::default();
-        Arc::new(Self { gateways: OnceLock::new(), places, names, thread: OnceLock::new() })
+        let wait_permits = Arc::new(Semaphore::new(waiting_max));
+        let key_quota = Arc::default();
+        Arc::new(Self {
+            gateways: OnceLock::new(),
+            wait_permits,
+            key_quota,
+            thread: OnceLock::new(),
+        })
     }
 
     /// Reports that the node is running. Only the first call has an effect.
@@ -81,13 +87,13 @@ impl Api {
         Router::new().route("/v1/{*path}", any(serve)).with_state(self.clone())
     }
 
-    /// Answers a request as [`Api::router`] does, without the cost of a search for its route. Meant
-    /// for paths that begin with [`KEYS`](crate::KEYS), where nearly all requests go.
+    /// Serves a request as [`Api::router`] does, without the cost of axum's routing. Meant for
+    /// paths that begin with [`KEYS`](crate::KEYS), where nearly all requests go.
     pub fn ask(self: &Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
         Box::pin(serve(State(self.clone()), request))
     }
 
-    async fn answer(&self, request: Request) -> Result<Response, Problem> {
+    async fn respond(&self, request: Request) -> Result<Response, Problem> {
         let (head, body) = request.into_parts();
         let (route, subject) = routes::find(&head.method, head.uri.path())?;
         if route.endpoint == Endpoint::Describe {
@@ -117,17 +123,17 @@ impl Api {
         let keyspace = parameters.text("keyspace")?.unwrap_or_default().to_owned();
         let body = match body_bytes_max(route.endpoint, gateway.limits(), &head) {
             0 => Default::default(),
-            most => {
+            bytes_max => {
                 let target = (route.endpoint, keyspace.as_str(), &subject);
                 crate::body::admit(gateway, &call, &head, target).await?;
-                let body = read_body(gateway, body, most).await?;
+                let body = read_body(gateway, body, bytes_max).await?;
                 // The time limit does not include the upload.
                 call.deadline = ApiRequest::deadline(gateway, &parameters)?;
                 body
             }
         };
         let arrived = gateway.arrival(RequestName::Route(route.method, route.path), &head.headers);
-        let asked = ApiRequest {
+        let request = ApiRequest {
             gateway: gateway.clone(),
             call,
             keyspace: keyspace.clone(),
@@ -136,21 +142,22 @@ impl Api {
             headers: head.headers,
             body,
             effect,
-            places: self.places.clone(),
-            names: self.names.clone(),
+            wait_permits: self.wait_permits.clone(),
+            key_quota: self.key_quota.clone(),
         };
-        let handled = arrived.serve(Box::pin(handle(route.endpoint, asked)), outcome);
+        let handled = arrived.serve(Box::pin(handle(route.endpoint, request)), outcome);
         let defect = |Panicked(id)| Problem::of(&ApiError::Defect(id), effect);
-        let response = match is_long {
-            true => self.apart(handled, effect).await?,
-            false => contain(handled).await.map_err(defect)??,
+        let response = if is_long {
+            self.on_document_thread(handled, effect).await?
+        } else {
+            contain(handled).await.map_err(defect)??
         };
-        // The outcome of a write must be returned, room or not.
+        // The result of a write must be returned even if the memory budget is used up.
         if effect == Effect::None { held(response, gateway, &keyspace).await } else { Ok(response) }
     }
 
     /// Handles a request on a thread for long documents.
-    async fn apart(
+    async fn on_document_thread(
         &self,
         handled: impl Future<Output = Result<Response, Problem>> + Send + Unpin + 'static,
         effect: Effect,
@@ -158,7 +165,7 @@ impl Api {
         let thread = self.thread.get_or_init(|| Reactors::start_or_current("rest")).next_handle();
         let mut serving = Serving(spawn_on(thread, contain(handled)));
         match (&mut serving.0).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(result)) => result,
             Ok(Err(Panicked(id))) => Err(Problem::of(&ApiError::Defect(id), effect)),
             Err(_) => {
                 let reason = "the node is stopping".to_owned();
@@ -173,36 +180,37 @@ impl Api {
 }
 
 async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
-    api.answer(request).await.unwrap_or_else(IntoResponse::into_response)
+    api.respond(request).await.unwrap_or_else(IntoResponse::into_response)
 }
 
-/// A large answer, which keeps its share of the room for all of them until it has been sent.
-struct Held {
+/// The body of a large response, which keeps its memory reservation until it has been sent.
+struct ReservedBody {
     text: Bytes,
-    _room: AnswerHeld,
+    _reservation: AnswerHeld,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBody {
     fn as_ref(&self) -> &[u8] {
         &self.text
     }
 }
 
-/// Has a response keep the room in which its values were read, until it has room as a response.
-pub(crate) fn keeping(held: Option<AnswerHeld>, mut response: Response) -> Response {
+/// Keeps `held`, the memory reservation of a read, until the response has its own.
+pub(crate) fn with_reservation(held: Option<AnswerHeld>, mut response: Response) -> Response {
     if let Some(held) = held {
         response.extensions_mut().insert(held);
     }
     response
 }
 
-/// Takes room for an answer if it is large. A stream has no size, and takes none.
+/// Reserves memory for a response if it is large. A stream has no size, and reserves none.
 async fn held(
     mut response: Response,
     gateway: &Gateway,
     keyspace: &str,
 ) -> Result<Response, Problem> {
-    // Given back at the end: a client may take any time to receive the answer.
+    // Released when this function returns, since a client may take any time to receive the
+    // response.
     let _read = response.extensions_mut().remove::<AnswerHeld>();
     let length = response.body().size_hint().exact().unwrap_or_default();
     let length = usize::try_from(length).unwrap_or(usize::MAX);
@@ -210,35 +218,38 @@ async fn held(
         return Ok(response);
     }
     let deadline = answer_by(gateway.limits().deadline(None));
-    let room = gateway.hold_answer(keyspace, length, deadline).await;
-    let _room = room.map_err(|error| Problem::of(&error, Effect::None))?;
+    let reservation = gateway.hold_answer(keyspace, length, deadline).await;
+    let _reservation = reservation.map_err(|error| Problem::of(&error, Effect::None))?;
     let (head, body) = response.into_parts();
     let text = to_bytes(body, length).await;
     let text = text.map_err(|error| Problem::defect(error.to_string()))?;
-    Ok(Response::from_parts(head, Body::from(Bytes::from_owner(Held { text, _room }))))
+    Ok(Response::from_parts(
+        head,
+        Body::from(Bytes::from_owner(ReservedBody { text, _reservation })),
+    ))
 }
 
-async fn handle(endpoint: Endpoint, asked: ApiRequest) -> Result<Response, Problem> {
+async fn handle(endpoint: Endpoint, request: ApiRequest) -> Result<Response, Problem> {
     match endpoint {
-        Endpoint::ReadKey => keys::read(asked).await,
-        Endpoint::WriteKey => write::put(asked).await,
-        Endpoint::DeleteKey => write::delete(asked).await,
-        Endpoint::ListKeys => keys::list(asked).await,
-        Endpoint::Increment => write::increment(asked).await,
-        Endpoint::Transaction => txn::run(asked).await,
-        Endpoint::ReadMany => batch::read(asked).await,
-        Endpoint::WriteMany => batch::write(asked).await,
+        Endpoint::ReadKey => keys::read(request).await,
+        Endpoint::WriteKey => write::put(request).await,
+        Endpoint::DeleteKey => write::delete(request).await,
+        Endpoint::ListKeys => keys::list(request).await,
+        Endpoint::Increment => write::increment(request).await,
+        Endpoint::Transaction => txn::run(request).await,
+        Endpoint::ReadMany => batch::read(request).await,
+        Endpoint::WriteMany => batch::write(request).await,
         Endpoint::Watch => {
             stages::waits_by_design();
-            watch::open(asked).await
+            watch::open(request).await
         }
-        Endpoint::History => keys::history(asked).await,
-        Endpoint::ListLocks => locks::list(asked).await,
-        Endpoint::ReadLock => locks::read(asked).await,
-        Endpoint::AcquireLock => locks::acquire(asked).await,
-        Endpoint::RenewLock => locks::renew(asked).await,
-        Endpoint::ReleaseLock => locks::release(asked).await,
-        Endpoint::ListLeases => locks::leases(asked).await,
+        Endpoint::History => keys::history(request).await,
+        Endpoint::ListLocks => locks::list(request).await,
+        Endpoint::ReadLock => locks::read(request).await,
+        Endpoint::AcquireLock => locks::acquire(request).await,
+        Endpoint::RenewLock => locks::renew(request).await,
+        Endpoint::ReleaseLock => locks::release(request).await,
+        Endpoint::ListLeases => locks::leases(request).await,
         Endpoint::Describe => Err(Problem::defect("no handler for the OpenAPI document")),
     }
 }
@@ -247,7 +258,7 @@ fn outcome(result: &Result<Response, Problem>) -> Outcome {
     Outcome::Http(result.as_ref().map_or_else(Problem::status, Response::status).as_u16())
 }
 
-/// Whether a request can have a long document in JSON as its body or answer.
+/// Returns whether a request or its response can have a long JSON document as its body.
 fn is_long(endpoint: Endpoint, headers: &HeaderMap) -> bool {
     use Endpoint as E;
     match endpoint {
@@ -264,7 +275,7 @@ fn is_conditional(endpoint: Endpoint) -> bool {
     matches!(endpoint, Endpoint::WriteKey | Endpoint::DeleteKey)
 }
 
-/// Returns the longest body that a route takes, bytes; 0 if it reads none.
+/// Returns the maximum body size of a route; 0 if it reads no body.
 fn body_bytes_max(endpoint: Endpoint, limits: &limits::Limits, head: &Parts) -> usize {
     match endpoint {
         Endpoint::WriteKey if !is_json(&head.headers) => limits.value_bytes_max,

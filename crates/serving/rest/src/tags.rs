@@ -1,9 +1,10 @@
-//! Entity tags: `"7"`, `"7-12.c0ffee42"`.
+//! Entity tags (ETags), such as `"7"` or `"7-12.c0ffee42"`, for conditional requests.
 //!
-//! A tag begins with the revision. Revisions start again when a keyspace is dropped and created
-//! again, so in a keyspace that can be dropped the id of the range follows, which is never reused,
-//! and 32 bits of the id of the cluster. The first keyspace of a name needs them too: its tags are
-//! the ones that must not match later. Representations share a tag; `Vary` tells them apart.
+//! A tag begins with the revision of the value. Revisions start again when a keyspace is dropped
+//! and created again. So in a keyspace that can be dropped, the ID of the range follows, which is
+//! never reused, and 32 bits of the cluster ID. The first keyspace with a name needs these too,
+//! because its tags are the ones that must not match later. The raw and the JSON representation
+//! share a tag; `Vary` distinguishes them.
 //!
 //! After a split, a value keeps its revision. A tag of the parent also matches in the child.
 //!
@@ -17,8 +18,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use holdfast_gateway::api::Header;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, RangeId, Revision};
 
-use crate::asked::ApiRequest;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 
 /// The first cluster version with tags that are more than a revision. Earlier nodes refuse them.
 const SUFFIXES_VERSION: u32 = 5;
@@ -65,10 +66,10 @@ impl Tags {
     }
 
     /// Whether they match the value that has `revision` in `range`.
-    pub fn include(&self, asked: &ApiRequest, range: RangeId, revision: Revision) -> bool {
+    pub fn include(&self, request: &ApiRequest, range: RangeId, revision: Revision) -> bool {
         let Self::Listed(tags) = self else { return true };
         let is_of_range = |tag: &Tag| {
-            tag.range(asked).is_none_or(|own| asked.gateway.continues_range(range, own))
+            tag.range(request).is_none_or(|own| request.gateway.continues_range(range, own))
         };
         tags.iter().any(|tag| tag.revision == revision && is_of_range(tag))
     }
@@ -94,13 +95,13 @@ impl Tag {
         Self { revision, scope: None }
     }
 
-    /// The tag of a value at `revision` in the range that has answered with `header`.
-    pub fn of(asked: &ApiRequest, header: &Header, revision: Revision) -> Self {
-        if asked.gateway.version() < SUFFIXES_VERSION {
+    /// Returns the tag of a value at `revision`, in the range that has responded with `header`.
+    pub fn of(request: &ApiRequest, header: &Header, revision: Revision) -> Self {
+        if request.gateway.version() < SUFFIXES_VERSION {
             return Self::bare(revision);
         }
-        let is_permanent = matches!(&*asked.keyspace, "" | DEFAULT_KEYSPACE | ETCD_KEYSPACE);
-        let scope = || Scope { range: header.range, cluster: cluster_of(asked) };
+        let is_permanent = matches!(&*request.keyspace, "" | DEFAULT_KEYSPACE | ETCD_KEYSPACE);
+        let scope = || Scope { range: header.range, cluster: cluster_of(request) };
         Self { revision, scope: (!is_permanent).then(scope) }
     }
 
@@ -120,10 +121,10 @@ impl Tag {
     }
 
     /// Returns the range in which it can match, with its children; `None` if it names none.
-    pub fn range(self, asked: &ApiRequest) -> Option<RangeId> {
+    pub fn range(self, request: &ApiRequest) -> Option<RangeId> {
         // For a tag of another cluster, this is an id that no range has.
         let nowhere = RangeId(u64::MAX);
-        let is_here = |scope: &Scope| scope.cluster == cluster_of(asked);
+        let is_here = |scope: &Scope| scope.cluster == cluster_of(request);
         self.scope.map(|scope| if is_here(&scope) { scope.range } else { nowhere })
     }
 
@@ -137,8 +138,8 @@ impl Tag {
     }
 }
 
-fn cluster_of(asked: &ApiRequest) -> u32 {
-    asked.gateway.plain_header().cluster.0 as u32
+fn cluster_of(request: &ApiRequest) -> u32 {
+    request.gateway.plain_header().cluster.0 as u32
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Transactions: tests, then one of two lists of steps, on any keys of a keyspace.
+//! `POST /v1/txn`: a transaction on any keys of a keyspace.
+//!
+//! The body has a list of comparisons (`if`), the steps to run if they all hold (`then`), and the
+//! steps to run otherwise (`else`). This module converts it into a [`Txn`], and its result into
+//! JSON.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +18,26 @@ use holdfast_model::limits::{SCAN_PAGE_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
 use holdfast_model::{RangeId, Revision, position, prefix_end};
 use serde::{Deserialize, Serialize};
 
-use crate::asked::ApiRequest;
-use crate::forms::{self, EntryJson, Few};
+use crate::forms::{self, BoundedList, EntryJson};
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use crate::write::{ttl_from, write};
 
-/// The steps of one outcome.
-type Steps = Few<Step, TRANSACTION_OPERATIONS_MAX>;
+/// The steps of one branch.
+type Steps = BoundedList<Step, TRANSACTION_OPERATIONS_MAX>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GivenTxn {
     #[serde(default, rename = "if")]
-    tests: Few<Test, TRANSACTION_OPERATIONS_MAX>,
+    tests: BoundedList<Test, TRANSACTION_OPERATIONS_MAX>,
     #[serde(default)]
     then: Steps,
     #[serde(default, rename = "else")]
     otherwise: Steps,
 }
 
-/// The relation between what a key has and what is given.
+/// The operator of a comparison.
 #[derive(Clone, Copy, Default, Deserialize)]
 enum Relation {
     #[default]
@@ -47,7 +51,7 @@ enum Relation {
     Greater,
 }
 
-/// A test of one field of a key.
+/// A comparison of one field of a key with a given value.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Test {
@@ -100,7 +104,6 @@ struct Interval {
     limit: Option<u32>,
 }
 
-/// A step.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Step {
@@ -114,7 +117,7 @@ enum Step {
 
 impl GivenTxn {
     fn txn(self) -> Result<Txn, Problem> {
-        let Few(tests) = self.tests;
+        let BoundedList(tests) = self.tests;
         Ok(Txn {
             compares: tests.into_iter().map(Test::compare).collect::<Result<_, _>>()?,
             success: steps(self.then)?,
@@ -125,7 +128,7 @@ impl GivenTxn {
 
 impl Test {
     fn compare(self) -> Result<Compare, Problem> {
-        let value = forms::given("value", self.value, self.value_base64)?;
+        let value = forms::bytes_of("value", self.value, self.value_base64)?;
         let targets = [
             value.map(CompareTarget::Value),
             self.revision.map(CompareTarget::Revision),
@@ -176,9 +179,9 @@ impl Interval {
     }
 
     fn bounds(self) -> Result<(Bytes, Bytes), Problem> {
-        let prefix = forms::given("prefix", self.prefix, self.prefix_base64)?;
-        let start = forms::given("start", self.start, self.start_base64)?;
-        match (prefix, start, forms::given("end", self.end, self.end_base64)?) {
+        let prefix = forms::bytes_of("prefix", self.prefix, self.prefix_base64)?;
+        let start = forms::bytes_of("start", self.start, self.start_base64)?;
+        match (prefix, start, forms::bytes_of("end", self.end, self.end_base64)?) {
             (Some(prefix), None, None) => Ok((prefix.clone(), prefix_end(&prefix).into())),
             (None, Some(start), end) => Ok((start, end.unwrap_or_default())),
             _ => Err(Problem::invalid("an interval needs prefix, or start and an optional end")),
@@ -195,7 +198,7 @@ impl Step {
             Self::GetRange(interval) => TxnOperation::Range(interval.read()?),
             Self::DeleteRange(interval) => TxnOperation::DeleteRange(interval.delete()?),
             Self::Put(put) => {
-                let value = forms::given("value", put.value, put.value_base64)?;
+                let value = forms::bytes_of("value", put.value, put.value_base64)?;
                 TxnOperation::Put(Put {
                     key: forms::key(put.key, put.key_base64)?,
                     value: value.ok_or_else(|| Problem::invalid("value is required"))?,
@@ -216,12 +219,12 @@ impl Step {
     }
 }
 
-fn steps(Few(steps): Steps) -> Result<Vec<TxnStep>, Problem> {
+fn steps(BoundedList(steps): Steps) -> Result<Vec<TxnStep>, Problem> {
     steps.into_iter().map(|step| step.operation().map(TxnStep::from)).collect()
 }
 
-/// Returns the key of the home range, which has the session for an `Idempotency-Key`: the first
-/// single key, or else the start of the first interval.
+/// Returns the first single key, or else the start of the first interval. Its range coordinates the
+/// transaction, and has the session for an `Idempotency-Key`.
 fn key_of(txn: &Txn) -> Option<Bytes> {
     let steps = txn.success.iter().chain(&txn.failure).filter_map(|step| step.operation.as_ref());
     let mut starts = steps.clone().filter_map(|operation| match operation {
@@ -243,9 +246,9 @@ fn key_of(txn: &Txn) -> Option<Bytes> {
         .cloned()
 }
 
-/// The answer, as the command line prints it.
+/// The response, in the form that the command line prints.
 #[derive(Serialize)]
-struct Ran<'a> {
+struct TxnJson<'a> {
     succeeded: bool,
     revision: u64,
     results: Vec<StepResult<'a>>,
@@ -263,15 +266,15 @@ struct StepResult<'a> {
 impl<'a> StepResult<'a> {
     /// Returns the result in JSON; `ahead_ms` is that of [`ahead_of_entries`].
     fn of(result: &'a TxnResult, revision: Revision, ahead_ms: impl Fn(&Entry) -> i64) -> Self {
-        let shown = |entry| EntryJson { ahead_ms: ahead_ms(entry), ..EntryJson::of(entry) };
-        let found = |entry: &'a Option<Entry>| entry.iter().map(shown).collect::<Vec<_>>();
+        let to_json = |entry| EntryJson { ahead_ms: ahead_ms(entry), ..EntryJson::of(entry) };
+        let found = |entry: &'a Option<Entry>| entry.iter().map(to_json).collect::<Vec<_>>();
         let (count, value, entries) = match result {
             TxnResult::Get(entry) => (u64::from(entry.is_some()), 0, found(entry)),
             TxnResult::Put { previous } => (1, 0, found(previous)),
             TxnResult::Delete { count, .. } => (*count, 0, Vec::new()),
             TxnResult::Increment(value) => (1, *value, Vec::new()),
             TxnResult::Range { entries, .. } => {
-                (entries.len() as u64, 0, entries.iter().map(shown).collect())
+                (entries.len() as u64, 0, entries.iter().map(to_json).collect())
             }
             // There is no step with this result.
             TxnResult::Txn { .. } => (0, 0, Vec::new()),
@@ -281,17 +284,18 @@ impl<'a> StepResult<'a> {
     }
 }
 
-/// Returns, for an entry of `ran`, the time by which the wall clock is ahead of the entry's range.
+/// Returns a function that gives, for an entry of `outcome`, how far the wall clock is ahead of the
+/// clock of the entry's range.
 pub(crate) fn ahead_of_entries(
     gateway: &Gateway,
     header: &Header,
-    ran: &TxnOutcome,
+    outcome: &TxnOutcome,
 ) -> impl Fn(&Entry) -> i64 + use<> {
     // A transaction moves the clocks of its ranges to the present, unless it only reads several.
     let home = gateway.ahead_ms(header.clock_ms);
-    let ranges = ran.points().iter().map(|at| {
+    let ranges = outcome.points().iter().map(|at| {
         let header = Header { range: RangeId(at.range), clock_ms: at.clock_ms, ..*header };
-        let now_ms = if ran.changed { at.clock_ms } else { gateway.range_time_ms(&header, 0) };
+        let now_ms = if outcome.changed { at.clock_ms } else { gateway.range_time_ms(&header, 0) };
         (at.span_start, gateway.ahead_ms(now_ms))
     });
     let by_start: BTreeMap<u64, i64> = ranges.collect();
@@ -299,25 +303,26 @@ pub(crate) fn ahead_of_entries(
 }
 
 /// `POST /v1/txn`.
-pub(crate) async fn run(mut asked: ApiRequest) -> Result<Response, Problem> {
-    let txn = forms::read::<GivenTxn>(&asked.take_body().0)?.txn()?;
+pub(crate) async fn run(mut request: ApiRequest) -> Result<Response, Problem> {
+    let txn = forms::read::<GivenTxn>(&request.take_body().0)?.txn()?;
     let key = key_of(&txn).ok_or_else(|| Problem::invalid("transaction has no keys"))?;
-    let Answer { header, value } = write(&asked, Operation::Txn, &key, txn).await?;
+    let Answer { header, value } = write(&request, Operation::Txn, &key, txn).await?;
     match value {
-        Outcome::Txn(ran) if ran.results_lost => {
+        Outcome::Txn(outcome) if outcome.results_lost => {
             let text = "the transaction already ran, but its results are no longer in the history";
             Err(Problem::forgotten(text))
         }
-        Outcome::Txn(ran) => {
-            let ahead_ms = ahead_of_entries(&asked.gateway, &header, &ran);
-            let result = |(step, result)| StepResult::of(result, ran.revision_of(step), &ahead_ms);
-            forms::json(&Ran {
-                succeeded: ran.succeeded,
-                revision: if ran.changed { ran.revision.0 } else { 0 },
-                results: ran.results.iter().enumerate().map(result).collect(),
+        Outcome::Txn(outcome) => {
+            let ahead_ms = ahead_of_entries(&request.gateway, &header, &outcome);
+            let result =
+                |(step, result)| StepResult::of(result, outcome.revision_of(step), &ahead_ms);
+            forms::json(&TxnJson {
+                succeeded: outcome.succeeded,
+                revision: if outcome.changed { outcome.revision.0 } else { 0 },
+                results: outcome.results.iter().enumerate().map(result).collect(),
             })
         }
-        other => Err(asked.problem(&ApiError::unexpected("transaction", &other))),
+        other => Err(request.problem(&ApiError::unexpected("transaction", &other))),
     }
 }
 

@@ -1,4 +1,9 @@
-//! Writes of one key, and their conditions.
+//! The handlers that write one key: put, delete and increment.
+//!
+//! `If-Match` and `If-None-Match` become the condition of the write. Some requests, such as one
+//! with several ETags or with `keep_ttl`, depend on the current entry. They read it first, write on
+//! the condition that it is unchanged, and retry otherwise. The parameter `guard` also requires
+//! that the caller still holds a lock.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -13,13 +18,13 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use crate::asked::{ApiRequest, is_json, once_only};
 use crate::forms;
+use crate::idempotency::session;
 use crate::keys::{REVISION, VERSION};
 use crate::locks::GUARD;
-use crate::once::session;
 use crate::parameters::duration;
 use crate::problem::Problem;
+use crate::request::{ApiRequest, check_not_repeated, is_json};
 use crate::tags::{Tag, Tags};
 
 /// Attempts at a write that depends on the entry it replaces.
@@ -39,7 +44,7 @@ enum Precondition {
 
 impl Precondition {
     fn of(headers: &HeaderMap) -> Result<Self, Problem> {
-        once_only(headers, &header::IF_NONE_MATCH)?;
+        check_not_repeated(headers, &header::IF_NONE_MATCH)?;
         let differs = headers.get(header::IF_NONE_MATCH).map(|value| value.to_str().unwrap_or(""));
         match (Tags::required(headers)?, differs) {
             (None, None) => Ok(Self::None),
@@ -60,7 +65,7 @@ impl Precondition {
         }
     }
 
-    /// The condition that needs no look at the current entry; `None` if one is needed.
+    /// Converts it into the condition of a write; `None` if the current entry must be read first.
     fn direct(&self) -> Option<Option<Condition>> {
         match self {
             Self::None => Some(None),
@@ -72,28 +77,28 @@ impl Precondition {
     }
 
     /// Returns the only range in which it can hold, if it names one.
-    fn range(&self, asked: &ApiRequest) -> Option<RangeId> {
-        self.single()?.range(asked)
+    fn range(&self, request: &ApiRequest) -> Option<RangeId> {
+        self.single()?.range(request)
     }
 
     /// Whether it holds for the current entry, which was read in `range`.
-    fn holds(&self, asked: &ApiRequest, range: RangeId, entry: Option<&Entry>) -> bool {
+    fn holds(&self, request: &ApiRequest, range: RangeId, entry: Option<&Entry>) -> bool {
         match self {
             Self::None => true,
             Self::Absent => entry.is_none(),
             Self::Matches(tags) => {
-                entry.is_some_and(|entry| tags.include(asked, range, entry.revision))
+                entry.is_some_and(|entry| tags.include(request, range, entry.revision))
             }
         }
     }
 }
 
-/// Refuses the conditions of a write that would ignore them.
+/// Rejects conditional headers on a write that would ignore them.
 pub(crate) fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
-    match headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
-        true => Err(Problem::invalid("this write does not support If-Match or If-None-Match")),
-        false => Ok(()),
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(Problem::invalid("this write does not support If-Match or If-None-Match"));
     }
+    Ok(())
 }
 
 /// The body of a put in JSON: an entry as it was read, of which only the value counts.
@@ -113,46 +118,50 @@ struct GivenEntry {
     staleness_clock_based: IgnoredAny,
 }
 
-fn value_of(asked: &mut ApiRequest) -> Result<Bytes, Problem> {
-    let (body, _arrival) = asked.take_body();
-    if !is_json(&asked.headers) {
+fn value_of(request: &mut ApiRequest) -> Result<Bytes, Problem> {
+    let (body, _arrival) = request.take_body();
+    if !is_json(&request.headers) {
         return Ok(body);
     }
     let hint = "to store a JSON document unchanged, send it as application/octet-stream";
     let entry = forms::read::<GivenEntry>(&body).map_err(|problem| problem.with(hint))?;
-    let key = forms::given("key", entry.key, entry.key_base64)?;
-    if key.is_some_and(|key| key != asked.subject) {
+    let key = forms::bytes_of("key", entry.key, entry.key_base64)?;
+    if key.is_some_and(|key| key != request.subject) {
         return Err(Problem::invalid("key in the body does not match the key in the URL"));
     }
-    let value = forms::given("value", entry.value, entry.value_base64)?;
+    let value = forms::bytes_of("value", entry.value, entry.value_base64)?;
     value.ok_or_else(|| Problem::invalid("value is required").with(hint))
 }
 
 /// `PUT /v1/keys/{key}`.
-pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
-    let parameters = &asked.parameters;
-    let condition = Precondition::of(&asked.headers)?;
-    let ttl_ms = ttl(&asked)?;
+pub(crate) async fn put(mut request: ApiRequest) -> Result<Response, Problem> {
+    let parameters = &request.parameters;
+    let condition = Precondition::of(&request.headers)?;
+    let ttl_ms = ttl(&request)?;
     let keeps_ttl = parameters.flag("keep_ttl")?;
     if keeps_ttl && ttl_ms != 0 {
         return Err(Problem::invalid("ttl and keep_ttl cannot be combined"));
     }
-    let put =
-        Put { key: asked.subject.clone(), value: value_of(&mut asked)?, ttl_ms, ..Put::default() };
-    let range = condition.range(&asked);
+    let put = Put {
+        key: request.subject.clone(),
+        value: value_of(&mut request)?,
+        ttl_ms,
+        ..Put::default()
+    };
+    let range = condition.range(&request);
     let answer = match condition.direct().filter(|_| !keeps_ttl) {
         Some(condition) => {
-            write_in(&asked, Operation::Put, &asked.subject, range, Put { condition, ..put })
+            write_in(&request, Operation::Put, &request.subject, range, Put { condition, ..put })
                 .await?
         }
         None => {
-            replace(&asked, Operation::Put, &condition, |present, now_ms| {
-                let condition = Some(match present {
+            read_modify_write(&request, Operation::Put, &condition, |current, now_ms| {
+                let condition = Some(match current {
                     Some(entry) => Condition::IfRevision(entry.revision.0),
                     None => Condition::IfAbsent(()),
                 });
                 let put = Put { condition, ..put.clone() };
-                match present.filter(|_| keeps_ttl) {
+                match current.filter(|_| keeps_ttl) {
                     Some(entry) => with_ttl_of(entry, now_ms, put).into(),
                     None => put.into(),
                 }
@@ -162,7 +171,7 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
     };
     match answer.value {
         Outcome::Applied(done) => {
-            let tag = Tag::of(&asked, &answer.header, done.revision);
+            let tag = Tag::of(&request, &answer.header, done.revision);
             let mut headers = HeaderMap::with_capacity(4);
             headers.insert(header::ETAG, tag.header());
             headers.insert(REVISION, done.revision.0.into());
@@ -173,7 +182,7 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
             let kind = HeaderValue::from_static("application/json");
             Ok((headers, [(header::CONTENT_TYPE, kind)], text).into_response())
         }
-        other => Err(refusal(&asked, "put", other)),
+        other => Err(refusal(&request, "put", other)),
     }
 }
 
@@ -189,18 +198,18 @@ fn with_ttl_of(entry: &Entry, now_ms: u64, put: Put) -> Put {
 }
 
 /// `DELETE /v1/keys/{key}`.
-pub(crate) async fn delete(asked: ApiRequest) -> Result<Response, Problem> {
-    let condition = Precondition::of(&asked.headers)?;
-    let delete = Delete { key: asked.subject.clone(), ..Delete::default() };
-    let range = condition.range(&asked);
+pub(crate) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
+    let condition = Precondition::of(&request.headers)?;
+    let delete = Delete { key: request.subject.clone(), ..Delete::default() };
+    let range = condition.range(&request);
     let answer = match condition.direct() {
         Some(condition) => {
             let delete = Delete { condition, ..delete };
-            write_in(&asked, Operation::Delete, &asked.subject, range, delete).await?
+            write_in(&request, Operation::Delete, &request.subject, range, delete).await?
         }
         None => {
-            replace(&asked, Operation::Delete, &condition, |present, _| {
-                let revision = present.map_or(0, |entry| entry.revision.0);
+            read_modify_write(&request, Operation::Delete, &condition, |current, _| {
+                let revision = current.map_or(0, |entry| entry.revision.0);
                 let condition = Some(Condition::IfRevision(revision));
                 Delete { condition, ..delete.clone() }.into()
             })
@@ -211,32 +220,32 @@ pub(crate) async fn delete(asked: ApiRequest) -> Result<Response, Problem> {
         Outcome::Applied(done) => {
             forms::json(&json!({ "deleted": done.count, "revision": done.revision.0 }))
         }
-        other => Err(refusal(&asked, "delete", other)),
+        other => Err(refusal(&request, "delete", other)),
     }
 }
 
 /// `POST /v1/increment/{key}`.
-pub(crate) async fn increment(asked: ApiRequest) -> Result<Response, Problem> {
-    let delta = asked.parameters.number("by")?.unwrap_or(1);
-    let increment = Increment { key: asked.subject.clone(), delta, ttl_ms: ttl(&asked)? };
-    match write(&asked, Operation::Increment, &asked.subject, increment).await?.value {
+pub(crate) async fn increment(request: ApiRequest) -> Result<Response, Problem> {
+    let delta = request.parameters.number("by")?.unwrap_or(1);
+    let increment = Increment { key: request.subject.clone(), delta, ttl_ms: ttl(&request)? };
+    match write(&request, Operation::Increment, &request.subject, increment).await?.value {
         Outcome::Applied(done) => {
             forms::json(&json!({ "value": done.number, "revision": done.revision.0 }))
         }
-        other => Err(refusal(&asked, "increment", other)),
+        other => Err(refusal(&request, "increment", other)),
     }
 }
 
 /// Returns the time to live that a request gives, milliseconds; 0 if it gives none.
-fn ttl(asked: &ApiRequest) -> Result<u64, Problem> {
-    match asked.parameters.text("ttl")? {
+fn ttl(request: &ApiRequest) -> Result<u64, Problem> {
+    match request.parameters.text("ttl")? {
         Some(text) => ttl_from(text),
         None => Ok(0),
     }
 }
 
-/// Reads a time to live, milliseconds. 0 would mean none, and is refused like every other that is
-/// too short.
+/// Parses a TTL into milliseconds. 0 would mean none, and is rejected like any TTL that is too
+/// short.
 pub(crate) fn ttl_from(text: &str) -> Result<u64, Problem> {
     let time = duration("ttl", text)?;
     let ttl_ms = millis(time);
@@ -244,112 +253,113 @@ pub(crate) fn ttl_from(text: &str) -> Result<u64, Problem> {
     checked.map(|()| ttl_ms).map_err(|error| Problem::invalid(error.to_string()))
 }
 
-/// Carries out one operation on the range of `key`.
+/// Executes one operation on the range of `key`.
 pub(crate) async fn write(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     kind: Operation,
     key: &Bytes,
     operation: impl Into<kv::Operation>,
 ) -> Result<Answer<Outcome>, Problem> {
-    write_in(asked, kind, key, None, operation).await
+    write_in(request, kind, key, None, operation).await
 }
 
-/// Does the same. If `range` is given and does not hold the key, the operation's condition fails.
+/// Like [`write`]. If `range` is given and does not hold the key, the operation's condition fails.
 async fn write_in(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     kind: Operation,
     key: &Bytes,
     range: Option<RangeId>,
     operation: impl Into<kv::Operation>,
 ) -> Result<Answer<Outcome>, Problem> {
-    let started = asked.gateway.now();
+    let started = request.gateway.now();
     let mut operation = operation.into();
-    let mut guard = guard(asked)?;
-    let session = session(asked, &[guard.as_ref().map_or(key, |guard| &guard.key)]).await?;
+    let mut guard = guard(request)?;
+    let session = session(request, &[guard.as_ref().map_or(key, |guard| &guard.key)]).await?;
     if let kv::Operation::Txn(txn) = &mut operation {
         txn.compares.splice(..0, guard.take());
     }
-    let write = Write { keyspace: asked.keyspace.clone(), operation, session };
+    let write = Write { keyspace: request.keyspace.clone(), operation, session };
     let answer = match (guard, range) {
-        (Some(guard), _) => asked.gateway.write_guarded(&asked.call, write, guard, range).await,
-        (None, Some(range)) => asked.gateway.write_in_range(&asked.call, write, range).await,
-        (None, None) => asked.gateway.write(&asked.call, write).await,
+        (Some(guard), _) => request.gateway.write_guarded(&request.call, write, guard, range).await,
+        (None, Some(range)) => request.gateway.write_in_range(&request.call, write, range).await,
+        (None, None) => request.gateway.write(&request.call, write).await,
     };
     let is_forgotten = matches!(answer, Err(ApiError::ResultsLost { .. }));
-    asked.done(kind, None, started, answer).map_err(|problem| match is_forgotten {
-        true => {
+    request.done(kind, None, started, answer).map_err(|problem| {
+        if is_forgotten {
             Problem::forgotten("the write already ran, but its result is no longer in the history")
+        } else {
+            problem
         }
-        false => problem,
     })
 }
 
-/// Refuses a guard in the header in which it was granted, which earlier releases would ignore.
+/// Rejects a guard in the response header that returned it, which earlier releases would ignore.
 pub(crate) fn check_no_guard_header(headers: &HeaderMap) -> Result<(), Problem> {
-    match headers.contains_key(GUARD) {
-        true => {
-            Err(Problem::invalid("Holdfast-Guard is a response header; use the parameter guard"))
-        }
-        false => Ok(()),
+    if headers.contains_key(GUARD) {
+        return Err(Problem::invalid(
+            "Holdfast-Guard is a response header; use the parameter guard",
+        ));
     }
+    Ok(())
 }
 
 /// Returns the guard that a request gives.
-fn guard(asked: &ApiRequest) -> Result<Option<Compare>, Problem> {
-    let Some(text) = asked.parameters.text("guard")? else { return Ok(None) };
+fn guard(request: &ApiRequest) -> Result<Option<Compare>, Problem> {
+    let Some(text) = request.parameters.text("guard")? else { return Ok(None) };
     let guard = text.parse::<v1::Guard>().map_err(|error| Problem::invalid(error.to_string()))?;
-    convert::guard_from(guard).map(Some).map_err(|error| asked.problem(&error))
+    convert::guard_from(guard).map(Some).map_err(|error| request.problem(&error))
 }
 
-/// Carries out a write that depends on the current entry. If another client changes the entry
-/// between the two, both are repeated.
-async fn replace(
-    asked: &ApiRequest,
+/// Reads the current entry, and executes the write that `operation` derives from it. If another
+/// client changes the entry in between, both steps are retried.
+async fn read_modify_write(
+    request: &ApiRequest,
     kind: Operation,
     condition: &Precondition,
     operation: impl Fn(Option<&Entry>, u64) -> kv::Operation,
 ) -> Result<Answer<Outcome>, Problem> {
-    if asked.once()?.is_some() {
-        // The second attempt of the client would be another write.
+    if request.idempotency_key()?.is_some() {
+        // A retry by the client would derive a different write.
         let text = "Idempotency-Key cannot be combined with keep_ttl, or with an If-Match that is \
                     not exactly one ETag of this API";
         return Err(Problem::invalid(text));
     }
-    let is_guarded = guard(asked)?.is_some();
+    let is_guarded = guard(request)?.is_some();
     for _ in 0..ATTEMPTS_MAX {
-        let keyspace = asked.keyspace.clone();
-        let key = asked.subject.clone();
+        let keyspace = request.keyspace.clone();
+        let key = request.subject.clone();
         let get = Get { keyspace, key, ..Get::default() };
-        let found = asked.gateway.get(&asked.call, get).await;
-        let Answer { header, value } = found.map_err(|error| asked.problem(&error))?;
-        let present = value.entry.as_ref();
-        if !condition.holds(asked, header.range, present) {
+        let found = request.gateway.get(&request.call, get).await;
+        let Answer { header, value } = found.map_err(|error| request.problem(&error))?;
+        let current = value.entry.as_ref();
+        if !condition.holds(request, header.range, current) {
             if is_guarded {
                 // A lost grant is reported before a failed condition.
-                write(asked, kind, &asked.subject, Txn::default()).await?;
+                write(request, kind, &request.subject, Txn::default()).await?;
             }
-            return Err(Problem::condition(present.map(|entry| entry.revision)));
+            return Err(Problem::condition(current.map(|entry| entry.revision)));
         }
-        let now_ms = asked.gateway.range_time_ms(&header, value.now_ms);
-        let operation = operation(present, now_ms);
-        match write_in(asked, kind, &asked.subject, Some(header.range), operation).await {
+        let now_ms = request.gateway.range_time_ms(&header, value.now_ms);
+        let operation = operation(current, now_ms);
+        match write_in(request, kind, &request.subject, Some(header.range), operation).await {
             Ok(Answer { value: Outcome::ConditionFailed { .. }, .. }) => {}
-            // The lease of the entry has ended meanwhile, and the entry ends with it.
+            // The entry's lease has expired meanwhile, which deletes the entry.
             Err(problem) if problem.is("LeaseNotFound") => {}
             settled => return settled,
         }
     }
     let reason = format!("the key was modified concurrently in all {ATTEMPTS_MAX} attempts");
-    Err(asked.problem(&ApiError::NotReady(reason)))
+    Err(request.problem(&ApiError::NotReady(reason)))
 }
 
 /// Returns the problem of an operation that was not applied.
-fn refusal(asked: &ApiRequest, what: &str, outcome: Outcome) -> Problem {
+fn refusal(request: &ApiRequest, what: &str, outcome: Outcome) -> Problem {
     match outcome {
         Outcome::ConditionFailed { current } => {
             Problem::condition(current.map(|entry| entry.revision))
         }
-        other => asked.problem(&ApiError::unexpected(what, &other)),
+        other => request.problem(&ApiError::unexpected(what, &other)),
     }
 }
 

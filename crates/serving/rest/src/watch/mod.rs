@@ -1,6 +1,11 @@
-//! Watches: as server-sent events while the client listens, or one answer for clients that poll.
+//! `GET /v1/watch`: the changes to a key or a prefix.
+//!
+//! With the parameter `wait`, the request is a long poll, which returns one JSON response
+//! ([`poll`]). Otherwise it is a stream of server-sent events ([`stream`]). Both read from a
+//! [`Source`], a watch of the gateway, and give the client IDs from which it can resume. An ID
+//! encodes a [`Cursor`].
 
-mod place;
+mod cursor;
 mod poll;
 mod stream;
 
@@ -14,42 +19,42 @@ use holdfast_kv::{Event, EventKind, Previous};
 use holdfast_model::Revision;
 use tokio::sync::watch::Receiver;
 
-use crate::asked::ApiRequest;
 use crate::forms::EntryJson;
 use crate::problem::Problem;
-use place::Place;
+use crate::request::ApiRequest;
+use cursor::Cursor;
 
-/// Header with the id of the last event: a browser sends that of the last one it has received, and
-/// the answer to a long poll has it too.
+/// The header with the ID of the last event. A browser sends it when it reconnects, and the
+/// response to a long poll has it too.
 const LAST_HEADER: &str = "last-event-id";
 
 /// `GET /v1/watch`.
-pub(crate) async fn open(asked: ApiRequest) -> Result<Response, Problem> {
-    let question = Question::of(&asked)?;
-    match asked.parameters.duration("wait")? {
-        Some(wait) => poll::answer(asked, question, wait).await,
-        None => stream::answer(asked, question).await,
+pub(crate) async fn open(request: ApiRequest) -> Result<Response, Problem> {
+    let query = WatchQuery::of(&request)?;
+    match request.parameters.duration("wait")? {
+        Some(wait) => poll::serve(request, query, wait).await,
+        None => stream::serve(request, query).await,
     }
 }
 
 /// Returns the event ID after which a watch delivers the changes since a scan with this token.
 pub(crate) fn id_of(token: &Bytes) -> Result<Option<String>, ApiError> {
-    (!token.is_empty()).then(|| Ok(Place::of(token)?.id())).transpose()
+    (!token.is_empty()).then(|| Ok(Cursor::of(token)?.id())).transpose()
 }
 
-/// The place at which a watch begins.
+/// The point at which a watch begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Start {
     Now,
     /// The first revision wanted, in every range.
     From(Revision),
     /// After what an earlier watch has delivered.
-    After(Place),
+    After(Cursor),
 }
 
-/// The changes that a client wants to see, and how.
+/// The parameters of a watch: which changes the client wants, and in which form.
 #[derive(Clone, Debug)]
-struct Question {
+struct WatchQuery {
     key: Bytes,
     is_prefix: bool,
     start: Start,
@@ -57,9 +62,9 @@ struct Question {
     previous: bool,
 }
 
-impl Question {
-    fn of(asked: &ApiRequest) -> Result<Self, Problem> {
-        let parameters = &asked.parameters;
+impl WatchQuery {
+    fn of(request: &ApiRequest) -> Result<Self, Problem> {
+        let parameters = &request.parameters;
         let (key, is_prefix) = match (parameters.bytes("key"), parameters.bytes("prefix")) {
             (Some(_), Some(_)) => {
                 return Err(Problem::invalid("key and prefix cannot be combined"));
@@ -68,12 +73,12 @@ impl Question {
             (None, prefix) => (prefix.cloned().unwrap_or_default(), true),
         };
         let from = parameters.number("from")?.unwrap_or(0);
-        // A browser that continues repeats the address of its first request.
-        let start = match last_id(&asked.headers).or(parameters.text("after")?) {
+        // The header takes precedence, since a browser that reconnects repeats its first URL.
+        let start = match last_id(&request.headers).or(parameters.text("after")?) {
             Some(id) => {
-                let place = Place::from_id(id);
+                let cursor = Cursor::from_id(id);
                 let damaged = || Problem::invalid("invalid event ID in Last-Event-ID or `after`");
-                Start::After(place.ok_or_else(damaged)?)
+                Start::After(cursor.ok_or_else(damaged)?)
             }
             None if from != 0 => Start::From(Revision(from)),
             None => Start::Now,
@@ -91,7 +96,7 @@ impl Question {
     }
 }
 
-/// Returns the id in the header. One that is not text is damaged, and not the same as none.
+/// Returns the ID in the header. One that is not text is invalid, which is not the same as none.
 fn last_id(headers: &HeaderMap) -> Option<&str> {
     let id = headers.get(LAST_HEADER)?.to_str().unwrap_or("?");
     Some(id).filter(|id| !id.is_empty())
@@ -104,14 +109,14 @@ fn previous_of(event: &Event) -> Option<&holdfast_kv::Entry> {
     }
 }
 
-/// Returns the time by which the wall clock is ahead of the range that has sent `header`,
-/// milliseconds. It counts as 0 if the range has no replica here: the header has no present time.
+/// Returns how far the wall clock is ahead of the clock of the range that has sent `header`. The
+/// result is 0 if the range has no replica here, since the header does not have the current time.
 fn ahead_ms(gateway: &Gateway, header: &Header) -> i64 {
     gateway.ahead_ms(gateway.range_time_ms(header, 0))
 }
 
-/// Returns the name of an event. History does not keep why a key was removed, so a removal counts
-/// as expiry if the time of the key is over by `clock_ms`.
+/// Returns the name of an event. The history does not record why a key was deleted, so a deletion
+/// counts as an expiry if the key's TTL has passed by `clock_ms`.
 fn name_of(event: &Event, clock_ms: u64) -> &'static str {
     let is_over = previous_of(event).is_some_and(|previous| previous.is_expired(clock_ms));
     match event.kind {
@@ -124,20 +129,20 @@ fn name_of(event: &Event, clock_ms: u64) -> &'static str {
 /// An open watch.
 struct Source {
     items: Items<WatchItem>,
-    /// An item that was received and not returned.
-    held: Option<Result<WatchItem, ApiError>>,
+    /// An item that was received but not returned yet.
+    peeked: Option<Result<WatchItem, ApiError>>,
     /// Everything up to here was delivered.
-    place: Place,
+    cursor: Cursor,
 }
 
 impl Source {
-    /// Opens the watch that `question` asks for, at `start`. Each change of `progress` asks for a
-    /// report of every range of this node.
+    /// Opens the watch that `query` describes, at `start`. Each change of `progress` requests a
+    /// progress report from every range of this node.
     async fn open(
         gateway: &Gateway,
         call: &Call,
         keyspace: &str,
-        question: &Question,
+        query: &WatchQuery,
         start: &Start,
         progress: Option<Receiver<u64>>,
     ) -> Result<Self, ApiError> {
@@ -146,15 +151,15 @@ impl Source {
         let (from, resume_token) = match start {
             Start::Now => (Revision(0), Bytes::new()),
             Start::From(revision) => (*revision, Bytes::new()),
-            Start::After(place) => (Revision(0), place.token()?),
+            Start::After(cursor) => (Revision(0), cursor.token()?),
         };
         let watch = Watch {
             keyspace: keyspace.to_owned(),
-            key: question.key.clone(),
-            prefix: question.is_prefix,
+            key: query.key.clone(),
+            prefix: query.is_prefix,
             from,
             resume_token,
-            // It tells whether a removed key had expired.
+            // The previous entry shows whether a deleted key had expired.
             previous: true,
             needs_leader: true,
             progress,
@@ -168,22 +173,22 @@ impl Source {
             Some(Ok(_)) | None => return Err(broken()),
         };
         // A watch that cannot begin is cancelled at once.
-        let held = match items.next().now_or_never() {
+        let peeked = match items.next().now_or_never() {
             Some(Some(Ok(WatchItem::Canceled { error, .. }) | Err(error))) => return Err(error),
             Some(None) => return Err(broken()),
-            Some(held) => held,
+            Some(peeked) => peeked,
             None => None,
         };
-        let mut place = Place::of(&token)?;
+        let mut cursor = Cursor::of(&token)?;
         if let Start::After(earlier) = start {
-            place.continue_from(earlier);
+            cursor.continue_from(earlier);
         }
-        Ok(Self { items, held, place })
+        Ok(Self { items, peeked, cursor })
     }
 
     /// Returns the next item. Cancel safe.
     async fn next(&mut self) -> Result<WatchItem, ApiError> {
-        let item = match self.held.take() {
+        let item = match self.peeked.take() {
             Some(item) => Some(item),
             None => self.items.next().await,
         };

@@ -1,4 +1,7 @@
-//! Long poll: the changes since the last answer, or the first ones to come.
+//! A watch as a long poll: one response with the changes since the client's last event ID.
+//!
+//! The request first catches up. It reads until every range has sent a progress report, which means
+//! that the range has no earlier changes left. If there were none, it waits for the next change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,23 +14,23 @@ use holdfast_kv::RevisionEvents;
 use holdfast_runtime::Deadline;
 use tokio::sync::watch;
 
-use super::place::Place;
-use super::{LAST_HEADER, Question, Source, Start, ahead_ms, name_of};
-use crate::asked::ApiRequest;
+use super::cursor::Cursor;
+use super::{LAST_HEADER, Source, Start, WatchQuery, ahead_ms, name_of};
 use crate::forms::EntryJson;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 
-/// Maximum number of events of an answer.
+/// Maximum number of events in a response.
 const EVENTS_MAX: usize = 1_000;
-/// Bytes of events after which no more follow in the same answer.
+/// The size of its events at which a response is full.
 const EVENTS_BYTES: usize = 1 << 20;
 
-/// Longest time for finding changes from before the request, however short the client waits: if the
-/// answer came before a large revision is read, the client would ask for the same again, forever.
-/// Each range reports once it has none left, so the time is seldom used up.
-const LOOK_MAX: Duration = Duration::from_secs(30);
+/// Time allowed for catching up, however short the client's `wait` is. If the response came before
+/// a large revision is read, the client would repeat the same request forever. Each range reports
+/// when it has caught up, so this time is seldom used up.
+const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
-/// The events of an answer, in JSON.
+/// The events of a response, in JSON.
 #[derive(Default)]
 struct Events {
     text: Vec<u8>,
@@ -41,15 +44,15 @@ impl Events {
         self.count >= EVENTS_MAX || self.text.len() >= EVENTS_BYTES
     }
 
-    /// Adds the events of one span and moves `place` behind each, until there is no more room.
+    /// Adds the events of one span and advances `cursor` past each, until the response is full.
     fn add(
         &mut self,
-        question: &Question,
-        place: &mut Place,
-        (revisions, next, clock_ms, ahead_ms): (Vec<RevisionEvents>, Place, u64, i64),
+        query: &WatchQuery,
+        cursor: &mut Cursor,
+        (revisions, next, clock_ms, ahead_ms): (Vec<RevisionEvents>, Cursor, u64, i64),
     ) -> Result<(), ApiError> {
-        let at = place.span_of(&revisions, &next).unwrap_or_default();
-        for step in place.steps(at, revisions) {
+        let at = cursor.span_of(&revisions, &next).unwrap_or_default();
+        for step in cursor.steps(at, revisions) {
             if self.is_full() {
                 return Ok(());
             }
@@ -57,83 +60,85 @@ impl Events {
                 self.text.push(b',');
             }
             let event = Some(name_of(&step.event, clock_ms));
-            let shown = EntryJson { event, ..question.shown(&step.event, ahead_ms) };
+            let shown = EntryJson { event, ..query.shown(&step.event, ahead_ms) };
             let written = serde_json::to_writer(&mut self.text, &shown);
             written.map_err(|error| ApiError::Internal(error.to_string()))?;
             self.count += 1;
-            place.pass(at, &step);
+            cursor.pass(at, &step);
         }
-        place.finish(at);
-        place.reach(next);
+        cursor.finish(at);
+        cursor.reach(next);
         Ok(())
     }
 }
 
 /// Returns all changes from before the request that fit, or else the next ones until `until`.
-/// `ahead_ms` returns the time by which the wall clock is ahead of the range that sends a header.
+/// `ahead_ms` returns how far the wall clock is ahead of the range that sends a header.
 ///
 /// # Errors
-/// The watch cannot go on, and has returned nothing yet.
+/// The watch has failed before it returned any event.
 async fn next_events(
     source: &mut Source,
-    question: &Question,
+    query: &WatchQuery,
     until: Deadline,
     ahead_ms: impl Fn(&Header) -> i64,
 ) -> Result<Events, ApiError> {
-    let look = until.max(Deadline::after(LOOK_MAX));
+    let catch_up = until.max(Deadline::after(CATCH_UP_MAX));
     let mut reported = BTreeSet::new();
     // A split adds a range that has to report.
-    let behind = |place: &Place| if question.start == Start::Now { 0 } else { place.ranges() };
+    let behind = |cursor: &Cursor| if query.start == Start::Now { 0 } else { cursor.ranges() };
     let mut events = Events::default();
     while !events.is_full() {
-        // Changes that are ready are told together.
+        // Changes that are already available go into the same response.
         let item = match events.count {
-            _ if reported.len() < behind(&source.place) => look.limit(source.next()).await.ok(),
+            _ if reported.len() < behind(&source.cursor) => {
+                catch_up.limit(source.next()).await.ok()
+            }
             0 => until.limit(source.next()).await.ok(),
             _ => source.next().now_or_never(),
         };
         match item {
             None => break,
             Some(Ok(WatchItem::Events { header, revisions, resume_token })) => {
-                let next = Place::of(&resume_token)?;
-                let told = (revisions, next, header.clock_ms, ahead_ms(&header));
-                events.add(question, &mut source.place, told)?;
+                let next = Cursor::of(&resume_token)?;
+                let batch = (revisions, next, header.clock_ms, ahead_ms(&header));
+                events.add(query, &mut source.cursor, batch)?;
             }
             Some(Ok(WatchItem::Progress { header, resume_token })) => {
                 reported.insert(header.range);
-                source.place.reach(Place::of(&resume_token)?);
+                source.cursor.reach(Cursor::of(&resume_token)?);
             }
             Some(Ok(_)) => {}
-            // The next request meets it again.
+            // The next request gets this error again.
             Some(Err(_)) if events.count > 0 => break,
             Some(Err(error)) => return Err(error),
         }
     }
-    events.more = events.is_full() || reported.len() < behind(&source.place);
+    events.more = events.is_full() || reported.len() < behind(&source.cursor);
     Ok(events)
 }
 
-/// Answers with the next changes, or with none after `wait`.
-pub(super) async fn answer(
-    asked: ApiRequest,
-    question: Question,
+/// Responds with the next changes, or with none after `wait`.
+pub(super) async fn serve(
+    request: ApiRequest,
+    query: WatchQuery,
     wait: Duration,
 ) -> Result<Response, Problem> {
-    let _place = asked.place()?;
-    let until = Deadline::after(asked.gateway.limits().deadline(Some(wait)));
-    let gateway = &asked.gateway;
-    let call = &asked.call;
-    let keyspace = &asked.keyspace;
+    let _permit = request.wait_permit()?;
+    let until = Deadline::after(request.gateway.limits().deadline(Some(wait)));
+    let gateway = &request.gateway;
+    let call = &request.call;
+    let keyspace = &request.keyspace;
     // Every range of this node reports once it has delivered all changes so far.
     let (_reports, mut progress) = watch::channel(0);
     progress.mark_changed();
-    let start = &question.start;
-    let source = Source::open(gateway, call, keyspace, &question, start, Some(progress)).await;
-    let mut source = source.map_err(|error| asked.problem(&error))?;
+    let start = &query.start;
+    let source = Source::open(gateway, call, keyspace, &query, start, Some(progress)).await;
+    let mut source = source.map_err(|error| request.problem(&error))?;
     let ahead_ms = |header: &Header| ahead_ms(gateway, header);
-    let events = next_events(&mut source, &question, until, ahead_ms).await;
-    let events = events.map_err(|error| asked.problem(&error))?;
-    let id = source.place.id();
+    let events = next_events(&mut source, &query, until, ahead_ms).await;
+    let events = events.map_err(|error| request.problem(&error))?;
+    let id = source.cursor.id();
     let more = if events.more { ",\"more\":true" } else { "" };
     let end = format!("],\"id\":\"{id}\"{more}}}\n");
     let text = [&b"{\"events\":["[..], &events.text, end.as_bytes()].concat();
@@ -161,14 +166,14 @@ mod tests {
 
     /// Asks for the changes from revision 5 on, without waiting, of a watch that takes `time` for
     /// its first item. Returns the number of events, and the place behind them.
-    async fn ask(time: Duration, item: WatchItem) -> (usize, Place) {
+    async fn ask(time: Duration, item: WatchItem) -> (usize, Cursor) {
         let first = async move {
             sleep(time).await;
             Ok(item)
         };
         let items = stream::once(first).chain(stream::pending()).boxed();
-        let mut source = Source { items, held: None, place: Place::of(&token(4)).unwrap() };
-        let question = Question {
+        let mut source = Source { items, peeked: None, cursor: Cursor::of(&token(4)).unwrap() };
+        let query = WatchQuery {
             key: Bytes::new(),
             is_prefix: true,
             start: Start::From(Revision(5)),
@@ -176,8 +181,8 @@ mod tests {
             previous: false,
         };
         let now = Deadline::after(Duration::ZERO);
-        let events = next_events(&mut source, &question, now, |_| 0).await.unwrap();
-        (events.count, source.place)
+        let events = next_events(&mut source, &query, now, |_| 0).await.unwrap();
+        (events.count, source.cursor)
     }
 
     #[tokio::test(start_paused = true)]
@@ -188,15 +193,15 @@ mod tests {
         let revisions = vec![RevisionEvents { revision: Revision(5), events: vec![event] }];
         let header = Header::default();
         let item = WatchItem::Events { header, revisions, resume_token: token(5) };
-        let answer = ask(Duration::from_secs(10), item).await;
-        assert_eq!(answer, (1, Place::of(&token(5)).unwrap()));
+        let serve = ask(Duration::from_secs(10), item).await;
+        assert_eq!(serve, (1, Cursor::of(&token(5)).unwrap()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_wait_is_answered_once_nothing_is_left_to_read() {
         let soon = Deadline::after(Duration::from_secs(1));
         let item = WatchItem::Progress { header: Header::default(), resume_token: token(7) };
-        assert_eq!(ask(Duration::ZERO, item).await, (0, Place::of(&token(7)).unwrap()));
+        assert_eq!(ask(Duration::ZERO, item).await, (0, Cursor::of(&token(7)).unwrap()));
         assert!(!soon.has_passed());
     }
 }

@@ -1,7 +1,8 @@
-//! Server-sent events: a stream that browsers and scripts continue where it broke.
+//! A watch as a stream of server-sent events, which browsers and scripts resume after a disconnect.
 //!
-//! The id of each event is the place behind it. After a compaction that the client has missed, the
-//! stream says so, and goes on with what happens from then on.
+//! The ID of each event encodes the [`Cursor`] just after it. If history compaction has removed
+//! changes that the client has not received, the stream sends a `compacted` event and continues
+//! with new changes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,22 +22,21 @@ use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::place::Place;
-use super::{Question, Source, Start, ahead_ms, name_of};
-use crate::asked::ApiRequest;
+use super::cursor::Cursor;
+use super::{Source, Start, WatchQuery, ahead_ms, name_of};
 use crate::problem::{Effect, Problem};
+use crate::request::ApiRequest;
 
-/// Pieces of the stream that wait for the client.
-const PIECES_WAITING_MAX: usize = 4;
-/// Length from which on a piece is passed on, bytes; a single event may be longer.
-const PIECE_BYTES: usize = 64 * 1_024;
-/// Longest silence of the stream, so that proxies keep it and a client that has left is noticed.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Time after which a browser connects again, milliseconds.
-const AGAIN_MS: u64 = 1_000;
+/// Maximum number of chunks of the stream that wait for the client.
+const CHUNKS_WAITING_MAX: usize = 4;
+/// The size at which a chunk is sent; a single event may be longer.
+const CHUNK_BYTES: usize = 64 * 1_024;
+/// Maximum idle time of the stream, so that proxies keep it open and a disconnect is noticed.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// The time after which a browser reconnects.
+const RECONNECT_MS: u64 = 1_000;
 
-/// The client has left.
-struct Left;
+struct Disconnected;
 
 /// Counts an open watch until it is dropped.
 struct Counted(Arc<dyn Observer>);
@@ -55,11 +55,11 @@ impl Drop for Counted {
 }
 
 /// Appends an event. JSON contains no line breaks, so the data are one line.
-fn write(text: &mut Vec<u8>, name: &str, place: Option<&Place>, data: &impl Serialize) {
+fn write(text: &mut Vec<u8>, name: &str, cursor: Option<&Cursor>, data: &impl Serialize) {
     let begin = text.len();
     text.extend(format!("event: {name}\n").bytes());
-    if let Some(place) = place {
-        text.extend(format!("id: {}\n", place.id()).bytes());
+    if let Some(cursor) = cursor {
+        text.extend(format!("id: {}\n", cursor.id()).bytes());
     }
     text.extend(b"data: ");
     match serde_json::to_writer(&mut *text, data) {
@@ -70,92 +70,92 @@ fn write(text: &mut Vec<u8>, name: &str, place: Option<&Place>, data: &impl Seri
 }
 
 /// A stream to one client.
-struct Feed {
-    asked: ApiRequest,
-    question: Question,
+struct EventStream {
+    request: ApiRequest,
+    query: WatchQuery,
     source: Source,
-    pieces: mpsc::Sender<Bytes>,
-    _place: OwnedSemaphorePermit,
+    chunks: mpsc::Sender<Bytes>,
+    _permit: OwnedSemaphorePermit,
     _counted: Counted,
 }
 
 /// Opens the stream.
-pub(super) async fn answer(asked: ApiRequest, question: Question) -> Result<Response, Problem> {
-    let _place = asked.place()?;
-    let (source, lost) = match open(&asked, &question, &question.start).await {
+pub(super) async fn serve(request: ApiRequest, query: WatchQuery) -> Result<Response, Problem> {
+    let _permit = request.wait_permit()?;
+    let (source, lost) = match open(&request, &query, &query.start).await {
         Ok(source) => (source, None),
         Err(error @ (ApiError::Compacted { .. } | ApiError::TokenOfOtherCluster))
-            if matches!(question.start, Start::After(_)) =>
+            if matches!(query.start, Start::After(_)) =>
         {
-            let source = open(&asked, &question, &Start::Now).await;
-            (source.map_err(|error| asked.problem(&error))?, Some(error))
+            let source = open(&request, &query, &Start::Now).await;
+            (source.map_err(|error| request.problem(&error))?, Some(error))
         }
-        Err(error) => return Err(asked.problem(&error)),
+        Err(error) => return Err(request.problem(&error)),
     };
-    let (pieces, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let _counted = Counted::new(asked.gateway.observer());
-    let last_word = pieces.clone();
-    let feed = Feed { asked, question, source, pieces, _place, _counted };
-    let running = contain(Box::pin(feed.run(lost)));
+    let (chunks, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
+    let _counted = Counted::new(request.gateway.observer());
+    let on_panic = chunks.clone();
+    let stream = EventStream { request, query, source, chunks, _permit, _counted };
+    let running = contain(Box::pin(stream.run(lost)));
     spawn(async move {
         if let Err(Panicked(id)) = running.await {
-            // A client that has left does not get it.
-            let _ = last_word.send(closed(&ApiError::Defect(id))).await;
+            // This fails if the client has disconnected, which does no harm.
+            let _ = on_panic.send(closed(&ApiError::Defect(id))).await;
         }
     });
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
     ];
-    let pieces = ReceiverStream::new(receiver).map(Ok::<_, Infallible>);
-    // Nginx would collect the events.
+    let chunks = ReceiverStream::new(receiver).map(Ok::<_, Infallible>);
+    // Nginx would otherwise buffer the events.
     let unbuffered = [("x-accel-buffering", "no")];
-    Ok((headers, unbuffered, Body::from_stream(pieces)).into_response())
+    Ok((headers, unbuffered, Body::from_stream(chunks)).into_response())
 }
 
-async fn open(asked: &ApiRequest, question: &Question, start: &Start) -> Result<Source, ApiError> {
-    Source::open(&asked.gateway, &asked.call, &asked.keyspace, question, start, None).await
+async fn open(request: &ApiRequest, query: &WatchQuery, start: &Start) -> Result<Source, ApiError> {
+    Source::open(&request.gateway, &request.call, &request.keyspace, query, start, None).await
 }
 
-/// Returns the last event of a stream that cannot go on.
+/// Returns the last event of a stream that has failed.
 fn closed(error: &ApiError) -> Bytes {
     let mut text = Vec::new();
     write(&mut text, "closed", None, &Problem::of(error, Effect::None));
     text.into()
 }
 
-impl Feed {
-    /// Sends events until the client has left or the watch cannot go on; `lost` says that changes
-    /// before its beginning are missing.
+impl EventStream {
+    /// Sends events until the client disconnects or the watch fails. `lost` is the reason why
+    /// earlier changes are missing, if any are.
     async fn run(mut self, lost: Option<ApiError>) {
-        let mut text = format!("retry: {AGAIN_MS}\n\n").into_bytes();
+        let mut text = format!("retry: {RECONNECT_MS}\n\n").into_bytes();
         match lost {
             Some(error) => self.write_lost(&mut text, &error),
-            None => write(&mut text, "progress", Some(&self.source.place), &json!({})),
+            None => write(&mut text, "progress", Some(&self.source.cursor), &json!({})),
         }
-        if self.pieces.send(text.into()).await.is_err() {
+        if self.chunks.send(text.into()).await.is_err() {
             return;
         }
-        let mut beat = interval(SILENCE_MAX);
+        let mut heartbeat = interval(IDLE_MAX);
         loop {
             let item = tokio::select! {
                 item = self.source.next() => item,
-                () = self.pieces.closed() => return,
-                () = beat.tick() => {
+                () = self.chunks.closed() => return,
+                () = heartbeat.tick() => {
                     // A comment, which clients ignore.
-                    if self.pieces.send(Bytes::from_static(b":\n\n")).await.is_err() {
+                    if self.chunks.send(Bytes::from_static(b":\n\n")).await.is_err() {
                         return;
                     }
                     continue;
                 }
             };
-            beat.reset();
-            let Err(error) = self.pass_on(item).await else { continue };
+            heartbeat.reset();
+            let Err(error) = self.send_item(item).await else { continue };
             if let Some(error) = error {
-                let now = self.asked.gateway.now();
-                self.asked.gateway.finished(Operation::Watch, None, Some(&error), now);
-                // A client that has left does not get it.
-                let _ = self.pieces.send(closed(&error)).await;
+                let now = self.request.gateway.now();
+                self.request.gateway.finished(Operation::Watch, None, Some(&error), now);
+                // This fails if the client has disconnected, which does no harm.
+                let _ = self.chunks.send(closed(&error)).await;
             }
             return;
         }
@@ -164,63 +164,69 @@ impl Feed {
     /// Sends an item.
     ///
     /// # Errors
-    /// The error that ends the stream; none if the client has left.
-    async fn pass_on(&mut self, item: Result<WatchItem, ApiError>) -> Result<(), Option<ApiError>> {
+    /// The error that ends the stream, or `None` if the client has disconnected.
+    async fn send_item(
+        &mut self,
+        item: Result<WatchItem, ApiError>,
+    ) -> Result<(), Option<ApiError>> {
         let mut text = Vec::new();
         match item {
             Ok(WatchItem::Events { header, revisions, resume_token }) => {
-                let next = Place::of(&resume_token).map_err(Some)?;
-                return self.tell(revisions, next, &header).await.map_err(|Left| None);
+                let next = Cursor::of(&resume_token).map_err(Some)?;
+                return self
+                    .send_events(revisions, next, &header)
+                    .await
+                    .map_err(|Disconnected| None);
             }
             Ok(WatchItem::Progress { resume_token, .. }) => {
-                self.source.place.reach(Place::of(&resume_token).map_err(Some)?);
-                write(&mut text, "progress", Some(&self.source.place), &json!({}));
+                self.source.cursor.reach(Cursor::of(&resume_token).map_err(Some)?);
+                write(&mut text, "progress", Some(&self.source.cursor), &json!({}));
             }
             Ok(_) => return Ok(()),
             Err(error @ ApiError::Compacted { .. }) => {
-                let source = open(&self.asked, &self.question, &Start::Now).await;
+                let source = open(&self.request, &self.query, &Start::Now).await;
                 self.source = source.map_err(Some)?;
                 self.write_lost(&mut text, &error);
             }
             Err(error) => return Err(Some(error)),
         }
-        self.pieces.send(text.into()).await.map_err(|_| None)
+        self.chunks.send(text.into()).await.map_err(|_| None)
     }
 
-    /// Says that changes are missing: history was compacted before they could be sent.
+    /// Appends the event that reports changes that were compacted before they could be sent.
     fn write_lost(&self, text: &mut Vec<u8>, error: &ApiError) {
         let problem = Problem::of(error, Effect::None);
         let problem = problem.with("read the keys again; the stream continues with new changes");
-        write(text, "compacted", Some(&self.source.place), &problem);
+        write(text, "compacted", Some(&self.source.cursor), &problem);
     }
 
-    /// Sends the events of one span, each with the place behind it.
-    async fn tell(
+    /// Sends the events of one span, each with the cursor after it as its ID.
+    async fn send_events(
         &mut self,
         revisions: Vec<RevisionEvents>,
-        next: Place,
+        next: Cursor,
         header: &Header,
-    ) -> Result<(), Left> {
-        let ahead_ms = ahead_ms(&self.asked.gateway, header);
-        let place = &mut self.source.place;
-        let question = &self.question;
-        let at = place.span_of(&revisions, &next).unwrap_or_default();
+    ) -> Result<(), Disconnected> {
+        let ahead_ms = ahead_ms(&self.request.gateway, header);
+        let cursor = &mut self.source.cursor;
+        let query = &self.query;
+        let at = cursor.span_of(&revisions, &next).unwrap_or_default();
         let mut text = Vec::new();
-        for step in place.steps(at, revisions) {
-            place.pass(at, &step);
+        for step in cursor.steps(at, revisions) {
+            cursor.pass(at, &step);
             let name = name_of(&step.event, header.clock_ms);
-            write(&mut text, name, Some(&*place), &question.shown(&step.event, ahead_ms));
-            if text.len() >= PIECE_BYTES {
-                let piece = std::mem::take(&mut text).into();
-                self.pieces.send(piece).await.map_err(|_| Left)?;
+            write(&mut text, name, Some(&*cursor), &query.shown(&step.event, ahead_ms));
+            if text.len() >= CHUNK_BYTES {
+                let chunk = std::mem::take(&mut text).into();
+                self.chunks.send(chunk).await.map_err(|_| Disconnected)?;
             }
         }
-        place.finish(at);
-        place.reach(next);
-        match text.is_empty() {
-            true => Ok(()),
-            false => self.pieces.send(text.into()).await.map_err(|_| Left),
+        cursor.finish(at);
+        cursor.reach(next);
+        if text.is_empty() {
+            return Ok(());
         }
+        self.chunks.send(text.into()).await.map_err(|_| Disconnected)
     }
 }
 

@@ -1,10 +1,13 @@
-//! The sessions in which writes with an `Idempotency-Key` happen once.
+//! Executes a write with an `Idempotency-Key` only once.
 //!
-//! The client of a session is derived from the key, so every node finds the same one. From cluster
-//! version 5 on it is also derived from the user, so that users do not take each other's keys.
-//! A write and its retry may lie on different sides of that upgrade. Around it, a node therefore
-//! first looks for a session of the other derivation, and again after it has opened its own. Of two
-//! nodes that open different sessions at the same time, at least one sees the other and gives up.
+//! The write runs in a *session*, in which a range remembers its result and returns it for a retry.
+//! The session's client ID is a hash of the key, so every node finds the same session.
+//!
+//! From cluster version 5 on, the hash also covers the user, so that the keys of different users do
+//! not collide. A write and its retry may lie on different sides of that upgrade. Around it, a node
+//! therefore checks for a session with the other kind of ID, both before and after it opens its
+//! own. If two nodes open different sessions at the same time, at least one sees the other's and
+//! fails.
 
 use std::collections::BTreeSet;
 
@@ -15,46 +18,46 @@ use holdfast_gateway::auth::Identity;
 use holdfast_model::{ClientId, RangeId};
 use sha2::{Digest, Sha256};
 
-use crate::asked::ApiRequest;
-use crate::names::ShareSize;
+use crate::key_quota::ShareSize;
 use crate::problem::{Effect, Problem};
+use crate::request::ApiRequest;
 
-/// Number of the only write of a session. Batches count up from here.
+/// The sequence number of the only write of a session. Batches count up from here.
 pub(crate) const FIRST: u64 = 1;
 /// The first cluster version in which each user has its own keys.
 const PER_USER_VERSION: u32 = 5;
-/// The first cluster version in which a range has the sessions for a large share.
+/// The first cluster version in which a range has enough sessions for [`ShareSize::Large`].
 const MORE_SESSIONS_VERSION: u32 = 6;
 
-/// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of
-/// `keys`; `None` if the request has no such key.
+/// Opens the session for the request's `Idempotency-Key` in the ranges of `keys`. Returns `None` if
+/// the request has no such header.
 ///
-/// The session expires after 15 minutes. A key for which this node has no room is
-/// refused before one is opened.
+/// The session expires after 15 minutes. A key that exceeds this node's quota is rejected before a
+/// session is opened.
 pub(crate) async fn session(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     keys: &[&Bytes],
 ) -> Result<Option<SessionTag>, Problem> {
-    let Some(name) = asked.once()? else { return Ok(None) };
-    let mut ranges = ranges_of(asked, keys).await?;
-    let (mut client, mut other) = clients(asked, name);
+    let Some(name) = request.idempotency_key()? else { return Ok(None) };
+    let mut ranges = ranges_of(request, keys).await?;
+    let (mut client, mut other) = clients(request, name);
     // A write is sent only after its session was opened in all its ranges.
     let first = ranges.first().copied();
-    if has_session(asked, first, other).await.map_err(not_opened)?
+    if has_session(request, first, other).await.map_err(not_opened)?
         && let Some(other) = &mut other
     {
         std::mem::swap(&mut client, other);
     }
-    check_not_replaced(asked, client, keys)?;
+    check_not_replaced(request, client, keys)?;
     // A range that has split before the session was opened has a child without it. Each round has
     // narrower spans than the previous one.
     let mut opened = BTreeSet::new();
     while !ranges.is_empty() {
-        open(asked, client, &ranges).await?;
+        open(request, client, &ranges).await?;
         opened.append(&mut ranges);
-        ranges = &ranges_of(asked, keys).await? - &opened;
+        ranges = &ranges_of(request, keys).await? - &opened;
     }
-    if has_session(asked, first, other).await.map_err(not_opened)? {
+    if has_session(request, first, other).await.map_err(not_opened)? {
         return Err(Problem::forgotten(
             "two nodes received the Idempotency-Key while the upgrade of the cluster was \
              finalized; check whether that write was applied, then use a new Idempotency-Key",
@@ -64,10 +67,10 @@ pub(crate) async fn session(
 }
 
 /// Returns the ranges that hold `keys`.
-async fn ranges_of(asked: &ApiRequest, keys: &[&Bytes]) -> Result<BTreeSet<RangeId>, Problem> {
+async fn ranges_of(request: &ApiRequest, keys: &[&Bytes]) -> Result<BTreeSet<RangeId>, Problem> {
     let mut ranges = BTreeSet::new();
     for key in keys {
-        let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
+        let range = request.gateway.range_of_key(&request.call, &request.keyspace, key).await;
         ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
     }
     Ok(ranges)
@@ -75,27 +78,28 @@ async fn ranges_of(asked: &ApiRequest, keys: &[&Bytes]) -> Result<BTreeSet<Range
 
 /// Opens the session of `client` in all `ranges`.
 async fn open(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     client: ClientId,
     ranges: &BTreeSet<RangeId>,
 ) -> Result<(), Problem> {
-    let is_large = asked.gateway.version() >= MORE_SESSIONS_VERSION
-        && asked.gateway.may_split(&asked.keyspace);
+    let is_large = request.gateway.version() >= MORE_SESSIONS_VERSION
+        && request.gateway.may_split(&request.keyspace);
     let size = if is_large { ShareSize::Large } else { ShareSize::Normal };
-    let new = asked.names.admit(client, ranges, size, asked.gateway.now());
+    let new = request.key_quota.admit(client, ranges, size, request.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.iter().copied().map(|range| {
-        let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
+        let session = SessionOf { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
         let is_new = new.contains(&range);
         async move {
-            let mut opened = Session::open(&asked.gateway, &asked.call, session.clone()).await;
+            let mut opened = Session::open(&request.gateway, &request.call, session.clone()).await;
             if matches!(opened, Err(ApiError::SessionExpired)) {
-                // A young child serves a session that it has inherited, but does not open it again.
-                opened = Session::keep_alive(&asked.gateway, &asked.call, session).await;
+                // A range that was just split off serves the sessions it inherited, but cannot
+                // reopen them.
+                opened = Session::keep_alive(&request.gateway, &request.call, session).await;
             }
-            // If that is unknown, there may be a session.
+            // If the outcome is unknown, there may be a session.
             if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
-                asked.names.forget(client, range, size);
+                request.key_quota.forget(client, range, size);
             }
             opened
         }
@@ -103,31 +107,32 @@ async fn open(
     try_join_all(opened).await.map(drop).map_err(not_opened)
 }
 
-/// Refuses a write that this node has sent to a keyspace that was replaced since. The session with
-/// its outcome is not in the successor, although the data there may include its effect.
+/// Rejects a retry of a write that this node has sent to a keyspace that was replaced since. The
+/// new keyspace lacks the session with the result, although its data may include the write.
 fn check_not_replaced(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     client: ClientId,
     keys: &[&Bytes],
 ) -> Result<(), Problem> {
     let Some(key) = keys.first() else { return Ok(()) };
-    let mut replaced = asked.gateway.replaced_ranges_of_key(&asked.keyspace, key).into_iter();
-    match replaced.any(|range| asked.names.has(client, range, asked.gateway.now())) {
-        true => Err(Problem::forgotten(
+    let mut replaced = request.gateway.replaced_ranges_of_key(&request.keyspace, key).into_iter();
+    if replaced.any(|range| request.key_quota.has(client, range, request.gateway.now())) {
+        return Err(Problem::forgotten(
             "the Idempotency-Key was used before the keyspace was replaced; check whether the data \
              includes that write, then use a new Idempotency-Key",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
-/// Returns the client for the write called `name`, and the one that another node may have chosen.
-fn clients(asked: &ApiRequest, name: &[u8]) -> (ClientId, Option<ClientId>) {
+/// Returns the client ID for the idempotency key `name`, and the ID that another node may have
+/// chosen.
+fn clients(request: &ApiRequest, name: &[u8]) -> (ClientId, Option<ClientId>) {
     let shared = client_of(name);
-    let Some(user) = user_of(&asked.call.identity) else { return (shared, None) };
+    let Some(user) = user_of(&request.call.identity) else { return (shared, None) };
     let own = client_of_user(user, name);
-    match asked.gateway.version() >= PER_USER_VERSION {
-        true if asked.names.has_outlived_shared(asked.gateway.now()) => (own, None),
+    match request.gateway.version() >= PER_USER_VERSION {
+        true if request.key_quota.has_outlived_shared(request.gateway.now()) => (own, None),
         true => (own, Some(shared)),
         // Another node may have learned of the upgrade already.
         false => (shared, Some(own)),
@@ -136,13 +141,13 @@ fn clients(asked: &ApiRequest, name: &[u8]) -> (ClientId, Option<ClientId>) {
 
 /// Whether the caller has a session of `client` in `range`.
 async fn has_session(
-    asked: &ApiRequest,
+    request: &ApiRequest,
     range: Option<RangeId>,
     client: Option<ClientId>,
 ) -> Result<bool, ApiError> {
     let Some((range, client)) = range.zip(client) else { return Ok(false) };
-    let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
-    match Session::keep_alive(&asked.gateway, &asked.call, session).await {
+    let session = SessionOf { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
+    match Session::keep_alive(&request.gateway, &request.call, session).await {
         Ok(_) => Ok(true),
         Err(ApiError::SessionExpired | ApiError::PermissionDenied) => Ok(false),
         Err(error) => Err(error),

@@ -1,4 +1,7 @@
-//! A request as the handlers see it, and the call that it makes.
+//! [`ApiRequest`]: an HTTP request as the handlers receive it, and the parsing of common headers.
+//!
+//! Handlers fail with a [`Problem`], an error response in `application/problem+json`. Its advice on
+//! retries depends on the request's [`Effect`]: whether it writes, and whether it is idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,39 +15,39 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::net::ConnectionInfo;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::names::Names;
+use crate::key_quota::KeyQuota;
 use crate::parameters::Parameters;
 use crate::problem::{Effect, Problem};
 
 const JSON: &str = "application/json";
-/// Names a write, so that it happens once however often it is sent.
-const ONCE_HEADER: &str = "idempotency-key";
-/// Longest such name, bytes.
-const ONCE_BYTES_MAX: usize = 255;
-/// Time after which a client may find a place to wait again.
-const PLACE_WAIT: Duration = Duration::from_secs(1);
+/// The header that identifies a write, so that it is applied once however often it is sent.
+const IDEMPOTENCY_HEADER: &str = "idempotency-key";
+/// Maximum length of its value.
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+/// The `Retry-After` of a request that finds all permits for waiting taken.
+const PERMIT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A request to the REST API, with its path and query parsed.
 pub(crate) struct ApiRequest {
     pub gateway: Gateway,
     pub call: Call,
-    /// Keyspace; empty = `default`.
+    /// The keyspace; empty means `default`.
     pub keyspace: String,
     /// The key, or the name of the lock, in the path.
     pub subject: Bytes,
     pub parameters: Parameters,
     pub headers: HeaderMap,
-    /// The body, with its part of the budget for requests that are arriving.
+    /// The body, with its reservation in the memory budget for incoming requests.
     pub body: (Bytes, Option<Arrival>),
     pub effect: Effect,
-    /// The places of requests that wait.
-    pub places: Arc<Semaphore>,
-    /// The names of writes that this node has admitted.
-    pub names: Arc<Names>,
+    /// Limits the number of watches and other requests that wait.
+    pub wait_permits: Arc<Semaphore>,
+    /// The idempotency keys that this node has admitted.
+    pub key_quota: Arc<KeyQuota>,
 }
 
-/// Refuses a header that is there more than once: only one of its values could count.
-pub(crate) fn once_only(headers: &HeaderMap, name: &HeaderName) -> Result<(), Problem> {
+/// Rejects a repeated header, since all but one of its values would be ignored.
+pub(crate) fn check_not_repeated(headers: &HeaderMap, name: &HeaderName) -> Result<(), Problem> {
     match headers.get_all(name).iter().nth(1) {
         Some(_) => Err(Problem::invalid(format!("{name} must not be repeated"))),
         None => Ok(()),
@@ -52,21 +55,21 @@ pub(crate) fn once_only(headers: &HeaderMap, name: &HeaderName) -> Result<(), Pr
 }
 
 impl ApiRequest {
-    /// Returns the call that a request with this head and these parameters makes.
+    /// Returns the identity and the deadline of a request, as the gateway needs them.
     pub fn call(gateway: &Gateway, head: &Parts, parameters: &Parameters) -> Result<Call, Problem> {
         let deadline = Self::deadline(gateway, parameters)?;
-        let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), shown);
+        let token = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), token);
         Ok(Call { identity, deadline, direct: false })
     }
 
-    /// Returns the deadline of a call with these parameters that begins now.
+    /// Returns the deadline of a request with these parameters that begins now.
     pub fn deadline(gateway: &Gateway, parameters: &Parameters) -> Result<Deadline, Problem> {
         Ok(answer_by(gateway.limits().deadline(parameters.duration("timeout")?)))
     }
 
-    /// Takes the body out of the request. Handlers drop it once they have read it, so that neither
-    /// it nor its part of the budget is held during the call and the delay of a refusal.
+    /// Takes the body out of the request. Handlers drop it once they have parsed it, so that its
+    /// memory is not held while the request is executed or its rejection is delayed.
     pub fn take_body(&mut self) -> (Bytes, Option<Arrival>) {
         std::mem::take(&mut self.body)
     }
@@ -76,27 +79,31 @@ impl ApiRequest {
         read_options(&self.parameters)
     }
 
-    /// Returns the name under which the client repeats this write, if it gives one.
-    pub fn once(&self) -> Result<Option<&[u8]>, Problem> {
-        once_only(&self.headers, &HeaderName::from_static(ONCE_HEADER))?;
-        match self.headers.get(ONCE_HEADER).map(|name| name.as_bytes()) {
-            Some(name) if !(1..=ONCE_BYTES_MAX).contains(&name.len()) => {
-                let text = format!("Idempotency-Key must be 1 to {ONCE_BYTES_MAX} bytes long");
+    /// Returns the request's `Idempotency-Key`, if it has one.
+    pub fn idempotency_key(&self) -> Result<Option<&[u8]>, Problem> {
+        check_not_repeated(&self.headers, &HeaderName::from_static(IDEMPOTENCY_HEADER))?;
+        match self.headers.get(IDEMPOTENCY_HEADER).map(|name| name.as_bytes()) {
+            Some(name) if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&name.len()) => {
+                let text =
+                    format!("Idempotency-Key must be 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes long");
                 Err(Problem::invalid(text))
             }
             name => Ok(name),
         }
     }
 
-    /// Takes a place of a request that waits, and so keeps its connection for long.
-    pub fn place(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.places.clone().try_acquire_owned().map_err(|_| {
+    /// Takes a permit for a request that waits, and so occupies its connection for a long time.
+    pub fn wait_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        self.wait_permits.clone().try_acquire_owned().map_err(|_| {
             let what = "too many watches and waiting requests on this node".to_owned();
-            Problem::of(&ApiError::Overloaded { what, retry_after: PLACE_WAIT }, Effect::None)
+            Problem::of(
+                &ApiError::Overloaded { what, retry_after: PERMIT_RETRY_AFTER },
+                Effect::None,
+            )
         })
     }
 
-    /// Counts a call, and returns its result or the problem it ended with.
+    /// Counts a finished request in the metrics, and converts its error into a problem.
     pub fn done<T>(
         &self,
         operation: Operation,
@@ -108,7 +115,7 @@ impl ApiRequest {
         result.map_err(|error| self.problem(&error))
     }
 
-    /// Returns the problem of a call that failed.
+    /// Converts an error of this request into a problem.
     pub fn problem(&self, error: &ApiError) -> Problem {
         Problem::of(error, self.effect)
     }
@@ -134,7 +141,7 @@ fn read_options(parameters: &Parameters) -> Result<ReadOptions, Problem> {
 
 /// Returns the effect of a request that changes something.
 pub(crate) fn effect_of_write(headers: &HeaderMap) -> Effect {
-    if headers.contains_key(ONCE_HEADER) { Effect::Once } else { Effect::Each }
+    if headers.contains_key(IDEMPOTENCY_HEADER) { Effect::Once } else { Effect::Each }
 }
 
 /// Whether the body of a request is JSON.
