@@ -1,10 +1,11 @@
-//! A budget for the bytes of requests that are still arriving.
+//! The memory budget for requests that are still being received.
 //!
-//! A message that has arrived in part stays in memory until it is complete and decoded, however
-//! long its sender takes. So its bytes are taken from a budget of the node as they arrive, and a
-//! message that finds the budget used up is refused. Announced lengths are not counted: a client
-//! that sends nothing must not keep others out. Slow messages may take their time while there is
-//! room, and are given up once it is scarce. One tenant gets at most half of the budget.
+//! A partly received message stays in memory until it is complete and decoded, however slow its
+//! sender is. So its bytes are reserved from a node-wide budget as they arrive, and a message is
+//! rejected if the budget is used up. The announced length is not reserved, because a client that
+//! sends nothing must not keep others out. Slow messages are aborted only when the budget runs low.
+//!
+//! One tenant (an etcd keyspace with its own CA) gets at most half of the budget.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,16 +24,17 @@ use http_body::Body;
 use crate::errors::ApiError;
 use crate::limits::at_most;
 
-/// Messages up to this length are not counted: a connection's own windows bound them.
+/// Messages up to this length are not counted: HTTP/2 flow control bounds them.
 const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
-/// Time that a caller should wait after it was refused because the budget was used up.
+/// The retry delay for a request that was rejected because the budget was used up.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The budget of a node. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Arrivals(Arc<Budget>, Option<Share>);
 
-/// The ID of a tenant, and whether a connection has its certificate. Anyone can dial its name.
+/// The ID of a tenant, and whether the connection has its certificate. The two kinds of connection
+/// have separate shares, since anyone can connect to a tenant's server name.
 type Share = (u64, bool);
 
 #[derive(Debug)]
@@ -54,8 +56,8 @@ impl Arrivals {
 
     /// Returns the part of the budget that a connection may use.
     #[must_use]
-    pub fn of(&self, ends: Option<&ConnectionInfo>) -> Self {
-        let tenancy = ends.and_then(|ends| ends.tenancy.as_deref());
+    pub fn of(&self, connection: Option<&ConnectionInfo>) -> Self {
+        let tenancy = connection.and_then(|connection| connection.tenancy.as_deref());
         Self(self.0.clone(), tenancy.map(|tenancy| (tenancy.id, tenancy.is_certified)).or(self.1))
     }
 
@@ -65,8 +67,8 @@ impl Arrivals {
         Arrival { budget, bytes: 0 }
     }
 
-    /// Reads a body of at most `bytes_max` that is not a gRPC message. One that announces more is
-    /// refused unread. Its part of the budget is given back when the [`Arrival`] is dropped.
+    /// Reads a plain HTTP body of at most `bytes_max`. One that announces more is rejected unread.
+    /// Its reservation is released when the [`Arrival`] is dropped.
     ///
     /// # Errors
     /// [`ApiError::TooLarge`], [`ApiError::Overloaded`]; [`ApiError::Deadline`] if it takes longer
@@ -98,7 +100,7 @@ impl Arrivals {
         }
     }
 
-    /// Whether so much is arriving that slow messages must be given up.
+    /// Whether the budget is so low that slow messages must be aborted.
     pub fn is_scarce(&self) -> bool {
         let of_tenant = self.1.and_then(|share| self.0.shares.lock().get(&share).copied());
         self.0.bytes.load(Ordering::Relaxed) > self.0.bytes_max / 2
@@ -106,7 +108,7 @@ impl Arrivals {
     }
 }
 
-/// A message that is arriving. Its part of the budget is given back when this is dropped.
+/// A message that is being received. Its reservation is released when this is dropped.
 #[derive(Debug)]
 pub struct Arrival {
     /// `None` for a message that is not counted.

@@ -1,7 +1,12 @@
-//! Identity and permission: the caller, the proof of who it is, and the access it asks for.
+//! A caller's [`Identity`], the [`Proof`] that authenticated it, and the [`Access`] it requests.
 //!
-//! Every call of the gateway describes what it touches as an [`Access`]. The rules of the cluster
-//! ([`crate::roles`]) judge it before it is routed, and again where a replica serves it.
+//! The cluster's rules ([`crate::roles`]) check every access of a request before it is routed, and
+//! again where a replica serves it.
+//!
+//! There are two kinds of users. Users of the cluster are authenticated by the node that receives
+//! the request. An etcd keyspace can also have its own users, whose tokens only its replicas can
+//! verify. A *tenant* is an etcd keyspace with its own CA, whose certificates give access to
+//! nothing else.
 
 use std::fmt::{self, Debug};
 use std::net::IpAddr;
@@ -18,8 +23,8 @@ const SYSTEM_USER: &str = "\0system";
 /// Name of the nodes of the cluster, as callers of each other.
 pub const NODE_USER: &str = "\0node";
 
-/// Begins the name of a tenant's client, `\0tenant/ID/TENANT/COMMON NAME`. Nodes pass callers on by
-/// name, so no path between them can lose the tenant and keep the user.
+/// Begins the name of a tenant's client, `\0tenant/ID/TENANT/COMMON NAME`. Nodes forward a caller
+/// as its name, so no code path can lose the tenant and keep the user.
 const TENANT_PREFIX: &str = "\0tenant/";
 
 /// Longest token, bytes. No node issues a longer one.
@@ -28,7 +33,7 @@ const TOKEN_BYTES_MAX: usize = 4 * 1024;
 const TOKEN_SCHEME: &[u8] = b"Bearer ";
 
 /// Returns the token in the value of a header, with or without the scheme `Bearer`. As everywhere
-/// in HTTP, the case of the scheme does not count.
+/// in HTTP, the scheme is case-insensitive.
 pub fn token_in(value: &[u8]) -> &[u8] {
     match value.split_at_checked(TOKEN_SCHEME.len()) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(TOKEN_SCHEME) => token,
@@ -42,7 +47,7 @@ pub(crate) fn is_user_name(name: &str) -> bool {
     is_short && !name.contains(char::is_control)
 }
 
-/// The proof of a caller's name.
+/// The kind of credential that authenticated a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
     /// There is none: the caller is anonymous.
@@ -54,12 +59,12 @@ pub enum Proof {
     Certificate,
     /// The API key with this id.
     Key(Arc<str>),
-    /// A token that was made at this revision of the users.
+    /// A token that was issued at this revision of the users.
     Token(u64),
 }
 
 impl Proof {
-    /// Its name, for people; empty if there is none.
+    /// Its name for display; empty for an anonymous caller.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::None => "",
@@ -97,9 +102,10 @@ impl Identity {
 
     /// The user called `name`, for which this process vouches; anonymous if the name is empty.
     pub fn named(name: &str) -> Self {
-        match name.is_empty() {
-            true => Self::ANONYMOUS,
-            false => Self::ANONYMOUS.proven(name.into(), Proof::Vouched),
+        if name.is_empty() {
+            Self::ANONYMOUS
+        } else {
+            Self::ANONYMOUS.proven(name.into(), Proof::Vouched)
         }
     }
 
@@ -117,9 +123,9 @@ impl Identity {
 
     /// The caller at the other end of a connection: the user that its certificate names, anonymous
     /// without one.
-    pub fn of_connection(ends: &ConnectionInfo) -> Self {
-        let tenancy = ends.tenancy.as_deref().filter(|tenancy| tenancy.is_certified);
-        let identity = match (ends.proven.as_deref(), tenancy) {
+    pub fn of_connection(connection: &ConnectionInfo) -> Self {
+        let tenancy = connection.tenancy.as_deref().filter(|tenancy| tenancy.is_certified);
+        let identity = match (connection.proven.as_deref(), tenancy) {
             (proven, Some(tenancy)) => {
                 let user = proven.map_or("", |proven| &proven.user);
                 Self::of_tenant(tenancy.id, &tenancy.name, user)
@@ -132,7 +138,7 @@ impl Identity {
             }
             _ => Self::ANONYMOUS,
         };
-        Self { address: Some(ends.remote.ip().to_canonical()), ..identity }
+        Self { address: Some(connection.remote.ip().to_canonical()), ..identity }
     }
 
     /// The holder of a certificate for `user` from the CA of a tenant.
@@ -147,7 +153,7 @@ impl Identity {
         self.client_of_tenant().map(|client| client.tenant)
     }
 
-    /// The same with the details.
+    /// Like [`Identity::tenant`], with the tenant's ID and the user.
     pub fn client_of_tenant(&self) -> Option<TenantClient<'_>> {
         let (id, rest) = self.name().strip_prefix(TENANT_PREFIX)?.split_once('/')?;
         let (tenant, user) = rest.split_once('/')?;
@@ -173,7 +179,7 @@ impl Identity {
         Self { user: Some(user), proof, ..self }
     }
 
-    /// Removes the user, but not what the caller has shown.
+    /// Removes the user, but keeps the token that the caller has presented.
     pub(crate) fn unproven(self) -> Self {
         Self { user: None, proof: Proof::None, ..self }
     }
@@ -192,8 +198,8 @@ impl Identity {
         self.token.as_deref()
     }
 
-    /// The address that the caller's connection comes from, if it is known. It permits nothing:
-    /// callers from different addresses take turns when a node checks passwords.
+    /// The remote address of the caller's connection, if it is known. It grants no access, and
+    /// serves to share password checks fairly among addresses.
     pub fn address(&self) -> Option<IpAddr> {
         self.address
     }
@@ -203,16 +209,16 @@ impl Identity {
         self.user.as_deref() == Some(SYSTEM_USER)
     }
 
-    /// The user that a certificate names, here or at the node that vouches for it. Those of nodes
-    /// name none.
+    /// The user in the caller's certificate, as verified here or by the node that vouches for it.
+    /// Certificates of nodes have none.
     pub(crate) fn certified(&self) -> Option<&str> {
         let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Vouched);
         let name = self.client_of_tenant().map_or(self.name(), |client| client.user);
         Some(name).filter(|name| has_certificate && is_user_name(name))
     }
 
-    /// Whether a keyspace may have the caller among users of its own: it has shown a token that is
-    /// not one of the cluster, or none but a certificate with a name.
+    /// Whether the caller may be one of a keyspace's own users: it has presented a token that is
+    /// not the cluster's, or no token but a certificate with a name.
     pub fn may_be_of_keyspace(&self) -> bool {
         match self.token() {
             Some(token) => !is_of_cluster(token),
@@ -232,7 +238,6 @@ impl Identity {
         self.user.as_deref().unwrap_or_default()
     }
 
-    /// The proof of the name.
     pub fn proof(&self) -> &Proof {
         &self.proof
     }
@@ -241,21 +246,21 @@ impl Identity {
 // Readers of the log must not be able to use tokens, so none are printed.
 impl Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Identity");
-        shown.field("user", &self.user).field("has_token", &self.token.is_some()).finish()
+        let mut debug = f.debug_struct("Identity");
+        debug.field("user", &self.user).field("has_token", &self.token.is_some()).finish()
     }
 }
 
 /// The kind of an access to a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Reads, scans, looks at history and leases.
+    /// Reads and scans keys, their history and leases.
     Read,
     /// Changes keys, leases, sessions.
     Write,
-    /// Follows changes.
+    /// Watches changes.
     Watch,
-    /// Takes locks, gives them back, looks at them.
+    /// Acquires, releases and inspects locks.
     Lock,
     /// Changes the keyspace itself.
     Admin,
@@ -265,10 +270,10 @@ pub enum Verb {
     Any,
 }
 
-/// The keys that a call touches.
+/// The keys that a request touches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys<'a> {
-    /// No keys, or keys that are known only once the call is executed.
+    /// No keys, or keys that are known only once the request is executed.
     None,
     /// One key, or the name of a lock.
     One(&'a Bytes),
@@ -281,22 +286,20 @@ pub enum Keys<'a> {
     },
 }
 
-/// One access of a call. A call with many keys is checked once for each.
+/// One access of a request. A request with many keys is checked once for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access<'a> {
-    /// Looks at the cluster: map, status, moves.
+    /// Inspects the cluster: map, status, moves.
     Observe,
-    /// Changes the cluster: founding, nodes, users.
+    /// Changes the cluster: bootstrap, nodes, users.
     Administer,
-    /// Runs a backup schedule, which everyone may who can back up some keyspace.
+    /// Runs a backup schedule. Every user who can back up some keyspace may do that.
     ScheduleBackups,
     /// Does something in a keyspace.
     In {
         /// The keyspace, as the caller named it; empty = `default`, `*` = all that can exist.
         keyspace: &'a str,
-        /// The kind of access.
         verb: Verb,
-        /// The keys.
         keys: Keys<'a>,
     },
 }
@@ -331,10 +334,10 @@ mod tests {
     fn only_who_shows_a_token_or_a_certificate_may_be_a_user_of_a_keyspace() {
         let anna = || Identity::named("anna");
         assert!(!Identity::ANONYMOUS.may_be_of_keyspace() && anna().may_be_of_keyspace());
-        for (shown, expected) in [("a token", true), ("hft_token", false), ("hfk_0_key", false)] {
+        for (debug, expected) in [("a token", true), ("hft_token", false), ("hfk_0_key", false)] {
             for caller in [Identity::ANONYMOUS, anna()] {
-                let caller = caller.showing(shown.as_bytes());
-                assert_eq!(caller.may_be_of_keyspace(), expected, "{shown}");
+                let caller = caller.showing(debug.as_bytes());
+                assert_eq!(caller.may_be_of_keyspace(), expected, "{debug}");
             }
         }
     }
@@ -349,8 +352,8 @@ mod tests {
                 not_after_s: u64::MAX,
                 serial: String::new(),
             };
-            let ends = Ends { proven: Some(Arc::new(proven)), ..Ends::plain(remote, remote) };
-            Identity::of_connection(&ends.into())
+            let connection = Ends { proven: Some(Arc::new(proven)), ..Ends::plain(remote, remote) };
+            Identity::of_connection(&connection.into())
         };
         let anna = caller("anna", false);
         assert_eq!((anna.name(), anna.proof()), ("anna", &Proof::Certificate));

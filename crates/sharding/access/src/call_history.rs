@@ -1,7 +1,7 @@
-//! The calls on each range during the last hour, by minute.
+//! The number of requests ("calls") to each range during the last hour, by minute.
 //!
-//! Kept from the counts of [`crate::hot_keys`], so it costs nothing per call. A minute takes 24
-//! bytes for each range that was called.
+//! It is built from the samples of [`crate::hot_keys`], so it costs nothing per request. A minute
+//! takes 24 bytes for each range that got a request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::AddAssign;
@@ -15,9 +15,7 @@ const MINUTES_MAX: u64 = 60;
 /// Counted reads and writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Calls {
-    /// Calls that only read.
     pub reads: u64,
-    /// Calls that write.
     pub writes: u64,
 }
 
@@ -70,10 +68,10 @@ impl CallHistory {
         }
     }
 
-    /// Returns the whole minutes before `present`, the oldest first.
-    pub fn report(&self, present: u64, per_second: impl Fn(u64) -> u64) -> Vec<v1::CallMinute> {
+    /// Returns the whole minutes before the minute `current`, the oldest first.
+    pub fn report(&self, current: u64, per_second: impl Fn(u64) -> u64) -> Vec<v1::CallMinute> {
         let minutes = self.0.iter().filter_map(|(minute, calls)| {
-            let ago = present.checked_sub(*minute).filter(|ago| (1..=MINUTES_MAX).contains(ago))?;
+            let ago = current.checked_sub(*minute).filter(|ago| (1..=MINUTES_MAX).contains(ago))?;
             let ranges = calls.iter().map(|(range, calls)| calls.message(*range, &per_second));
             let minutes_ago = u32::try_from(ago).unwrap_or(u32::MAX);
             Some(v1::CallMinute { minutes_ago, ranges: ranges.collect() })
@@ -92,8 +90,8 @@ mod tests {
         BTreeMap::from([(RANGE, Calls { reads, writes })])
     }
 
-    fn reported(history: &CallHistory, present: u64) -> Vec<(u32, u64, u64)> {
-        let minutes = history.report(present, |count| count).into_iter();
+    fn reported(history: &CallHistory, current: u64) -> Vec<(u32, u64, u64)> {
+        let minutes = history.report(current, |count| count).into_iter();
         let one = |minute: v1::CallMinute| {
             let range = minute.ranges[0];
             (minute.minutes_ago, range.calls_per_s, range.writes_per_s)

@@ -1,4 +1,7 @@
-//! The cost of commands and their outcomes for the [rate](crate::rates) of a keyspace.
+//! The cost of operations and their results for the [rate limit](crate::rates) of a keyspace.
+//!
+//! Deletes are not rejected because of the rate, but reads are. So a transaction that contains both
+//! must be classified. Results are charged by the size of their keys and values.
 
 use holdfast_kv::command::{EtcdOperation, EtcdStep, TxnOperation, TxnStep};
 use holdfast_kv::{Entry, EtcdResult, Operation, Outcome, TxnResult};
@@ -47,7 +50,8 @@ pub fn is_read(operation: &Operation) -> bool {
     let branches = match operation {
         Operation::Txn(txn) => [Branch::of(&txn.success), Branch::of(&txn.failure)],
         Operation::Etcd(txn) => [Branch::of_etcd(&txn.success), Branch::of_etcd(&txn.failure)],
-        // The deletions may be in other ranges, so only a share that reads counts.
+        // This is one range's share of a transaction across ranges. The deletions may be in other
+        // ranges, so it counts as a read only if it reads.
         Operation::Prepare(_) | Operation::Decide(_) => {
             let Some(share) = operation.share() else { return false };
             let branches = [Branch::of(&share.txn.success), Branch::of(&share.txn.failure)];

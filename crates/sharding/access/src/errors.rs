@@ -1,8 +1,10 @@
-//! Errors of requests: one enum for every API, sorted by who can act on them.
+//! [`ApiError`]: the errors of requests for every API, sorted by who can act on them.
 //!
-//! A message names the problem, the limit and the given value. Conversions to and from the wire's
+//! A message states the problem, the limit and the given value. Conversions to and from the wire's
 //! `ErrorInfo` lose nothing, so an error travels unchanged from the node that found it to the node
-//! that was asked, and on to the client.
+//! that received the request, and on to the client.
+//!
+//! "Nothing was proposed" means that no write entered the Raft log, so a retry is safe.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use tonic::Status;
 
 use crate::reasons;
 
-/// The leader of a range, as far as the answering node knows.
+/// The leader of a range, as far as the responding node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderHint {
     /// The node; `None` = unknown.
@@ -31,7 +33,7 @@ const MESSAGE_BYTES_MAX: usize = 1_024;
 /// The outcome of a request that did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    // ── The caller asked for something that cannot be done. ──────────────────────────────────
+    // Errors of the caller.
     /// A message or token could not be decoded.
     #[error("malformed request: {0}")]
     Malformed(String),
@@ -43,9 +45,7 @@ pub enum ApiError {
     TooLarge {
         /// The quantity that is too large, with its unit.
         what: String,
-        /// The limit.
         limit: u64,
-        /// The given value.
         given: u64,
     },
     /// The results of a transaction exceed `limit` bytes.
@@ -72,37 +72,30 @@ pub enum ApiError {
     AlreadyExists(String),
     /// The revision is compacted.
     #[error("revision is compacted: the oldest readable revision is {oldest}")]
-    Compacted {
-        /// Oldest readable revision.
-        oldest: u64,
-    },
+    Compacted { oldest: u64 },
     /// A resume token has revisions of another cluster. The client recovers as after a compaction.
     #[error("the resume token belongs to another cluster; start again without it")]
     TokenOfOtherCluster,
     /// The revision does not exist yet.
     #[error("revision is in the future: the newest revision is {newest}")]
-    FutureRevision {
-        /// Newest revision.
-        newest: u64,
-    },
+    FutureRevision { newest: u64 },
     /// The session was never opened in the range, or is gone. The range cannot always tell which.
     #[error(
         "the session is not open in this range; open it first, or use a new client id if it has \
          expired or was closed"
     )]
     SessionExpired,
-    /// The number is below the session's watermark; nothing was executed.
+    /// The sequence number is below the session's watermark, so its result has been discarded.
+    /// Nothing was executed.
     #[error(
         "the sequence number is below the session's watermark {watermark}; nothing was executed"
     )]
-    SessionStale {
-        /// The watermark.
-        watermark: u64,
-    },
+    SessionStale { watermark: u64 },
     /// No such lease.
     #[error("the lease does not exist or has expired")]
     LeaseNotFound,
-    /// The lease is alive, but the key is too far from it on the ring.
+    /// The lease is alive, but the key's hash is too far from the lease's, so that a split could
+    /// separate them.
     #[error(
         "key \"{key}\" cannot be attached to lease {lease}, which is alive but was granted for \
          another key; give both keys the same {{tag}}"
@@ -110,10 +103,9 @@ pub enum ApiError {
     LeaseOfOtherTag {
         /// An excerpt of the key.
         key: String,
-        /// The lease.
         lease: u64,
     },
-    /// One first revision for all ranges of a watch would lose events.
+    /// A watch that starts at the same revision in all its ranges would lose events.
     #[error(
         "a watch from revision {from} would skip events, because each range has its own revisions \
          and one is only at {newest}; scan the prefix and watch from its watch token"
@@ -147,7 +139,7 @@ pub enum ApiError {
     #[error("{0} is not supported by this version")]
     Unimplemented(String),
 
-    // ── The environment is at fault; most of these are temporary. ────────────────────────────
+    // Errors of the environment; most of these are temporary.
     /// A budget is used up.
     #[error("overloaded: {what}; try again in {} ms", retry_after.as_millis())]
     Overloaded {
@@ -156,7 +148,8 @@ pub enum ApiError {
         /// Wait at least this long.
         retry_after: Duration,
     },
-    /// An attempt of a transaction across ranges gave way; its coordinator starts another one.
+    /// An attempt of a transaction across ranges was aborted by a conflict; its coordinator
+    /// retries.
     #[error("the transaction conflicts with another request; nothing was executed")]
     GaveWay,
     /// An etcd keyspace has a NOSPACE alarm, which names no disk; reads and deletes still work.
@@ -179,23 +172,15 @@ pub enum ApiError {
          deletes are accepted"
     )]
     QuotaUsedUp {
-        /// Its name.
         keyspace: String,
-        /// Its quota.
         quota: u64,
-        /// The part of it that is used.
         used: u64,
         /// The unit of both: bytes or keys.
         unit: &'static str,
     },
     /// This node does not lead the range; nothing was proposed.
     #[error("{range} is not led by this node; nothing was proposed")]
-    NotLeader {
-        /// The range.
-        range: String,
-        /// Its leader.
-        leader: LeaderHint,
-    },
+    NotLeader { range: String, leader: LeaderHint },
     /// No quorum or no leader; nothing was proposed.
     #[error("{0}; nothing was proposed")]
     NoQuorum(String),
@@ -208,7 +193,7 @@ pub enum ApiError {
         /// The current epoch of the range.
         epoch: RangeEpoch,
     },
-    /// A replica cannot prove the freshness that was asked for.
+    /// A replica cannot guarantee the requested freshness.
     #[error("no replica can guarantee a staleness below {} ms; {}",
         asked.as_millis(), lowest_bound(*bound))]
     TooStale {
@@ -241,7 +226,6 @@ pub enum ApiError {
     /// The mutation may have happened or may still happen.
     #[error("outcome unknown: {reason}")]
     OutcomeUnknown {
-        /// The cause.
         reason: String,
         /// Whether the deadline passed (DEADLINE_EXCEEDED); otherwise something broke (ABORTED).
         deadline: bool,
@@ -264,19 +248,19 @@ pub enum ApiError {
     #[error("{}", .0.message)]
     Forwarded(Box<ErrorInfo>),
 
-    // ── Something is broken here. ────────────────────────────────────────────────────────────
+    // Corruption and bugs.
     /// An alarm says that the data of a replica are corrupt; nothing is served until an operator
     /// has examined it and clears the alarm.
     #[error("a corruption alarm is active: the data of a replica is corrupt")]
     Corrupt,
-    /// A defect or damaged data, met before anything was changed; never retried.
+    /// A bug or damaged data, found before anything was changed; never retried.
     #[error("internal error: {0}")]
     Internal(String),
-    /// The request was executed, and its result is missing or cannot be understood. The change it
-    /// asked for may have happened.
+    /// The request was executed, but its result is missing or cannot be understood. Its change may
+    /// have been applied.
     #[error("internal error: {0}")]
     BadResult(String),
-    /// The request panicked. The change it asked for may have happened.
+    /// The request panicked. Its change may have been applied.
     #[error("internal error: request {0} hit a bug in this node; its log has the details")]
     Defect(RequestId),
 }
@@ -293,12 +277,12 @@ impl ApiError {
         if epoch.0 == 0 { Self::NotHere(text) } else { Self::Split { epoch } }
     }
 
-    /// An answer of the wrong kind for its request, which is a defect. The message names only the
-    /// kind, since the rest may contain user data.
-    pub fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> Self {
-        let answer = format!("{answer:?}");
-        let mut names = answer.split(|c: char| !c.is_alphanumeric());
-        // Wrappers say nothing about the answer.
+    /// A result of the wrong kind for its request, which is a bug. The message has only the kind,
+    /// since the rest may contain user data.
+    pub fn unexpected(what: &str, result: &impl std::fmt::Debug) -> Self {
+        let result = format!("{result:?}");
+        let mut names = result.split(|c: char| !c.is_alphanumeric());
+        // Wrappers say nothing about the result.
         let kind = names.find(|name| !matches!(*name, "" | "Some" | "Ok")).unwrap_or_default();
         Self::BadResult(format!("a {what} operation returned the unexpected result {kind}"))
     }
@@ -340,7 +324,7 @@ impl ApiError {
             )
     }
 
-    /// Whether the request was refused because its range has split.
+    /// Whether the request was rejected because its range has split.
     pub fn is_split(&self) -> bool {
         matches!(self, Self::Split { .. })
     }
@@ -350,7 +334,7 @@ impl ApiError {
         self.code() == ErrorCode::Unauthenticated
     }
 
-    /// Whether the request was refused because of its caller.
+    /// Whether the request was rejected because of its caller.
     pub fn is_about_caller(&self) -> bool {
         let is_denied = self.code() == ErrorCode::PermissionDenied;
         is_denied || self.is_unauthenticated() || matches!(self, Self::Auth(_))
@@ -367,8 +351,8 @@ impl ApiError {
         }
     }
 
-    /// The time after which the request may be admitted, if it was refused because a budget, such
-    /// as the rate of a keyspace, is used up.
+    /// The time after which the request may be admitted, if it was rejected because a budget, such
+    /// as the rate limit of a keyspace, is used up.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Overloaded { retry_after, .. } => Some(*retry_after),
@@ -407,7 +391,7 @@ impl ApiError {
         }
         let mut info = ErrorInfo {
             code: self.code().into(),
-            message: brief(self.to_string()),
+            message: truncated(self.to_string()),
             retryable: self.is_retryable(),
             outcome_unknown: self.is_unknown(),
             deadline_passed: self.is_late(),
@@ -567,7 +551,7 @@ impl ApiError {
 }
 
 /// Shortens a message that is too long for a response.
-fn brief(mut message: String) -> String {
+fn truncated(mut message: String) -> String {
     if message.len() > MESSAGE_BYTES_MAX {
         let bytes = message.len();
         let cut = (0..MESSAGE_BYTES_MAX - 32).rev().find(|cut| message.is_char_boundary(*cut));
@@ -627,7 +611,7 @@ mod tests {
     fn a_message_that_repeats_a_long_name_is_cut_between_letters() {
         for name in ["k".repeat(100), "k".repeat(5_000), "ä".repeat(3_000)] {
             let whole = ApiError::UnknownKeyspace(name).to_string();
-            let message = brief(whole.clone());
+            let message = truncated(whole.clone());
             assert!(message.len() <= MESSAGE_BYTES_MAX, "{} bytes", message.len());
             assert_eq!(message == whole, whole.len() <= MESSAGE_BYTES_MAX);
             assert!(message.starts_with("keyspace"));

@@ -1,8 +1,8 @@
 //! Errors that quote a request, in bounded memory.
 //!
-//! The errors of serde quote an unexpected string completely, with up to six bytes for each of its
-//! own, so shortening the message afterwards is too late. [`Quoting`] stands between a JSON parser
-//! and the types that are read, and shortens such a string before it is formatted.
+//! The errors of serde quote an unexpected string completely, with up to six bytes for each input
+//! byte, so shortening the message afterwards is too late. [`Quoting`] wraps a JSON deserializer,
+//! and shortens such a string before it is formatted.
 
 use std::borrow::Cow;
 use std::fmt;

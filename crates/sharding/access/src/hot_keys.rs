@@ -1,17 +1,19 @@
-//! The keys that get the most calls at this node.
+//! The keys that get the most requests at this node, and the load of each range.
 //!
-//! One call in 64, chosen at random, is counted in a table of bounded size with the algorithm
-//! Space-Saving: a key that finds the table full replaces the one with the lowest count, and is
-//! kept as if it had that count as well. So every key that gets more than one in `KEYS_MAX` of
-//! the calls is in the table. Rates are those of a window that slides over two such tables.
+//! One request in 64 is sampled at random, and counted in a table of bounded size with the
+//! Space-Saving algorithm: a key that finds the table full replaces the one with the lowest count,
+//! and inherits that count for the purpose of eviction. So every key that gets more than one in
+//! `KEYS_MAX` of the requests is in the table. Rates come from a window that slides over two such
+//! tables.
 //!
 //! The same sample shows how the requests of the last minute are divided among the ranges, and
-//! between the halves of each. Splits by load and balancing are decided on that.
+//! between the halves of each. For that it keeps the *positions* of keys, their hashes on the ring.
+//! Load-based splits and balancing use the result.
 //!
 //! Invariants:
-//! * A rate contains only calls on that key, not the count of the key that it replaced.
+//! * A rate contains only requests for that key, not the count of the key that it replaced.
 //! * No key is older than two windows, and none takes more than `KEY_BYTES_MAX`.
-//! * A call that is not counted takes no lock.
+//! * A request that is not sampled takes no lock.
 //!
 //! Source: Metwally, Agrawal, El Abbadi, "Efficient Computation of Frequent and Top-k Elements in
 //! Data Streams" (2005).
@@ -29,23 +31,20 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::call_history::{CallHistory, Calls};
 
-/// One call in 2 to this power is counted.
+/// One request in 2 to this power is sampled.
 const SAMPLING_BITS: u32 = 6;
-/// Calls that a counted one stands for.
 const CALLS_PER_SAMPLE: u64 = 1 << SAMPLING_BITS;
 /// Keys in a table.
 const KEYS_MAX: usize = 256;
 /// Bytes that are kept of a key.
 const KEY_BYTES_MAX: usize = 128;
-/// Length of the window, milliseconds.
 const WINDOW_MS: u64 = 10_000;
-/// Length of a minute, milliseconds.
 const MINUTE_MS: u64 = 60_000;
-/// Counted calls in a window below which a key is not reported: its rate would be chance.
+/// Samples in a window below which a key is not reported: its rate would be noise.
 const SAMPLES_MIN: u64 = 4;
 /// Positions that are kept of each range's requests in one window.
 const POSITIONS_MAX: usize = 32;
-/// Positions below which the evenness of a split would be chance.
+/// Positions below which the estimate of how evenly a split divides the load would be noise.
 const POSITIONS_MIN: usize = 32;
 
 /// Spreads the first states of the threads' generators; odd, so that none is 0.
@@ -55,36 +54,34 @@ static THREADS: AtomicU64 = AtomicU64::new(1);
 
 thread_local! {
     /// State of the thread's generator; 0 = it was not used yet.
-    static DICE: Cell<u64> = const { Cell::new(0) };
+    static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Whether to count a call: true for one in `CALLS_PER_SAMPLE`, at random.
+/// Whether to sample a request: true for one in `CALLS_PER_SAMPLE`, at random.
 ///
-/// The numbers (xorshift) do not come from `env`: every call draws one, and nothing that a
-/// simulated node does depends on them.
+/// The random numbers (xorshift) do not come from `env`: every request draws one, and nothing that
+/// a simulated node does depends on them.
 #[inline]
 pub fn is_sampled() -> bool {
-    let mut state = DICE.get();
+    let mut state = RANDOM_STATE.get();
     if state == 0 {
         state = THREADS.fetch_add(1, Ordering::Relaxed).wrapping_mul(SEED);
     }
     state ^= state << 13;
     state ^= state >> 7;
     state ^= state << 17;
-    DICE.set(state);
+    RANDOM_STATE.set(state);
     state >> (u64::BITS - SAMPLING_BITS) == 0
 }
 
-/// The kind of a call on a key. If a transaction uses a key in several ways, the last one counts.
+/// The use of a key. If a transaction uses a key in several ways, the last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Touch {
-    /// A read that asks for less than the newest state, or is part of a write.
+    /// A read that is not linearizable, or is part of a write.
     Read,
-    /// A linearizable read.
     LinearizableRead,
     /// A write that is not an increment.
     Write,
-    /// An increment.
     Increment,
 }
 
@@ -106,7 +103,7 @@ type Touches<T> = [T; 4];
 pub struct HotKeys {
     /// Number of the current window since the clock's start.
     number: u64,
-    present: Window,
+    current: Window,
     last: Window,
     /// Windows that are over.
     history: CallHistory,
@@ -138,8 +135,8 @@ struct Slot {
     key: Bytes,
     /// Length of the whole key.
     key_bytes: usize,
-    /// The most calls that the key can have got: those that were counted, and what it inherited.
-    most: u32,
+    /// An upper bound of the key's samples: those that were counted, plus the count it inherited.
+    upper_bound: u32,
     touches: Touches<u32>,
 }
 
@@ -147,15 +144,15 @@ impl HotKeys {
     /// Counts a call on `range` that began at `now`: on one key, or on many (`None`).
     pub fn count(&mut self, now: Duration, range: RangeId, key: Option<&[u8]>, touch: Touch) {
         self.count_load(now, range, key.map(position));
-        *self.present.ranges.entry(range).or_default() += touch.call();
+        *self.current.ranges.entry(range).or_default() += touch.call();
         if let Some(key) = key {
-            self.present.count(range, key, touch);
+            self.current.count(range, key, touch);
         }
     }
 
     /// Counts a request at the position `at` only towards the load of `range`.
     pub fn count_load(&mut self, now: Duration, range: RangeId, at: Option<u64>) {
-        self.turn(now);
+        self.advance(now);
         if self.recent.back().is_none_or(|(number, _)| *number != self.number) {
             self.recent.push_back((self.number, BTreeMap::new()));
         }
@@ -175,7 +172,7 @@ impl HotKeys {
         now: Duration,
         spans: &BTreeMap<RangeId, Span>,
     ) -> BTreeMap<RangeId, (u64, Option<u32>)> {
-        self.turn(now);
+        self.advance(now);
         let of_range = |(range, span): (&RangeId, &Span)| {
             let windows = self.recent.iter().filter_map(|(_, ranges)| ranges.get(range));
             let count: u64 = windows.clone().map(|requests| requests.count).sum();
@@ -190,7 +187,7 @@ impl HotKeys {
 
     /// Returns the requests per second of each range that got any in the last minute.
     pub fn rates(&mut self, now: Duration) -> BTreeMap<RangeId, u32> {
-        self.turn(now);
+        self.advance(now);
         let mut counts: BTreeMap<RangeId, u64> = BTreeMap::new();
         for (range, requests) in self.recent.iter().flat_map(|(_, ranges)| ranges) {
             *counts.entry(*range).or_default() += requests.count * CALLS_PER_SAMPLE;
@@ -203,12 +200,12 @@ impl HotKeys {
     /// Returns the keys that get more than one in `KEYS_MAX` of the calls, the hottest first, and
     /// the calls of every range.
     pub fn report(&mut self, now: Duration) -> (Vec<v1::HotKey>, Vec<v1::RangeCalls>) {
-        self.turn(now);
+        self.advance(now);
         let mut keys: BTreeMap<(RangeId, u64), (&Slot, Touches<u64>)> = BTreeMap::new();
         let mut ranges: BTreeMap<RangeId, Calls> = BTreeMap::new();
         // The part of the last window that the sliding one still covers.
         let rest = WINDOW_MS - millis(now) % WINDOW_MS;
-        for (window, weight) in [(&self.present, WINDOW_MS), (&self.last, rest)] {
+        for (window, weight) in [(&self.current, WINDOW_MS), (&self.last, rest)] {
             for slot in &window.slots {
                 let (_, sums) = keys.entry((slot.range, slot.hash)).or_insert((slot, [0; 4]));
                 for (sum, count) in sums.iter_mut().zip(slot.touches) {
@@ -233,20 +230,21 @@ impl HotKeys {
 
     /// Returns the calls on each range during the last hour, by minute.
     pub fn minutes(&mut self, now: Duration) -> Vec<v1::CallMinute> {
-        self.turn(now);
+        self.advance(now);
         let per_second = |count: u64| count * CALLS_PER_SAMPLE * 1_000 / MINUTE_MS;
         self.history.report(millis(now) / MINUTE_MS, per_second)
     }
 
-    /// Begins the window of `now`. A call that was late for the last one counts in the current one.
-    fn turn(&mut self, now: Duration) {
+    /// Advances to the window of `now`. A sample that is late for the last one counts in the
+    /// current one.
+    fn advance(&mut self, now: Duration) {
         let number = millis(now) / WINDOW_MS;
         if number <= self.number {
             return;
         }
-        let present = std::mem::take(&mut self.present);
-        self.history.add(self.number * WINDOW_MS / MINUTE_MS, &present.ranges);
-        self.last = if number == self.number + 1 { present } else { Window::default() };
+        let current = std::mem::take(&mut self.current);
+        self.history.add(self.number * WINDOW_MS / MINUTE_MS, &current.ranges);
+        self.last = if number == self.number + 1 { current } else { Window::default() };
         self.number = number;
         self.recent.retain(|(earlier, _)| earlier + MINUTE_MS / WINDOW_MS >= number);
     }
@@ -263,12 +261,12 @@ impl Window {
         let kept = Bytes::copy_from_slice(beginning(key));
         assert!(kept.len() <= KEY_BYTES_MAX && self.slots.len() <= KEYS_MAX, "a table is bounded");
         let key_bytes = key.len();
-        let mut slot = Slot { range, hash, key: kept, key_bytes, most: 0, touches: [0; 4] };
+        let mut slot = Slot { range, hash, key: kept, key_bytes, upper_bound: 0, touches: [0; 4] };
         slot.count(touch);
         if self.slots.len() < KEYS_MAX {
             self.slots.push(slot);
-        } else if let Some(least) = self.slots.iter_mut().min_by_key(|slot| slot.most) {
-            slot.most = slot.most.saturating_add(least.most);
+        } else if let Some(least) = self.slots.iter_mut().min_by_key(|slot| slot.upper_bound) {
+            slot.upper_bound = slot.upper_bound.saturating_add(least.upper_bound);
             *least = slot;
         }
     }
@@ -276,7 +274,7 @@ impl Window {
 
 impl Slot {
     fn count(&mut self, touch: Touch) {
-        self.most = self.most.saturating_add(1);
+        self.upper_bound = self.upper_bound.saturating_add(1);
         let count = &mut self.touches[touch as usize];
         *count = count.saturating_add(1);
     }
@@ -351,7 +349,7 @@ mod tests {
                 count(&mut keys, 1, 1, "hot", Touch::Read);
             }
         }
-        assert_eq!(keys.present.slots.len(), KEYS_MAX);
+        assert_eq!(keys.current.slots.len(), KEYS_MAX);
         assert_eq!(reported(&mut keys, 1), [("hot".to_owned(), 2_000 * 64 / 10, 0)]);
         let (calls_per_s, writes_per_s) = (22_000 * 64 / 10, 20_000 * 64 / 10);
         let of_range = v1::RangeCalls { range_id: 7, calls_per_s, writes_per_s };

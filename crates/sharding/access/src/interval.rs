@@ -1,4 +1,4 @@
-//! Intervals of keys.
+//! Half-open intervals of keys in byte order, for prefixes and single keys.
 
 use bytes::{Bytes, BytesMut};
 use holdfast_model::prefix_end;

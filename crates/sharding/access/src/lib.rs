@@ -1,13 +1,13 @@
-//! Access to the cluster: who calls, what callers may do and how much, what is noted of calls.
+//! Access control for a node: authentication, authorization, limits and the audit log.
 //!
 //! Owns: identities, users of the cluster ([`roles`]) and of etcd keyspaces ([`users`]), limits and
-//! errors of requests, the rates of keyspaces ([`rates`]), the rule which web pages may call
-//! ([`origin`]), the count of calls by key ([`hot_keys`]), the records of calls ([`audit`]).
-//! Must never know: replicas, other nodes, the way of a call.
+//! errors of requests, the rate limits of keyspaces ([`rates`]), the check of cross-origin requests
+//! ([`origin`]), request counts by key ([`hot_keys`]), audit records ([`audit`]).
+//! Must never know: replicas, other nodes, how a request is routed.
 //! Invariants:
-//! * While the cluster has users, a caller that is none may do nothing.
+//! * While the cluster has users, an unauthenticated caller may do nothing.
 //! * No secret of a caller is logged or recorded.
-//! * What a single request or caller makes a node keep in memory is bounded.
+//! * The memory that a single request or caller makes a node use is bounded.
 
 pub mod arrivals;
 pub mod audit;

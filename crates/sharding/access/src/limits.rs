@@ -1,4 +1,4 @@
-//! Limits of requests, checked before anything is proposed.
+//! The configurable limits of requests, which are checked before a request is executed.
 //!
 //! The ceilings are those of `model::limits`; configuration may lower a limit, never raise it. `kv`
 //! has the rules for single operations; limits that span operations or ranges are checked here.
@@ -35,7 +35,7 @@ pub struct Limits {
     pub scan_page_bytes_max: usize,
     /// Maximum number of watches of one stream.
     pub watches_per_stream_max: usize,
-    /// Deadline of a request that names none, milliseconds.
+    /// Deadline of a request that sets none, milliseconds.
     pub deadline_default_ms: u64,
     /// Longest deadline a request can have, milliseconds; longer ones are shortened.
     pub deadline_max_ms: u64,
@@ -115,9 +115,9 @@ impl Limits {
             ("deadline_default_ms", self.deadline_default_ms, 10, self.deadline_max_ms),
             ("deadline_max_ms", self.deadline_max_ms, 10, deadline_max),
         ];
-        for (key, value, least, most) in rules {
-            if value < least || value > most {
-                let problem = format!("must be between {least} and {most}, got {value}");
+        for (key, value, min, max) in rules {
+            if value < min || value > max {
+                let problem = format!("must be between {min} and {max}, got {value}");
                 return Err((format!("limits.{key}"), problem));
             }
         }
@@ -136,10 +136,10 @@ impl Limits {
         }
     }
 
-    /// Returns the time that a request may take: as asked or the default, up to the maximum.
-    pub fn deadline(&self, asked: Option<Duration>) -> Duration {
-        let most = Duration::from_millis(self.deadline_max_ms);
-        asked.unwrap_or(Duration::from_millis(self.deadline_default_ms)).min(most)
+    /// Returns the time that a request may take: `requested` or the default, up to the maximum.
+    pub fn deadline(&self, requested: Option<Duration>) -> Duration {
+        let max = Duration::from_millis(self.deadline_max_ms);
+        requested.unwrap_or(Duration::from_millis(self.deadline_default_ms)).min(max)
     }
 
     /// Checks a key that is read, watched or named.
@@ -176,7 +176,7 @@ impl Limits {
     }
 }
 
-/// Refuses a count or size above its limit.
+/// Rejects a count or size above its limit.
 ///
 /// # Errors
 /// [`ApiError::TooLarge`].
@@ -184,7 +184,7 @@ pub fn at_most(what: &str, limit: usize, given: usize) -> Result<(), ApiError> {
     if given <= limit { Ok(()) } else { Err(ApiError::too_large(what, limit, given)) }
 }
 
-/// Checks the TTL of a key or lock, milliseconds; 0 is refused as too short.
+/// Checks the TTL of a key or lock; 0 is rejected as too short.
 ///
 /// # Errors
 /// [`ApiError::Invalid`] or [`ApiError::TooLarge`].
@@ -200,14 +200,14 @@ pub fn lease_ttl(ttl_ms: u64) -> Result<(), ApiError> {
     ttl_up_to(ceiling::LEASE_TTL_MAX, ttl_ms)
 }
 
-fn ttl_up_to(most: Duration, ttl_ms: u64) -> Result<(), ApiError> {
-    let least = millis(ceiling::TTL_MIN);
-    let most = millis(most);
-    if ttl_ms < least {
-        return Err(ApiError::Invalid(format!("TTL must be at least {least} ms, got {ttl_ms} ms")));
+fn ttl_up_to(max: Duration, ttl_ms: u64) -> Result<(), ApiError> {
+    let min = millis(ceiling::TTL_MIN);
+    let max = millis(max);
+    if ttl_ms < min {
+        return Err(ApiError::Invalid(format!("TTL must be at least {min} ms, got {ttl_ms} ms")));
     }
-    if ttl_ms > most {
-        return Err(ApiError::TooLarge { what: "TTL in ms".into(), limit: most, given: ttl_ms });
+    if ttl_ms > max {
+        return Err(ApiError::TooLarge { what: "TTL in ms".into(), limit: max, given: ttl_ms });
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Lingering close for HTTP requests that are refused before their body has arrived.
+//! Lingering close for HTTP requests that are rejected before their body has arrived.
 //!
 //! Closing a connection with unread bytes resets it, and a client that sends its whole request
 //! before it reads then gets that reset instead of the response (RFC 9112, section 9.6). So the
@@ -25,15 +25,15 @@ pub struct Lingering<B: Body + Send + Unpin + 'static> {
     /// `None` after its end.
     body: Option<B>,
     /// Whether the client waits for `100 Continue`, which the first read would send.
-    is_held_back: bool,
+    awaits_continue: bool,
 }
 
 impl<B: Body + Send + Unpin + 'static> Lingering<B> {
     /// Wraps the body of `request`.
     pub fn wrap(request: Request<B>) -> Request<Self> {
         let has_body = !request.body().is_end_stream();
-        let is_held_back = has_body && request.headers().contains_key(header::EXPECT);
-        request.map(|body| Self { body: Some(body), is_held_back })
+        let awaits_continue = has_body && request.headers().contains_key(header::EXPECT);
+        request.map(|body| Self { body: Some(body), awaits_continue })
     }
 }
 
@@ -45,7 +45,7 @@ impl<B: Body + Send + Unpin + 'static> Body for Lingering<B> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        self.is_held_back = false;
+        self.awaits_continue = false;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(context));
         if frame.is_none() {
@@ -65,9 +65,11 @@ impl<B: Body + Send + Unpin + 'static> Body for Lingering<B> {
 
 impl<B: Body + Send + Unpin + 'static> Drop for Lingering<B> {
     fn drop(&mut self) {
-        let rest = self.body.take().filter(|body| !self.is_held_back && !body.is_end_stream());
+        let rest = self.body.take().filter(|body| !self.awaits_continue && !body.is_end_stream());
         // Without a runtime, the connection is gone too.
-        if let Some(rest) = rest.filter(|_| Handle::try_current().is_ok()) {
+        if let Some(rest) = rest
+            && Handle::try_current().is_ok()
+        {
             spawn(contain(Box::pin(discard(rest))));
         }
     }

@@ -1,12 +1,12 @@
-//! The owner of a lock: a secret that renews and releases it, and that only its user may see.
+//! Hides the owner of a lock, a secret that can renew and release it, from other users.
 //!
 //! Programs recognize their own lock by the owner in its state, so the state cannot hide it from
-//! everybody. The stored owner is therefore the secret followed by a mark of the user who acquired
-//! the lock. Ranges store both, but compare only the secret. The mark only decides who sees the
-//! secret: any caller who knows the secret may use it.
+//! everybody. The stored owner is therefore the secret followed by a *mark*, a hash of the name of
+//! the user who acquired the lock. Ranges store both, but compare only the secret. The mark only
+//! decides who sees the secret: any caller who knows the secret may use it.
 //!
-//! An owner without a mark is that of an anonymous caller, or of an earlier release. It is shown to
-//! all.
+//! An owner without a mark belongs to an anonymous caller, or comes from an earlier release. It is
+//! shown to all users.
 
 use bytes::Bytes;
 use holdfast_kv::LockState;

@@ -1,19 +1,21 @@
-//! The origin of an HTTP request: programs are served, foreign web pages are not.
+//! Rejects HTTP requests from foreign web pages (cross-site request forgery and DNS rebinding).
 //!
 //! A browser sends the requests of any page, even to a server on its own machine. Programs (curl,
-//! Patroni, clients of etcd) name no page. Browsers name the page that makes the request, at least
-//! with every method but GET and HEAD; this server must have served it. The name of the server must
-//! be known to be its own, because the owner of a foreign page can make a domain resolve to this
-//! server, and its pages then seem to come from here.
+//! Patroni, etcd clients) send no `Origin` or `Referer`. Browsers identify the requesting page in
+//! these headers, at least with every method but GET and HEAD, and this server must have served
+//! that page. The host name in the request must also be one of the server's own. Otherwise, the
+//! owner of a foreign page could make its domain resolve to this server, and the page would seem to
+//! come from here.
 //!
 //! A reverse proxy may replace `Host`, so that it differs from the address of the page. The browser
-//! must then vouch that both have the same origin: by `Sec-Fetch-Site`, which it sends only over
-//! HTTPS and to localhost, or by letting the page set `Holdfast-Same-Origin`, which for another
-//! origin takes a CORS preflight that no node grants. The name in the page's address is then
-//! checked as well. Over HTTPS that is unnecessary: no proxy has a certificate for a foreign name.
+//! must then confirm that both have the same origin. It does so with `Sec-Fetch-Site`, which it
+//! sends only over HTTPS and to localhost, or by letting the page set `Holdfast-Same-Origin`, which
+//! for another origin requires a CORS preflight that no node grants. The host name in the page's
+//! address is then checked as well. Over HTTPS that is unnecessary: no proxy has a certificate for
+//! a foreign name.
 //!
-//! The content type decides little: only the one that nothing but HTML forms send is refused. The
-//! types that `curl -d` and `fetch` of Node.js send may come from pages as well.
+//! The content type matters little: only the one that nothing but HTML forms send is rejected. The
+//! types that `curl -d` and Node.js's `fetch` send may come from pages as well.
 
 use std::net::IpAddr;
 
@@ -31,7 +33,7 @@ const FORM: &[u8] = b"multipart/form-data";
 /// Domains that cannot be registered.
 const LOCAL_DOMAINS: [&str; 4] = [".localhost", ".local", ".internal", ".home.arpa"];
 
-/// A request that is refused because of its origin.
+/// The reason why a request is rejected because of its origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Foreign {
     /// It has the content type of a form, which no program needs here.
@@ -71,11 +73,12 @@ impl From<Foreign> for Status {
     }
 }
 
-/// Refuses requests that foreign pages make a browser send, whatever their method: a page under a
-/// foreign name may read with GET without being named. `has_name` knows the configured names.
+/// Rejects requests that foreign pages make a browser send, whatever their method: a page under a
+/// foreign host name can send a GET without identifying itself. `has_name` tests for a configured
+/// host name.
 ///
 /// # Errors
-/// [`Foreign`]: answer it with the status 415 for a form, else with 403.
+/// [`Foreign`]: respond with status 415 for a form, and otherwise with 403.
 pub fn check(
     headers: &HeaderMap,
     uri: &Uri,
@@ -87,8 +90,8 @@ pub fn check(
     check_posted(headers, uri, has_name)
 }
 
-/// Does the same for an API that only takes POST. Browsers always name the page then, so programs
-/// may call the server by any name.
+/// Like [`check`], for an API that only takes POST. Browsers always identify the page then, so
+/// programs may use any host name.
 ///
 /// # Errors
 /// As [`check`].

@@ -1,12 +1,16 @@
-//! Rates of keyspaces: the operations and bytes that each may have per second.
+//! Rate limits of keyspaces, in operations and bytes per second.
 //!
-//! No node asks another. Each admits the share of a rate that corresponds to the ranges it leads:
-//! keys are spread by hash, and calls with them. An operation is charged once it has been served,
-//! since its size is known only then. So a keyspace may go beyond its rate for a moment, and is
-//! refused until that is made up for.
+//! Nodes do not coordinate. Each enforces the share of a limit that corresponds to the ranges it
+//! leads, since hashing spreads keys and their requests evenly. An operation is charged to a
+//! [`TokenBucket`] after it has been served, because only then is its size known. So a keyspace may
+//! exceed its rate for a moment, and its requests are rejected until that debt is paid off.
+//!
+//! Example: with a limit of 100 operations per second, a node that leads 2 of 8 ranges admits 25.
+//! After a batch of 75, it rejects requests for 2 s: the batch costs 3 s, of which 1 s is the
+//! burst.
 //!
 //! Invariants:
-//! * However many operations come at once, no more are admitted than are made up for.
+//! * However many operations arrive at once, no more are admitted than the debt can cover.
 //! * No debt is longer than `DEBT_MAX`.
 
 use std::collections::BTreeMap;
@@ -20,9 +24,9 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterMap, KeyspaceId, KeyspaceLimits, RangeId, Revision};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Time for which a rate may be used ahead.
+/// The size of the token bucket, as time at the full rate.
 const BURST: Duration = Duration::from_secs(1);
-/// Longest time for which a keyspace is refused after large operations.
+/// Longest time for which a keyspace's requests are rejected after large operations.
 const DEBT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which the ranges that this node leads are counted.
 const COUNT_EVERY: Duration = Duration::from_millis(250);
@@ -54,19 +58,19 @@ pub struct Budget {
     lists: Semaphore,
 }
 
-/// The times up to which a budget is used up.
+/// The usage of a budget.
 #[derive(Debug, Default)]
 struct Used {
     operations: TokenBucket,
     bytes: TokenBucket,
-    /// Operations, and known bytes in them, that were admitted and are under way.
-    under_way: [u64; 2],
+    /// The number and the known bytes of the operations in flight.
+    in_flight: [u64; 2],
     /// The ranges that this node leads, and when they were counted.
     led: u64,
     counted_at: Option<Duration>,
 }
 
-/// An operation that was admitted. It is under way until this is dropped.
+/// An admitted operation, which counts as in flight until this is dropped.
 pub struct Admitted {
     budget: Arc<Budget>,
     amounts: [u64; 2],
@@ -78,14 +82,13 @@ impl Drop for Admitted {
     }
 }
 
-/// A limit that an operation was refused for.
+/// The limit for which an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exceeded {
     /// The unit of the rate: operations or bytes.
     pub unit: &'static str,
-    /// The rate.
     pub per_second: u64,
-    /// Time after which there is something left again.
+    /// The time until operations are admitted again.
     pub wait: Duration,
 }
 
@@ -160,8 +163,8 @@ impl Budget {
         self.lists.acquire().await.ok()
     }
 
-    /// Admits an operation of at least these amounts if there is something left at `now`; it is
-    /// under way until the result is dropped. `led` counts the ranges that this node leads.
+    /// Admits an operation of at least these amounts if the budget allows it at `now`; it is
+    /// in flight until the result is dropped. `led` counts the ranges that this node leads.
     ///
     /// # Errors
     /// [`Exceeded`]: the keyspace has used up its rate for now.
@@ -175,7 +178,7 @@ impl Budget {
         Ok(Admitted { budget: self.clone(), amounts })
     }
 
-    /// Does the same for an operation that is under way until [`Budget::end`].
+    /// Like [`Budget::admit`], for an operation that is in flight until [`Budget::end`].
     fn begin(
         &self,
         now: Duration,
@@ -184,7 +187,7 @@ impl Budget {
     ) -> Result<(), Exceeded> {
         let used = &mut *self.used.lock();
         let share = self.share(used, now, led);
-        let [operations_before, bytes_before] = used.under_way;
+        let [operations_before, bytes_before] = used.in_flight;
         let KeyspaceLimits { operations_per_second, bytes_per_second, .. } = self.limits;
         let limits = [
             ("operations", operations_per_second, used.operations, operations_before, operations),
@@ -192,17 +195,17 @@ impl Budget {
         ];
         for (unit, per_second, bucket, before, amount) in limits {
             let [ahead, own] = [before, amount].map(|amount| time_of(amount, per_second, share));
-            // No debt lasts longer than this, so more would not be made up for. Operations under
-            // way may still fail and cost nothing, so the caller need not wait for all of them.
-            let is_enough = ahead.saturating_add(own) > DEBT_MAX
+            // Debt above the maximum is forgiven, so more would never be paid for. Operations in
+            // flight may fail and cost nothing, so the caller need not wait for all of them.
+            let is_saturated = ahead.saturating_add(own) > DEBT_MAX
                 && bucket.debt(now).saturating_add(ahead) > BURST;
-            let least = if is_enough { BURST } else { Duration::ZERO };
+            let least = if is_saturated { BURST } else { Duration::ZERO };
             let wait = bucket.wait(now, BURST).max(least);
             if per_second > 0 && !wait.is_zero() {
                 return Err(Exceeded { unit, per_second, wait });
             }
         }
-        used.under_way =
+        used.in_flight =
             [operations_before.saturating_add(operations), bytes_before.saturating_add(bytes)];
         Ok(())
     }
@@ -216,8 +219,8 @@ impl Budget {
     /// Ends an operation that was admitted with these amounts.
     fn end(&self, [operations, bytes]: [u64; 2]) {
         let mut used = self.used.lock();
-        let [all_operations, all_bytes] = used.under_way;
-        used.under_way =
+        let [all_operations, all_bytes] = used.in_flight;
+        used.in_flight =
             [all_operations.saturating_sub(operations), all_bytes.saturating_sub(bytes)];
     }
 

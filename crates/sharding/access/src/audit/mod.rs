@@ -1,8 +1,12 @@
-//! The audit log: a record of each call that the settings ask for, and of each that was refused
+//! The audit log: a record of each request that the settings select, and of each that was rejected
 //! because of its caller.
 //!
-//! Owns: the choice of calls, the text of their records, the records that wait to be written.
-//! Must never know: files. The node takes the records and writes them.
+//! The gateway describes a request as [`Steps`] before it runs, and pushes one record per step when
+//! it has finished. The records wait in a buffer until the node takes them and writes them to a
+//! file. With [`WhenFull::Refuse`], a request first reserves buffer space ([`Audit::promise`]).
+//!
+//! Owns: the selection of requests, the text of their records, the buffer.
+//! Must never know: files.
 //! Invariants:
 //! * No record holds a value, a password or a token.
 //! * At most 16 MiB of records wait or are being written. Those that do not fit are counted, and
@@ -26,19 +30,19 @@ pub use record::{Common, Records, Who};
 pub use steps::{Class, Ended, Steps};
 
 /// Maximum number of bytes of records that wait or are being written.
-const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Time that callers should wait for room in the log.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// The retry delay for a request that was rejected because the buffer is full.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// The calls that are recorded. Each level records more than the one before.
+/// The requests that are recorded. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// None.
     #[default]
     Off,
-    /// Changes of the cluster, of keyspaces and of users; logins; calls that were refused because
-    /// of their caller.
+    /// Changes of the cluster, of keyspaces and of users; logins; requests that were rejected
+    /// because of their caller.
     Admin,
     /// Changes of keys, leases and locks.
     Writes,
@@ -71,27 +75,24 @@ pub enum ShownKeys {
     None,
 }
 
-/// The answer to calls that must be recorded while there is no room for their records.
+/// The policy for requests that must be recorded while the buffer is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenFull {
     /// They are served without a record.
     #[default]
     Drop,
-    /// They are refused.
+    /// They are rejected.
     Refuse,
 }
 
 /// Settings of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The calls that are recorded.
     pub level: Level,
-    /// The calls that are recorded in these keyspaces instead.
+    /// The keyspaces that override `level`.
     pub keyspaces: BTreeMap<String, Level>,
-    /// The way in which keys are shown.
     pub keys: ShownKeys,
-    /// The answer while there is no room.
     pub when_full: WhenFull,
 }
 
@@ -112,24 +113,23 @@ impl Settings {
 /// Numbers of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Records that were made.
+    /// Records that were created.
     pub made: u64,
-    /// Records that were lost because there was no room.
+    /// Records that were lost because the buffer was full.
     pub lost: u64,
 }
 
-/// A call that may have to be recorded.
+/// A request that may have to be recorded.
 pub struct AuditedCall {
     /// Its keyspace; `None` if it is about the cluster as a whole.
     pub keyspace: Option<String>,
-    /// The level there.
+    /// The level of that keyspace.
     pub level: Level,
-    /// The things that it does.
     pub steps: Steps,
 }
 
 impl AuditedCall {
-    /// Whether it is recorded however it ends.
+    /// Whether it is recorded whatever its outcome.
     pub fn is_recorded(&self) -> bool {
         let mut is_recorded = false;
         self.steps.each(&Ended::Left, &mut |step, _| {
@@ -143,39 +143,39 @@ impl AuditedCall {
 pub struct Audit {
     settings: Settings,
     /// Held to add or take text, never while anything is written.
-    waiting: Mutex<Waiting>,
+    buffer: Mutex<Buffer>,
     /// Notified when records wait.
     arrived: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Buffer {
     text: Vec<u8>,
     /// Bytes that are being written.
     taken: usize,
-    /// Bytes that are kept free for the records of calls under way.
-    promised: usize,
+    /// Bytes that are reserved for the records of requests in flight.
+    reserved: usize,
     counts: Counts,
     /// Lost records that the log does not mention yet.
-    untold: u64,
+    unreported: u64,
 }
 
-impl Waiting {
-    fn has_room(&self, bytes: usize) -> bool {
-        self.text.len() + self.taken + self.promised + bytes <= WAITING_BYTES_MAX
+impl Buffer {
+    fn fits(&self, bytes: usize) -> bool {
+        self.text.len() + self.taken + self.reserved + bytes <= BUFFER_BYTES_MAX
     }
 }
 
 impl Audit {
     /// A log with these settings; `None` if they ask for no records.
     pub fn new(settings: Settings) -> Option<Arc<Self>> {
-        let (waiting, arrived) = (Mutex::default(), Notify::new());
-        settings.is_on().then(|| Arc::new(Self { settings, waiting, arrived }))
+        let (buffer, arrived) = (Mutex::default(), Notify::new());
+        settings.is_on().then(|| Arc::new(Self { settings, buffer, arrived }))
     }
 
     /// Returns the numbers of records so far.
     pub fn counts(&self) -> Counts {
-        self.waiting.lock().counts
+        self.buffer.lock().counts
     }
 
     /// Waits until there are records to take. Cancel safe.
@@ -183,25 +183,26 @@ impl Audit {
         self.arrived.notified().await;
     }
 
-    /// Takes the records that wait, one in each line; `None` if there are none. They take room
-    /// until [`Audit::written`]. If records were lost, a line with `node` and `wall` says how many.
+    /// Takes the buffered records, one per line; `None` if there are none. They count against the
+    /// limit until [`Audit::written`]. If records were lost, a line with `node` and the time `wall`
+    /// says how many.
     pub fn take(&self, node: NodeId, wall: Duration) -> Option<Vec<u8>> {
-        let mut waiting = self.waiting.lock();
-        let mut text = std::mem::take(&mut waiting.text);
-        if waiting.untold > 0 {
-            let lost = std::mem::take(&mut waiting.untold);
+        let mut buffer = self.buffer.lock();
+        let mut text = std::mem::take(&mut buffer.text);
+        if buffer.unreported > 0 {
+            let lost = std::mem::take(&mut buffer.unreported);
             text.extend_from_slice(record::of_lost(lost, node, wall).as_bytes());
         }
-        waiting.taken = text.len();
+        buffer.taken = text.len();
         (!text.is_empty()).then_some(text)
     }
 
-    /// Gives back the room of the records that were taken last.
+    /// Releases the buffer space of the records that were taken last.
     pub fn written(&self) {
-        self.waiting.lock().taken = 0;
+        self.buffer.lock().taken = 0;
     }
 
-    /// Describes a call; `None` if nothing is recorded in its keyspace.
+    /// Describes a request; `None` if nothing is recorded in its keyspace.
     pub fn audited(
         &self,
         keyspace: Option<&str>,
@@ -214,48 +215,49 @@ impl Audit {
         (level > Level::Off).then(audited)
     }
 
-    /// Keeps room for the records of a call that begins, if the settings demand it. Returns the
-    /// bytes of it, for [`Audit::push`].
+    /// Reserves buffer space for the records of a request that begins, if the settings require it.
+    /// Returns the reserved bytes, for [`Audit::push`].
     ///
     /// # Errors
-    /// [`ApiError::Overloaded`]: there is no room.
+    /// [`ApiError::Overloaded`]: the buffer is full.
     pub fn promise(&self, audited: &AuditedCall) -> Result<usize, ApiError> {
         if self.settings.when_full == WhenFull::Drop {
             return Ok(0);
         }
-        // Even the largest call fits if nothing else waits.
-        let bytes = record::bytes_of(&audited.steps).min(WAITING_BYTES_MAX / 2);
-        let mut waiting = self.waiting.lock();
-        if !waiting.has_room(bytes) {
+        // Even the largest request fits if the buffer is empty.
+        let bytes = record::bytes_of(&audited.steps).min(BUFFER_BYTES_MAX / 2);
+        let mut buffer = self.buffer.lock();
+        if !buffer.fits(bytes) {
             let what = "the audit log of this node cannot be written".to_owned();
             return Err(ApiError::Overloaded { what, retry_after: FULL_RETRY });
         }
-        waiting.promised += bytes;
+        buffer.reserved += bytes;
         Ok(bytes)
     }
 
-    /// Starts the records of a call.
+    /// Starts the records of a request.
     pub fn records(&self, common: &Common<'_>) -> Records {
         Records::new(common, self.settings.keys)
     }
 
-    /// Adds the records of a call, if it has any, and gives back the room that was kept for them.
-    pub fn push(&self, records: Option<Records>, promised: usize) {
-        if records.is_none() && promised == 0 {
+    /// Adds the records of a request, if it has any, and releases the space that was reserved for
+    /// them.
+    pub fn push(&self, records: Option<Records>, reserved: usize) {
+        if records.is_none() && reserved == 0 {
             return;
         }
-        let mut waiting = self.waiting.lock();
-        waiting.promised = waiting.promised.saturating_sub(promised);
+        let mut buffer = self.buffer.lock();
+        buffer.reserved = buffer.reserved.saturating_sub(reserved);
         let Some(Records { text, made, mut lost, .. }) = records else { return };
-        if promised > 0 || waiting.has_room(text.len()) {
-            waiting.text.extend_from_slice(text.as_bytes());
-            waiting.counts.made += made;
+        if reserved > 0 || buffer.fits(text.len()) {
+            buffer.text.extend_from_slice(text.as_bytes());
+            buffer.counts.made += made;
         } else {
             lost += made;
         }
-        waiting.counts.lost += lost;
-        waiting.untold += lost;
-        drop(waiting);
+        buffer.counts.lost += lost;
+        buffer.unreported += lost;
+        drop(buffer);
         self.arrived.notify_one();
     }
 }
@@ -315,7 +317,7 @@ mod tests {
             pushed += 1;
         }
         let text = log.take(NodeId(7), Duration::ZERO).unwrap();
-        assert!(text.len() <= WAITING_BYTES_MAX + 100);
+        assert!(text.len() <= BUFFER_BYTES_MAX + 100);
         let text = String::from_utf8(text).unwrap();
         assert_eq!(text.lines().count(), pushed - 3 + 1);
         let last = r#"{"time":"1970-01-01T00:00:00.000Z","node":7,"lost":3}"#;
@@ -333,23 +335,23 @@ mod tests {
     fn a_call_is_refused_if_its_record_must_not_be_lost_and_may_not_fit() {
         let log = log(WhenFull::Refuse);
         let audited = put(&log);
-        let mut promised = Vec::new();
+        let mut reserved = Vec::new();
         let refused = loop {
             match log.promise(&audited) {
-                Ok(bytes) => promised.push(bytes),
+                Ok(bytes) => reserved.push(bytes),
                 Err(error) => break error,
             }
         };
         assert!(refused.is_retryable(), "{refused}");
-        for bytes in promised {
+        for bytes in reserved {
             log.push(Some(records(&log, &audited)), bytes);
         }
         assert_eq!(log.counts().lost, 0);
         let text = log.take(NodeId(1), Duration::ZERO).unwrap();
-        assert!(text.len() <= WAITING_BYTES_MAX, "{} bytes", text.len());
+        assert!(text.len() <= BUFFER_BYTES_MAX, "{} bytes", text.len());
         log.written();
         let bytes = log.promise(&audited).unwrap();
         log.push(None, bytes);
-        assert_eq!(log.waiting.lock().promised, 0);
+        assert_eq!(log.buffer.lock().reserved, 0);
     }
 }

@@ -1,4 +1,7 @@
-//! The text of records: JSON objects, one in each line.
+//! Formats audit records as JSON objects, one per line.
+//!
+//! A request has one record for each of its steps, such as each key of a batch. All its records
+//! begin with the same fields ([`Common`]), and end with the step's method, keys and outcome.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -16,51 +19,48 @@ use super::ShownKeys;
 use super::steps::{AuditedStep, Ended, Steps, Verdict};
 use crate::auth::Keys;
 
-/// Maximum number of records of a call. A larger one is refused, apart from some nested
-/// transactions of etcd.
+/// Maximum number of records of a request. Larger requests are rejected, apart from some nested
+/// etcd transactions.
 const RECORDS_MAX: u64 = BATCH_OPERATIONS_MAX as u64;
 /// Maximum number of characters of a name in a record. All names that exist are shorter.
 const NAME_CHARS_MAX: usize = 512;
 /// Bytes that a record takes besides its keys.
 const RECORD_BYTES: usize = 1_024;
 
-/// A caller's name and the proof of it. Both are empty if it has none.
+/// A caller's name and how it was authenticated. Both are empty for an anonymous caller.
 #[derive(Default)]
 pub struct Who {
-    /// The name.
     pub name: String,
-    /// The proof, see [`Proof::kind`](crate::auth::Proof::kind).
+    /// The kind of credential, see [`Proof::kind`](crate::auth::Proof::kind).
     pub proven: &'static str,
     /// The tenant whose CA has certified the caller.
     pub tenant: Option<String>,
 }
 
-/// The fields that all records of a call share.
+/// The fields that all records of a request share.
 pub struct Common<'a> {
-    /// Wall time at the end of the call.
+    /// Wall-clock time at the end of the request.
     pub wall: Duration,
-    /// The request that it belongs to.
     pub request: RequestId,
-    /// The node that was asked.
+    /// The node that received the request.
     pub node: NodeId,
     /// The address of the caller, if it is known.
     pub address: Option<IpAddr>,
-    /// The caller.
     pub who: &'a Who,
-    /// The keyspace; `None` if the call is about the cluster as a whole.
+    /// The keyspace; `None` if the request is about the cluster as a whole.
     pub keyspace: Option<&'a str>,
 }
 
-/// The records of a call.
+/// The records of a request.
 pub struct Records {
-    /// The beginning of each.
+    /// The fields with which each record begins.
     common: String,
     shown: ShownKeys,
     /// The records, one in each line.
     pub text: String,
     /// Number of records in `text`.
     pub made: u64,
-    /// Number of records that were left out because the call has too many.
+    /// Number of records that were omitted because the request has too many.
     pub lost: u64,
 }
 
@@ -109,9 +109,9 @@ impl Records {
     }
 }
 
-/// Returns about how many bytes the records of a call take at most.
+/// Estimates the maximum size of the records of a request.
 pub(super) fn bytes_of(steps: &Steps) -> usize {
-    // A character may need two, and bytes that are no text a third more.
+    // Escaping can double the size of a key, and base64 adds a third.
     let key_bytes = |key: &[u8]| 2 * key.len().min(KEY_BYTES_MAX);
     let mut bytes = 0;
     steps.each(&Ended::Left, &mut |step, _| {
@@ -179,8 +179,8 @@ fn add_quoted(text: &mut String, name: &str, value: &str) {
     for c in value.chars() {
         match c {
             '"' | '\\' => text.extend(['\\', c]),
-            // JSON demands this only of the first 32, but terminals obey others as well, and some
-            // programs take a few for the end of a line.
+            // JSON requires this only for the first 32 characters, but terminals interpret others
+            // as well, and some programs treat a few as the end of a line.
             _ if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') => {
                 let _ = write!(text, "\\u{:04x}", u32::from(c));
             }

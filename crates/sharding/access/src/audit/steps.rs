@@ -1,4 +1,8 @@
-//! The steps of a call: what it does to which keys, and the end of each.
+//! Breaks a request into the steps that the audit log records.
+//!
+//! A *step* is one operation on a key, an interval, or another target such as a node. A batch or a
+//! transaction has many. [`Steps`] describes a request before it runs, and [`Ended`] is its result.
+//! [`Steps::each`] combines the two into a [`Verdict`], the recorded outcome, for each step.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -12,43 +16,40 @@ use holdfast_wire::v1::ErrorCode;
 use crate::auth::Keys;
 use crate::errors::ApiError;
 
-/// The end of a step that was carried out.
+/// The outcome of a step that was executed.
 const OK: &str = "ok";
-/// The end of a step that was carried out and changed nothing.
+/// The outcome of a step that was executed and changed nothing.
 const UNCHANGED: &str = "unchanged";
-/// The end of a step that may have been carried out.
+/// The outcome of a step that may have been executed.
 const UNKNOWN: &str = "outcome_unknown";
 
-/// Kinds of steps.
+/// The kind of a step, which determines the level at which it is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Changes the cluster, a keyspace or its users, or proves who the caller is.
+    /// Changes the cluster, a keyspace or its users, or authenticates the caller.
     Admin,
     /// Changes keys, leases or locks.
     Write,
     /// Reads, or keeps something alive.
     Read,
-    /// Finds out whether the caller may do something. Only refusals are recorded.
+    /// Checks a permission. It is recorded only if access is denied.
     Check,
 }
 
-/// One step of a call. Each record describes one step.
+/// One step of a request. Each record describes one step.
 pub struct AuditedStep<'a> {
-    /// Its kind.
     pub class: Class,
-    /// Its name.
     pub method: &'static str,
-    /// The thing that it is about besides keys, for people; may be empty.
+    /// A description of its target other than keys, such as `node 3`; may be empty.
     pub target: &'a str,
-    /// Its keys.
     pub keys: Keys<'a>,
 }
 
-/// The steps of a call.
+/// The steps of a request. The fields begin with the class and the method name.
 pub enum Steps {
-    /// One step on something that is not a key, with its name.
+    /// One step whose target is not a key, with a description of the target.
     Whole(Class, &'static str, String),
-    /// The same for something that is about the keys `[start, end)`.
+    /// The same for a target that is limited to the keys `[start, end)`.
     Scoped(Class, &'static str, String, Bytes, Bytes),
     /// The same step on each of these keys.
     Keys(Class, &'static str, Vec<Bytes>),
@@ -58,37 +59,35 @@ pub enum Steps {
     Operations(Vec<kv::Operation>),
 }
 
-/// The end of a call, or of an item of a batch.
+/// The result of a request, or of an item of a batch.
 pub enum Ended<'a> {
-    /// It was carried out, at this revision if it has one.
+    /// It was executed.
     Done {
         /// The revision; 0 = none.
         revision: u64,
-        /// Whether it has changed anything.
         has_changed: bool,
     },
     /// An operation had this outcome, at this revision.
     Ran(u64, &'a kv::Outcome),
     /// A read with etcd's semantics had this outcome, at this revision.
     Read(u64, &'a kv::EtcdOutcome),
-    /// The caller has proven to be the user that the call names.
+    /// The caller was authenticated as the user in the request.
     LoggedIn,
-    /// It failed.
     Failed(&'a ApiError),
-    /// The caller has gone before the end.
+    /// The caller has disconnected before the result was known.
     Left,
-    /// Each item of a batch has an end of its own.
+    /// Each item of a batch has its own result.
     Items(Vec<Ended<'a>>),
 }
 
-/// The end of a step, as its record shows it.
+/// The outcome of a step, as its record shows it.
 #[derive(Clone, Copy)]
 pub struct Verdict {
     /// The revision at which it happened; 0 = none.
     pub revision: u64,
-    /// A word for it.
+    /// The value of the field `outcome`.
     pub outcome: &'static str,
-    /// Whether it was refused because of its caller.
+    /// Whether it was rejected because of its caller.
     pub is_refused: bool,
 }
 
@@ -107,7 +106,7 @@ impl Verdict {
 }
 
 impl Ended<'_> {
-    /// The end of the item with this index.
+    /// The result of the item with this index.
     fn item(&self, index: usize) -> &Self {
         match self {
             Self::Items(items) => items.get(index).unwrap_or(&Self::Left),
@@ -127,7 +126,7 @@ impl Ended<'_> {
             Self::Ran(revision, _) | Self::Read(revision, _) => Verdict::of(*revision, OK),
             Self::LoggedIn => Verdict::of(0, OK),
             Self::Failed(error) => {
-                Verdict { is_refused: error.is_about_caller(), ..Verdict::of(0, word(error)) }
+                Verdict { is_refused: error.is_about_caller(), ..Verdict::of(0, outcome_of(error)) }
             }
             Self::Left | Self::Items(_) => Verdict::of(0, UNKNOWN),
         }
@@ -135,7 +134,7 @@ impl Ended<'_> {
 }
 
 /// The name of an error's code.
-fn word(error: &ApiError) -> &'static str {
+fn outcome_of(error: &ApiError) -> &'static str {
     let code = match error {
         // Their codes are those that clients of etcd expect.
         ApiError::Auth(AuthRefusal::AuthFailed | AuthRefusal::UserEmpty) => {
@@ -146,11 +145,11 @@ fn word(error: &ApiError) -> &'static str {
     code.as_str_name()
 }
 
-/// Receives each step with its end.
+/// Receives each step with its outcome.
 type Visit<'v> = &'v mut dyn FnMut(&AuditedStep<'_>, Verdict);
 
 impl Steps {
-    /// The steps of an HTTP request to `path` that is refused before its body names them.
+    /// The steps of an HTTP request to `path` that is rejected before its body is read.
     pub fn unread(path: &str) -> Self {
         Self::Whole(Class::Check, "post", path.to_owned())
     }
@@ -235,7 +234,7 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
             let step = on(Class::Admin, "compact", Keys::None);
             return visit(&AuditedStep { target: &target, ..step }, verdict);
         }
-        // Adapters do not ask for others, and the router refuses them.
+        // No API creates other operations, and the router rejects them.
         _ => ("other", Keys::None),
     };
     visit(&on(Class::Write, method, keys), verdict);
@@ -257,9 +256,10 @@ fn each_of_txn(
 ) {
     use TxnOperation as O;
     for compare in &txn.compares {
-        let keys = match compare.end.is_empty() {
-            true => Keys::One(&compare.key),
-            false => interval(&compare.key, &compare.end),
+        let keys = if compare.end.is_empty() {
+            Keys::One(&compare.key)
+        } else {
+            interval(&compare.key, &compare.end)
         };
         visit(&on(Class::Read, "compare", keys), verdict);
     }
@@ -305,7 +305,7 @@ fn each_of_txn(
     }
 }
 
-/// Does the same for a transaction of etcd's kind.
+/// Like [`each_of_txn`], for an etcd transaction.
 fn each_of_etcd(
     txn: &EtcdTxn,
     ran: Option<(bool, &[EtcdResult])>,

@@ -1,7 +1,8 @@
-//! Changes of users and roles: their effects and refusals.
+//! Applies a change to the cluster's users and roles, or rejects it.
 //!
-//! A change is made of one state of the users in range 0 and written only if they are still
-//! the same, so two changes at the same time cannot break a rule together.
+//! All of them form one [`AuthRecord`] in range 0, the range with the cluster's metadata. A change
+//! is computed from one version of the record, and written only if that is still current. So two
+//! concurrent changes cannot together break a rule.
 
 use bytes::Bytes;
 use holdfast_model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -28,12 +29,13 @@ pub(super) const ITEMS_MAX: usize = 100;
 pub(super) const RECORD_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < VALUE_BYTES_MAX, "range 0 can store the record");
 
-/// A change of the users, as the cluster carries it out on their record in range 0.
+/// A change of the users, as a function that the cluster applies to their record.
 pub type UserChange<'a> = &'a (dyn Fn(&mut AuthRecord) -> Result<(), ApiError> + Send + Sync);
 
-/// The parts of a change that the node which was asked has made.
+/// The inputs of a change that the node which received it has generated: random keys, the time, and
+/// a password hash.
 pub struct Drawn {
-    /// Seals tokens.
+    /// A new key for signing tokens.
     pub token_key: Bytes,
     /// The hash of the password in the change; empty if there is none.
     pub password_hash: Bytes,
@@ -47,7 +49,7 @@ pub struct Drawn {
     pub has_owners: bool,
 }
 
-/// Makes a change.
+/// Applies `change` to `record`.
 ///
 /// # Errors
 /// [`ApiError::FailedPrecondition`], [`ApiError::AlreadyExists`], [`ApiError::Invalid`],
@@ -76,17 +78,17 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         }
         Change::RevokeRole(v1::UserRole { user: name, role }) => {
             let roles = &mut user(record, name)?.roles;
-            let place = roles.iter().position(|held| held == role);
-            let place = place
+            let index = roles.iter().position(|held| held == role);
+            let index = index
                 .ok_or_else(|| refused(format!("user {name:?} does not have the role {role:?}")))?;
-            roles.remove(place);
+            roles.remove(index);
         }
         Change::AddRole(name) => add_role(record, name)?,
         Change::DeleteRole(name) => delete_role(record, name)?,
         Change::Grant(v1::RolePermission { role, permission }) => {
             let permission = checked(permission.clone().unwrap_or_default())?;
             let permissions = &mut self::role(record, role)?.permissions;
-            insert(permissions, permission, place_of);
+            insert(permissions, permission, sort_key);
             at_most("number of permissions per role", ITEMS_MAX, permissions.len())?;
         }
         Change::Revoke(v1::RolePermission { role, permission }) => {
@@ -112,27 +114,27 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
     check_result(record, drawn)
 }
 
-/// Refuses users that exceed the limits, or that no administrator could change again.
+/// Rejects a record that exceeds the limits, or that no administrator could change again.
 pub(super) fn check_result(record: &AuthRecord, drawn: &Drawn) -> Result<(), ApiError> {
     at_most("number of users", USERS_MAX, record.users.len())?;
     at_most("number of roles", ROLES_MAX, record.roles.len())?;
     let bytes = record.encoded_len() - tenants::check_all(record)?;
     at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, bytes)?;
     let is_reachable = drawn.is_always_administrator || has_administrator(record);
-    match record.enabled && !is_reachable {
-        true => Err(refused(
+    if record.enabled && !is_reachable {
+        return Err(refused(
             "this change would lock out all administrators: first give a user with the role root \
              an API key or a password, or use the certificate of the user root",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 pub(super) fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
 }
 
-/// Enables or disables users. Tokens of an earlier time are not valid again.
+/// Enables or disables authentication. Tokens from an earlier period do not become valid again.
 fn enable(record: &mut AuthRecord, enabled: bool, drawn: &Drawn) {
     if enabled && !record.enabled {
         renew_token_key(record, true, drawn);
@@ -140,13 +142,14 @@ fn enable(record: &mut AuthRecord, enabled: bool, drawn: &Drawn) {
     record.enabled = enabled;
 }
 
-/// Replaces the key that seals tokens, and ends all tokens or leaves them the rest of their time.
+/// Replaces the key that signs tokens. Existing tokens are revoked if `end_tokens` is set, and
+/// otherwise stay valid until they expire.
 pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, drawn: &Drawn) {
-    let former = std::mem::replace(&mut record.token_key, drawn.token_key.clone());
+    let previous = std::mem::replace(&mut record.token_key, drawn.token_key.clone());
     record.token_key_since_ms = drawn.now_ms;
-    record.former_token_key = if end_tokens { Bytes::new() } else { former };
+    record.former_token_key = if end_tokens { Bytes::new() } else { previous };
     if end_tokens {
-        // This also ends what was begun with them.
+        // This also ends the requests and streams that were authenticated with them.
         let next = record.revision + 1;
         record.users.iter_mut().for_each(|user| user.tokens_from = next);
     }
@@ -157,7 +160,7 @@ fn add_user(record: &mut AuthRecord, add: &v1::AddUser, drawn: &Drawn) -> Result
     if record.users.iter().any(|user| user.name == name) {
         return Err(ApiError::AlreadyExists(format!("user {name:?}")));
     }
-    // First, since each of them is looked for among all roles.
+    // This comes first, since each of them is searched for among all roles.
     at_most("number of roles per user", ITEMS_MAX, add.roles.len())?;
     add.roles.iter().try_for_each(|role| has_role(record, role))?;
     let mut roles = add.roles.clone();
@@ -201,15 +204,15 @@ fn delete_role(record: &mut AuthRecord, name: &str) -> Result<(), ApiError> {
 
 fn revoke(record: &mut AuthRecord, name: &str, permission: &Permission) -> Result<(), ApiError> {
     let permissions = &mut role(record, name)?.permissions;
-    let place = permissions.iter().position(|held| place_of(held) == place_of(permission));
-    let place = place.ok_or_else(|| {
+    let index = permissions.iter().position(|held| sort_key(held) == sort_key(permission));
+    let index = index.ok_or_else(|| {
         let keyspace = &permission.keyspace;
         let prefix = permission.prefix.escape_ascii();
         refused(format!(
             "role {name:?} has no permission for keyspace {keyspace:?} and prefix \"{prefix}\""
         ))
     })?;
-    permissions.remove(place);
+    permissions.remove(index);
     Ok(())
 }
 
@@ -223,25 +226,25 @@ fn delete_key(record: &mut AuthRecord, given: &str) -> Result<(), ApiError> {
 }
 
 pub(super) fn name_of(what: &str, name: &str) -> Result<String, ApiError> {
-    match is_user_name(name) {
-        true => Ok(name.to_owned()),
-        false => Err(ApiError::Invalid(format!(
+    if !is_user_name(name) {
+        return Err(ApiError::Invalid(format!(
             "{what} name must be 1 to {NAME_BYTES_MAX} bytes long and contain no control \
              characters, got {name:?}"
-        ))),
+        )));
     }
+    Ok(name.to_owned())
 }
 
-/// Puts an item into a sorted list; replaces the one at the same place.
-pub(super) fn insert<T, K: Ord>(list: &mut Vec<T>, item: T, place: impl Fn(&T) -> K) {
-    match list.binary_search_by_key(&place(&item), &place) {
+/// Inserts an item into a sorted list, or replaces the one with the same key.
+pub(super) fn insert<T, K: Ord>(list: &mut Vec<T>, item: T, key: impl Fn(&T) -> K) {
+    match list.binary_search_by_key(&key(&item), &key) {
         Ok(at) => list[at] = item,
         Err(at) => list.insert(at, item),
     }
 }
 
-/// The order of permissions. A role has one for each keyspace and prefix.
-pub(super) fn place_of(permission: &Permission) -> (String, Bytes) {
+/// The sort key of a permission. A role has at most one permission for each keyspace and prefix.
+pub(super) fn sort_key(permission: &Permission) -> (String, Bytes) {
     (permission.keyspace.clone(), permission.prefix.clone())
 }
 
@@ -259,13 +262,11 @@ fn role<'a>(record: &'a mut AuthRecord, name: &str) -> Result<&'a mut Role, ApiE
 }
 
 fn has_role(record: &AuthRecord, name: &str) -> Result<(), ApiError> {
-    match name == ROOT || record.roles.iter().any(|role| role.name == name) {
-        true => Ok(()),
-        false => Err(refused(format!("role {name:?} does not exist"))),
-    }
+    let exists = name == ROOT || record.roles.iter().any(|role| role.name == name);
+    if exists { Ok(()) } else { Err(refused(format!("role {name:?} does not exist"))) }
 }
 
-/// Refuses a permission that could never apply.
+/// Rejects a permission that could never apply.
 pub(super) fn checked(permission: Permission) -> Result<Permission, ApiError> {
     let Permission { keyspace, prefix, read, write, watch, lock, admin, backup } = &permission;
     let beginning = keyspace.strip_suffix('*').unwrap_or(keyspace);
@@ -291,7 +292,7 @@ pub(super) fn checked(permission: Permission) -> Result<Permission, ApiError> {
     Ok(permission)
 }
 
-/// Whether a user who may change users can prove it.
+/// Whether some user who may change users has a password or an API key.
 fn has_administrator(record: &AuthRecord) -> bool {
     let administers = |name: &String| {
         let role = record.roles.iter().find(|role| role.name == *name);

@@ -1,9 +1,8 @@
-//! API keys and tokens: how they are made, and whose they are.
+//! Creates and verifies the API keys and tokens of the cluster's users.
 //!
 //! An API key is `hfk_<id>_<secret>`, both random. A hash of the secret is stored, and a fast one
-//! is enough, since 32 random bytes cannot be guessed. A token is `hft_` and a sealed
-//! [`Statement`], as users of etcd keyspaces have them; the seal is made with the key of the
-//! cluster's users.
+//! is enough, since 32 random bytes cannot be guessed. A token is `hft_` followed by signed
+//! [`Claims`], in the format that etcd keyspaces use too, but with the cluster's signing key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +16,19 @@ use sha2::{Digest, Sha256};
 
 use super::Rules;
 use crate::auth::{NODE_USER, Proof};
-use crate::users::token::Statement;
+use crate::users::token::Claims;
 
-/// Lifetime of a token that a user gets for its password. It ends earlier with a change of the
-/// password.
+/// Lifetime of a token that a user gets for its password. A change of the password revokes it.
 pub const LOGIN_TTL: Duration = Duration::from_secs(12 * 60 * 60);
-/// Lifetime of a token by which one node proves to another that it is one.
+/// Lifetime of a token with which one node authenticates to another.
 const NODE_TTL: Duration = Duration::from_secs(60);
-/// The beginning of an API key. Programs that look for leaked secrets can recognize it.
-const KEY_MARK: &str = "hfk_";
-/// The beginning of a token.
-const TOKEN_MARK: &str = "hft_";
+/// The prefix of an API key. Scanners for leaked secrets can recognize it.
+const KEY_PREFIX: &str = "hfk_";
+const TOKEN_PREFIX: &str = "hft_";
 /// Random bytes of the secret part of an API key.
 const SECRET_BYTES: usize = 32;
 
-/// An API key that was drawn.
+/// A newly generated API key.
 #[derive(Clone, Default)]
 pub struct NewKey {
     /// Its id, which is not a secret.
@@ -43,28 +40,28 @@ pub struct NewKey {
 }
 
 impl NewKey {
-    /// Draws a key.
+    /// Generates a random key.
     pub fn draw(entropy: &dyn Entropy) -> Self {
         let mut secret = [0; SECRET_BYTES];
         entropy.fill(&mut secret);
         let id = format!("{:016x}", entropy.u64());
         let secret = URL_SAFE_NO_PAD.encode(secret);
-        let text = format!("{KEY_MARK}{id}_{secret}");
+        let text = format!("{KEY_PREFIX}{id}_{secret}");
         Self { id, secret_hash: Bytes::copy_from_slice(&hash_of(secret.as_bytes())), text }
     }
 }
 
-/// Returns the id of an API key, of which the whole text may be given. Its secret must get into no
-/// log.
+/// Returns the ID of an API key, given either the ID or the whole key. The secret must never be
+/// logged.
 pub fn id_in(given: &str) -> &str {
-    let key = given.strip_prefix(KEY_MARK).unwrap_or(given);
+    let key = given.strip_prefix(KEY_PREFIX).unwrap_or(given);
     key.split_once('_').map_or(key, |(id, _)| id)
 }
 
-/// Whether something that a caller has shown looks like an API key or a token of the cluster. A
-/// keyspace with users of its own has other tokens.
-pub(crate) fn is_of_cluster(shown: &[u8]) -> bool {
-    [KEY_MARK, TOKEN_MARK].iter().any(|mark| shown.starts_with(mark.as_bytes()))
+/// Whether a credential looks like an API key or a token of the cluster. A keyspace with its own
+/// users has other tokens.
+pub(crate) fn is_of_cluster(credential: &[u8]) -> bool {
+    [KEY_PREFIX, TOKEN_PREFIX].iter().any(|prefix| credential.starts_with(prefix.as_bytes()))
 }
 
 fn hash_of(secret: &[u8]) -> [u8; 32] {
@@ -80,11 +77,11 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 impl Rules {
     /// Returns the user that a token or API key belongs to; `None` if it is not valid at the time
     /// `wall`.
-    pub(super) fn holder(&self, shown: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
-        if let Some(sealed) = shown.strip_prefix(TOKEN_MARK.as_bytes()) {
-            return self.holder_of_token(sealed, wall);
+    pub(super) fn holder(&self, credential: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
+        if let Some(signed) = credential.strip_prefix(TOKEN_PREFIX.as_bytes()) {
+            return self.holder_of_token(signed, wall);
         }
-        let key = std::str::from_utf8(shown).ok()?.strip_prefix(KEY_MARK)?;
+        let key = std::str::from_utf8(credential).ok()?.strip_prefix(KEY_PREFIX)?;
         let (id, secret) = key.split_once('_')?;
         // Hashed in any case, so that the time does not reveal which ids exist.
         let secret_hash = hash_of(secret.as_bytes());
@@ -93,35 +90,36 @@ impl Rules {
         is_right.then(|| (known.user.clone(), Proof::Key(id.into())))
     }
 
-    fn holder_of_token(&self, sealed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
-        let said = self.open(sealed, wall)?;
+    fn holder_of_token(&self, signed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
+        let claims = self.verify(signed, wall)?;
         // A token from a clock that was far ahead must not be valid until that time.
-        let age = wall.abs_diff(Duration::from_millis(said.issued_ms));
-        let is_node = said.user == NODE_USER;
+        let age = wall.abs_diff(Duration::from_millis(claims.issued_ms));
+        let is_node = claims.user == NODE_USER;
         let is_valid = match is_node {
             true => age < NODE_TTL,
-            false => age < LOGIN_TTL && self.has_tokens_of(&said.user, said.revision),
+            false => age < LOGIN_TTL && self.has_tokens_of(&claims.user, claims.revision),
         };
-        is_valid.then(|| (said.user.into(), Proof::Token(said.revision)))
+        is_valid.then(|| (claims.user.into(), Proof::Token(claims.revision)))
     }
 
-    /// Opens a token. The key before the current one is accepted while tokens of that can be valid.
-    fn open(&self, sealed: &[u8], wall: Duration) -> Option<Statement> {
-        let former = self.former_token_key();
-        let former = former.filter(|(_, replaced)| wall.saturating_sub(*replaced) < LOGIN_TTL);
-        let mut keys = self.token_key().into_iter().chain(former.map(|(key, _)| key));
-        keys.find_map(|key| Statement::open(sealed, key)).map(|(said, _)| said)
+    /// Verifies a token's signature. The previous signing key is accepted while its tokens can be
+    /// valid.
+    fn verify(&self, signed: &[u8], wall: Duration) -> Option<Claims> {
+        let previous = self.former_token_key();
+        let previous = previous.filter(|(_, replaced)| wall.saturating_sub(*replaced) < LOGIN_TTL);
+        let mut keys = self.token_key().into_iter().chain(previous.map(|(key, _)| key));
+        keys.find_map(|key| Claims::verify(signed, key)).map(|(claims, _)| claims)
     }
 
-    /// Makes a token for `user`, whose password was right under these rules; `None` if the cluster
-    /// never had users.
+    /// Issues a token for `user`, whose password was verified under these rules; `None` if the
+    /// cluster never had users.
     pub fn token_for(&self, user: &str, wall: Duration, entropy: &dyn Entropy) -> Option<String> {
         let issued_ms = millis(wall);
         let revision = self.revision();
         let nonce = entropy.u64();
-        let said = Statement { user: user.to_owned(), revision, issued_ms, nonce };
-        let sealed = said.seal(self.token_key()?);
-        Some(format!("{TOKEN_MARK}{sealed}"))
+        let claims = Claims { user: user.to_owned(), revision, issued_ms, nonce };
+        let signed = claims.sign(self.token_key()?);
+        Some(format!("{TOKEN_PREFIX}{signed}"))
     }
 }
 
@@ -189,9 +187,9 @@ mod tests {
         let anna = AuthUser { name: "anna".into(), ..AuthUser::default() };
         let first =
             AuthRecord { token_key: vec![1; 32].into(), users: vec![anna], ..<_>::default() };
-        let renewed = |key: u8, former: &AuthRecord| AuthRecord {
+        let renewed = |key: u8, previous: &AuthRecord| AuthRecord {
             token_key: vec![key; 32].into(),
-            former_token_key: former.token_key.clone(),
+            former_token_key: previous.token_key.clone(),
             token_key_since_ms: u64::try_from(NOW.as_millis()).unwrap(),
             ..first.clone()
         };

@@ -24,7 +24,7 @@ use prost::Message;
 
 use super::ROOT;
 use super::change::{
-    ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, checked, name_of, place_of,
+    ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, checked, name_of, sort_key,
 };
 use super::tenants::{self, TENANT_BYTES_MAX, TENANTS_BYTES_MAX, TENANTS_MAX};
 use crate::errors::ApiError;
@@ -156,7 +156,7 @@ impl ExportedUsers {
             return Err(invalid(&format!("role {name:?} is built in, repeated or out of order")));
         }
         at_most("number of permissions per role", ITEMS_MAX, role.permissions.len())?;
-        if !role.permissions.is_sorted_by(|one, next| place_of(one) < place_of(next)) {
+        if !role.permissions.is_sorted_by(|one, next| sort_key(one) < sort_key(next)) {
             return Err(invalid(&format!("role {name:?} has repeated or unsorted permissions")));
         }
         let permissions = role.permissions.into_iter().map(checked).collect::<Result<_, _>>()?;

@@ -1,4 +1,8 @@
-//! Imports exported users, roles and tenants, beside those of the cluster or in their place.
+//! Imports exported users, roles and tenants into the cluster's record.
+//!
+//! A *merge* adds them to the existing ones and reports conflicts. A *replacement* discards the
+//! existing ones. Without a mode, they are imported only into a cluster that has no users or
+//! tenants.
 //!
 //! Invariants:
 //! * A repeated import changes nothing. It has the same response, except that a replacement no
@@ -59,8 +63,8 @@ impl ExportedUsers {
         check_result(record, drawn).map(|()| response)
     }
 
-    /// Puts everything in the place of the users, roles and tenants of `record`. The caller must
-    /// then raise its revision, and replace its key for tokens.
+    /// Replaces the users, roles and tenants of `record`. The caller must then raise its revision,
+    /// and replace its key for signing tokens.
     pub fn replace(&self, record: &mut AuthRecord, has_owners: bool) {
         (record.enabled, record.roles) = (self.enabled, self.roles.clone());
         if !record.users.iter().map(portable).eq(self.users.iter().cloned()) {
@@ -158,8 +162,8 @@ impl ExportedUsers {
     }
 }
 
-/// Adds a `saved` tenant in the place of the `known` one of its name. The clients of the same owner
-/// stay connected, and its private key is kept if the export lacks that.
+/// Adds a `saved` tenant, replacing the `known` one of that name. If both have the same owner, its
+/// clients stay connected, and its private key is kept if the export lacks it.
 fn add_tenant(record: &mut AuthRecord, saved: &Tenant, known: Option<&Tenant>, has_owners: bool) {
     let mut tenant = saved.clone();
     let known = known.filter(|known| known.as_owner() == saved.as_owner());

@@ -1,9 +1,9 @@
-//! The table of all methods of all services, with what a caller needs to call them.
+//! The table of all gRPC methods, with the permission that each requires.
 //!
-//! The checks themselves are made where a call is understood, in the router of the gateway. A
-//! method that is not in the table is not served once the cluster has users, so that a new one
-//! cannot be forgotten: tests compare the table with the descriptors of the services, and try
-//! every method as a user who may do too little.
+//! The checks themselves are made in the gateway, which understands the requests. Once the cluster
+//! has users, a method that is missing from the table is not served, so that a new one cannot be
+//! forgotten. Tests compare the table with the descriptors of the services, and call every method
+//! as a user with too few permissions.
 
 use crate::auth::Verb;
 
@@ -13,7 +13,7 @@ const READ: Needs = Verbs(&[Verb::Read]);
 const WRITE: Needs = Verbs(&[Verb::Write]);
 const READ_WRITE: Needs = Verbs(&[Verb::Read, Verb::Write]);
 const READ_WATCH: Needs = Verbs(&[Verb::Read, Verb::Watch]);
-/// Recipes of etcd, which are made of its other calls.
+/// etcd's locks and elections, which are built from its other requests.
 const RECIPE: Needs = Verbs(&[Verb::Read, Verb::Write, Verb::Watch]);
 const WATCH: Needs = Verbs(&[Verb::Watch]);
 const LOCK: Needs = Verbs(&[Verb::Lock]);
@@ -21,10 +21,10 @@ const ADMIN: Needs = Verbs(&[Verb::Admin]);
 const BACKUP: Needs = Verbs(&[Verb::Backup]);
 const ANY: Needs = Verbs(&[Verb::Any]);
 
-/// The right to call a method.
+/// The permission that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// None: it reveals nothing about the cluster, or lets a caller prove its identity.
+    /// Nothing: the method reveals nothing about the cluster, or authenticates the caller.
     Nothing,
     /// To be a user.
     User,
@@ -33,7 +33,7 @@ pub enum Needs {
     Verbs(&'static [Verb]),
     /// To administer the cluster.
     Cluster,
-    /// To be a node: the port between nodes asks for its certificate.
+    /// To be a node: the peer port requires a node's certificate.
     Node,
 }
 
@@ -184,7 +184,7 @@ pub fn is_listed(path: &str) -> bool {
     METHODS.binary_search_by(|(known, ..)| (*known).cmp(path)).is_ok()
 }
 
-/// The beginnings of the methods that a tenant's client may call: all of etcd's, and those of the
+/// The prefixes of the methods that a tenant's client may call: all of etcd's, and those of the
 /// native API that concern the data of its keyspace.
 const FOR_TENANTS: [&str; 13] = [
     "etcdserverpb.",
@@ -205,7 +205,7 @@ const FOR_TENANTS: [&str; 13] = [
 /// Whether a tenant's client may call the method at `path`, which is `/package.Service/Method`.
 pub fn is_for_tenants(path: &str) -> bool {
     let path = path.trim_start_matches('/');
-    FOR_TENANTS.iter().any(|beginning| path.starts_with(beginning))
+    FOR_TENANTS.iter().any(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]

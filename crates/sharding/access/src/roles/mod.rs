@@ -1,16 +1,18 @@
-//! Users of the cluster: what each of them may do, and the proof of who a caller is.
+//! The users of the cluster, their roles and their credentials.
 //!
-//! Range 0 stores all of them, and every node follows their changes as it follows the map. So every
-//! node judges calls from memory, and checks passwords and keys without asking another one.
+//! Range 0, the range with the cluster's metadata, stores them in one record. Every node follows
+//! its changes, and keeps a copy as [`Rules`]. So a node authenticates and authorizes requests from
+//! memory, without contacting another node. The record also lists the *tenants*: etcd keyspaces
+//! with their own CA.
 //!
 //! Owns: the rules as of one revision of the users, API keys and tokens, the effects of changes,
 //! the table of all methods.
 //! Must never know: how range 0 is read and written.
 //! Invariants:
-//! * While users are enabled, a caller that is none may do nothing, and learns nothing about what
-//!   exists.
-//! * There are tenants only while users are enabled.
-//! * Of passwords and API keys only hashes are stored.
+//! * While authentication is enabled, an unauthenticated caller may do nothing, and learns nothing
+//!   about what exists.
+//! * There are tenants only while authentication is enabled.
+//! * Only hashes of passwords and API keys are stored.
 
 mod change;
 mod credentials;
@@ -46,13 +48,14 @@ pub use tenants::{check_tenant_size, settings_of};
 pub struct Roles {
     /// Absent until the users were read for the first time since the node started.
     current: ArcSwapOption<Rules>,
-    /// Whether callers have to be users: the same as in the rules, which cost more to load.
+    /// Whether authentication is enabled. This copies a field of the rules, which cost more to
+    /// load.
     are_enabled: AtomicBool,
     changes: watch::Sender<u64>,
     /// The first revision of range 0 whose users this node has not seen. That includes revision 0,
     /// the map of the bootstrap, until the users were read.
     unseen_from: AtomicU64,
-    /// The time for which they count once range 0 has confirmed them; `None` = for good.
+    /// The time for which the rules are valid after range 0 has confirmed them; `None` is no limit.
     staleness_max: Option<Duration>,
     /// The end of that time on the monotonic clock, milliseconds.
     fresh_until_ms: AtomicU64,
@@ -66,8 +69,8 @@ impl Default for Roles {
 }
 
 impl Roles {
-    /// The copy of a node that has not read the users yet. It counts for `staleness_max` after each
-    /// [`Roles::confirm`], or always.
+    /// Creates the copy of a node that has not read the users yet. It is valid for `staleness_max`
+    /// after each [`Roles::confirm`], or always.
     pub fn new(staleness_max: Option<Duration>) -> Self {
         Self {
             current: ArcSwapOption::empty(),
@@ -97,7 +100,8 @@ impl Roles {
             let retired = retired.filter_map(|hash| hash[..].try_into().ok()).collect();
             self.tenants.replace(&tenants.map(settings_of).collect::<Vec<_>>(), retired);
         }
-        // After the rules: from now on they count as those of that revision.
+        // This must follow the store of the rules, which from now on count as those of that
+        // revision.
         self.unseen_from.fetch_max(as_of.saturating_add(1), Ordering::AcqRel);
         if is_newer {
             self.changes.send_replace(revision);
@@ -119,32 +123,33 @@ impl Roles {
         self.rules().is_some()
     }
 
-    /// The time for which the copy counts once range 0 has confirmed it; `None` = for good.
+    /// The time for which the copy is valid after range 0 has confirmed it; `None` is no limit.
     pub fn staleness_max(&self) -> Option<Duration> {
         self.staleness_max
     }
 
-    /// Records that these were the newest users at the monotonic time `asked`.
-    pub fn confirm(&self, asked: Duration) {
-        if let Some(most) = self.staleness_max {
-            self.fresh_until_ms.fetch_max(millis(asked.saturating_add(most)), Ordering::AcqRel);
+    /// Records that these were the newest users at the monotonic time `at`.
+    pub fn confirm(&self, at: Duration) {
+        if let Some(staleness_max) = self.staleness_max {
+            self.fresh_until_ms
+                .fetch_max(millis(at.saturating_add(staleness_max)), Ordering::AcqRel);
         }
     }
 
-    /// Whether the copy no longer counts at the monotonic time `now`.
+    /// Whether the copy has expired at the monotonic time `now`.
     pub fn is_stale(&self, now: Duration) -> bool {
         let is_limited = self.staleness_max.is_some();
         is_limited && millis(now) >= self.fresh_until_ms.load(Ordering::Acquire)
     }
 
-    /// Has everything that is open ask again whether it may go on.
+    /// Makes all open streams check their permissions again.
     pub fn judge_again(&self) {
         self.changes.send_modify(|_| {});
     }
 
-    /// Returns why this node must not judge by its rules; `None` if it may. Its `map` can come from
-    /// another node, and so from a later time, in which callers had to be users. `now` returns the
-    /// monotonic time.
+    /// Returns why this node must not rely on its rules; `None` if it may. Its `map` can come from
+    /// another node, and so from a later time at which authentication was enabled. `now` returns
+    /// the monotonic time.
     pub fn doubt(&self, map: &ClusterMap, now: impl FnOnce() -> Duration) -> Option<&'static str> {
         if self.staleness_max.is_some() && map.cluster.0 != 0 && self.is_stale(now()) {
             return Some(
@@ -157,8 +162,8 @@ impl Roles {
         is_in_doubt.then_some("this node does not know the cluster's users yet")
     }
 
-    /// Whether every caller may do everything, also by a map of this revision: then there is no
-    /// [`Roles::doubt`], and the rules refuse nothing. Cost: two atomic loads.
+    /// Whether every caller may do everything, given a map of this revision: there is no
+    /// [`Roles::doubt`], and authentication is disabled. Cost: two atomic loads.
     pub fn are_open(&self, map: Revision) -> bool {
         let is_known = map.0 < self.unseen_from.load(Ordering::Acquire);
         is_known && self.staleness_max.is_none() && !self.are_enabled()
@@ -169,7 +174,7 @@ impl Roles {
         self.changes.subscribe()
     }
 
-    /// Whether callers have to be users. Cost: an atomic load.
+    /// Whether authentication is enabled. Cost: an atomic load.
     pub fn are_enabled(&self) -> bool {
         self.are_enabled.load(Ordering::Acquire)
     }
@@ -185,9 +190,9 @@ impl Roles {
         self.rules().as_deref().map_or(0, Rules::revision)
     }
 
-    /// Finds out whose token or API key a caller has shown. It counts more than its certificate,
-    /// and one that is not valid makes it anonymous. Tokens of etcd keyspaces do not count here.
-    /// A tenant's client remains one, whatever it presents. `wall` is the time.
+    /// Authenticates a caller by its token or API key, at the time `wall`. These take precedence
+    /// over a certificate, and an invalid one makes the caller anonymous. Tokens of etcd keyspaces
+    /// are ignored here. A tenant's client remains one, whatever it presents.
     pub fn identify(&self, caller: Identity, wall: Duration) -> Identity {
         let token =
             caller.token().filter(|token| is_of_cluster(token) && caller.tenant().is_none());

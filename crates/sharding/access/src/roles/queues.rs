@@ -1,4 +1,7 @@
-//! The keys in which the SDK stores semaphores and elections, and the names that they belong to.
+//! Maps the keys in which the SDK stores semaphores and elections back to their names, so that the
+//! `lock` permission for a name can cover them.
+//!
+//! Both are queues with this layout. A client waits in a *place*, and a holder occupies a *slot*:
 //!
 //! ```text
 //! KIND/{NAME}/                   the base; KIND/NAME/ if the name contains a {tag}

@@ -1,4 +1,8 @@
-//! The rules: who is a user, and whether its roles allow an access.
+//! Authorization: [`Rules`] decides whether a caller's roles allow an access.
+//!
+//! A user has roles, and a role has permissions. A permission allows some verbs (read, write, …) on
+//! the keys with a prefix, in the keyspaces that match a name or pattern. The client of a *tenant*
+//! (an etcd keyspace with its own CA) needs no role, but is confined to that keyspace.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,7 +24,7 @@ use crate::interval::Interval;
 /// The name of the user that may do everything, and of the role that allows it.
 pub const ROOT: &str = "root";
 
-/// The error of a caller that has shown a key or token that proves nothing.
+/// The error for an invalid API key or token.
 const INVALID: &str = "the token or API key is not valid; it may have expired or been revoked";
 
 /// All users and what they may do, as of one revision.
@@ -29,7 +33,7 @@ pub struct Rules {
     is_enabled: bool,
     revision: u64,
     token_key: Option<AuthTokenKey>,
-    /// The key before, and the time at which it was replaced.
+    /// The previous signing key, and the time at which it was replaced.
     former_token_key: Option<(AuthTokenKey, Duration)>,
     users: HashMap<Arc<str>, User>,
     /// The API keys, by id.
@@ -43,7 +47,7 @@ struct User {
     roles: Vec<String>,
     password_hash: Bytes,
     tokens_from: u64,
-    /// Of each of its roles.
+    /// The permissions of each of its roles.
     allowed: Vec<Arc<[Allowed]>>,
 }
 
@@ -60,7 +64,7 @@ struct Allowed {
     end: Bytes,
 }
 
-/// The role of a caller whose name is proven.
+/// The role of an authenticated caller.
 enum CallerRole<'a> {
     Administrator,
     /// Absent if only a certificate has this name.
@@ -107,7 +111,7 @@ impl Rules {
         }
     }
 
-    /// Whether callers have to be users.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
@@ -122,12 +126,12 @@ impl Rules {
         self.revision
     }
 
-    /// The key that seals tokens.
+    /// The key that signs tokens.
     pub(super) fn token_key(&self) -> Option<&AuthTokenKey> {
         self.token_key.as_ref()
     }
 
-    /// The key that sealed them before, and the time at which it was replaced.
+    /// The previous signing key, and the time at which it was replaced.
     pub(super) fn former_token_key(&self) -> Option<&(AuthTokenKey, Duration)> {
         self.former_token_key.as_ref()
     }
@@ -158,10 +162,10 @@ impl Rules {
         self.users.get(user).map(|user| user.roles.clone()).unwrap_or_default()
     }
 
-    /// Judges an access of a caller. The answer does not depend on what exists.
+    /// Checks whether a caller may make an access. The result does not reveal what exists.
     ///
     /// # Errors
-    /// [`ApiError::Unauthenticated`]: the caller has proven no name, or no longer does.
+    /// [`ApiError::Unauthenticated`]: the caller has no credential, or it was revoked.
     /// [`ApiError::PermissionDenied`].
     pub fn judge(&self, caller: &Identity, access: Access<'_>) -> Result<(), ApiError> {
         if let Some(client) = caller.client_of_tenant() {
@@ -181,7 +185,7 @@ impl Rules {
         match self.role_of(caller)? {
             CallerRole::Administrator => Ok(()),
             CallerRole::User(user) if user.is_some_and(|user| user.may(access)) => Ok(()),
-            // A keyspace may have issued the token. Clients get another one if that has ended.
+            // A keyspace may have issued the token. Clients get a new one if it has expired.
             CallerRole::User(_) if caller.token().is_some_and(|token| !is_of_cluster(token)) => {
                 Err(ApiError::Unauthenticated(INVALID.into()))
             }
@@ -189,7 +193,7 @@ impl Rules {
         }
     }
 
-    /// Whether the proof of a caller's name is valid, and was not deleted since.
+    /// Whether the caller's credential is valid, and has not been revoked since.
     pub fn is_proven(&self, caller: &Identity) -> bool {
         let name = caller.name();
         match caller.proof() {
@@ -221,9 +225,9 @@ impl Rules {
 // Debug output, since it may be logged, leaves out hashes.
 impl fmt::Debug for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Rules");
-        shown.field("is_enabled", &self.is_enabled).field("revision", &self.revision);
-        shown.field("users", &self.users.len()).finish_non_exhaustive()
+        let mut debug = f.debug_struct("Rules");
+        debug.field("is_enabled", &self.is_enabled).field("revision", &self.revision);
+        debug.field("users", &self.users.len()).finish_non_exhaustive()
     }
 }
 

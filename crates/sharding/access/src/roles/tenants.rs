@@ -1,4 +1,8 @@
-//! The tenants in the record of the users: their changes, and what leaves the record.
+//! Adds, changes and deletes tenants in the cluster's record of users.
+//!
+//! A tenant is an etcd keyspace with its own CA, server names and server certificate. Its *owner*
+//! is an identity that survives a change of its CA. `has_owners` tells whether the cluster version
+//! stores owners, and the hashes of the CAs that tenants no longer use ("retired" CAs).
 
 use std::collections::BTreeSet;
 
@@ -26,7 +30,7 @@ const RETIRED_CAS_MAX: usize = 4_096;
 /// Maximum number of names that are remembered, so that an interrupted removal can be repeated.
 const REMOVED_NAMES_MAX: usize = 64;
 
-/// Returns the part of a tenant that handshakes need.
+/// Returns the part of a tenant that TLS handshakes need.
 pub fn settings_of(tenant: &Tenant) -> TenantSettings<'_> {
     TenantSettings {
         name: &tenant.name,
@@ -100,8 +104,8 @@ pub(super) fn delete(
     name: &str,
     has_owners: bool,
 ) -> Result<(), ApiError> {
-    let place = record.tenants.iter().position(|tenant| tenant.name == name);
-    let deleted = record.tenants.remove(place.ok_or_else(|| missing(name))?);
+    let index = record.tenants.iter().position(|tenant| tenant.name == name);
+    let deleted = record.tenants.remove(index.ok_or_else(|| missing(name))?);
     for role in record.roles.iter_mut().filter(|_| !defect!(GRANTS_OUTLIVE_TENANT)) {
         role.permissions.retain(|permission| permission.keyspace != name);
     }
@@ -112,7 +116,7 @@ pub(super) fn delete(
     Ok(())
 }
 
-/// Notes the CAs that tenants had `before`, and that none has now.
+/// Records the CAs that tenants had `before`, and that none has now.
 pub(super) fn retire_cas(record: &mut AuthRecord, before: &[Tenant], has_owners: bool) {
     let hashes = |tenants: &[Tenant]| -> Vec<Bytes> {
         let hashes = tenants.iter().flat_map(|tenant| settings_of(tenant).ca_hashes());
@@ -128,7 +132,7 @@ pub(super) fn retire_cas(record: &mut AuthRecord, before: &[Tenant], has_owners:
     retired.drain(..retired.len().saturating_sub(RETIRED_CAS_MAX));
 }
 
-/// Refuses a tenant that nodes cannot use, and sets the fields that follow from the others.
+/// Rejects a tenant that nodes cannot use, and sets the fields that follow from the others.
 pub(super) fn checked(tenant: Tenant) -> Result<Tenant, ApiError> {
     check_tenant_size(&tenant)?;
     let expires_at_s = settings_of(&tenant).check().map_err(invalid)?;

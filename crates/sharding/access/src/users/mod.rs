@@ -27,15 +27,15 @@ use crate::auth::Identity;
 use crate::errors::ApiError;
 use crate::roles::Rules;
 use passwords::{HighestCost, Passwords, cost_of};
-use token::Statement;
+use token::Claims;
 use tokens::Tokens;
 
 pub use passwords::{Caller, HASH_THREADS_MAX, PASSWORD_BYTES, Password};
 
-/// Warns, once, that a password came from another machine without encryption.
+/// Logs a warning, once, that a password came from another machine without TLS.
 pub fn note_open_password(from: IpAddr) {
-    static IS_TOLD: AtomicBool = AtomicBool::new(false);
-    if !IS_TOLD.swap(true, Ordering::Relaxed) {
+    static IS_LOGGED: AtomicBool = AtomicBool::new(false);
+    if !IS_LOGGED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             %from,
             "received a password over an unencrypted connection, so others may have read it; set \
@@ -68,7 +68,6 @@ pub struct Users {
 }
 
 impl Users {
-    /// Knows no token and no password yet.
     pub fn new(settings: Settings) -> Self {
         let tokens = Tokens::new(settings.token_ttl);
         Self { tokens, passwords: Passwords::new(settings.bcrypt_cost) }
@@ -90,15 +89,15 @@ impl Users {
             return Ok(identity.certified().map(ToOwned::to_owned));
         };
         let invalid = || ApiError::Unauthenticated("invalid auth token".into());
-        let (said, seal) = Statement::open(token, key).ok_or_else(invalid)?;
-        let user = auth.user(&said.user).ok_or_else(invalid)?;
-        let is_alive = said.revision >= user.tokens_from
-            && self.tokens.is_alive(&said, seal, clock.wall(), clock.monotonic());
-        if is_alive { Ok(Some(said.user)) } else { Err(invalid()) }
+        let (claims, signature) = Claims::verify(token, key).ok_or_else(invalid)?;
+        let user = auth.user(&claims.user).ok_or_else(invalid)?;
+        let is_alive = claims.revision >= user.tokens_from
+            && self.tokens.is_alive(&claims, signature, clock.wall(), clock.monotonic());
+        if is_alive { Ok(Some(claims.user)) } else { Err(invalid()) }
     }
 
-    /// Issues a token for `user`, whose password was right under `auth`; `None` if authentication
-    /// is not enabled.
+    /// Issues a token for `user`, whose password was verified under `auth`; `None` if
+    /// authentication is not enabled.
     pub fn token_for(
         &self,
         auth: &AuthStore,
@@ -109,8 +108,8 @@ impl Users {
         let issued_ms = millis(clock.wall());
         let revision = auth.revision();
         let nonce = entropy.u64();
-        let said = Statement { user: user.to_owned(), revision, issued_ms, nonce };
-        Some(said.seal(auth.token_key()?))
+        let claims = Claims { user: user.to_owned(), revision, issued_ms, nonce };
+        Some(claims.sign(auth.token_key()?))
     }
 
     /// Whether `password` is that of the user that `caller` claims to be.
@@ -133,7 +132,7 @@ impl Users {
         self.matches(caller, password, hash, pool, entropy, deadline).await
     }
 
-    /// Does the same for a user of the cluster.
+    /// Like [`Users::is_right`], for a user of the cluster.
     ///
     /// # Errors
     /// As [`Users::is_right`].
@@ -162,16 +161,16 @@ impl Users {
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
         if hash.0.is_none() && caller.name.len() > NAME_BYTES_MAX {
-            // No user can have such a name, which is not a secret, and it would take memory
-            // meanwhile.
+            // No user can have such a name. That is no secret, and the name would occupy memory
+            // while it waits.
             return Ok(false);
         }
         let password = password.clone();
-        // Boxed, since every other read has room for this future as well.
+        // Boxed, since this future would otherwise enlarge the future of every read.
         Box::pin(self.passwords.matches(pool, entropy, caller, password, hash, deadline)).await
     }
 
-    /// Refuses a password hash that is too expensive to check.
+    /// Rejects a password hash that is too expensive to check.
     ///
     /// # Errors
     /// [`ApiError::TooLarge`].

@@ -1,24 +1,26 @@
-//! Passwords, hashed with bcrypt on threads that may block, a few at a time.
+//! Hashes and checks passwords with bcrypt, on a few dedicated threads.
 //!
 //! Hashing is slow on purpose. Without a bound, a client that guesses passwords would occupy every
-//! processor. The threads do nothing else, so that no read from the disk waits for a hash.
+//! CPU. The threads do nothing else, so that no disk read waits for a hash. The rest of this module
+//! keeps a flood of logins from locking out legitimate users.
 //!
-//! Callers queue by user name, whether or not the user exists, and the queues take turns: a crowd
-//! at one name delays callers for other names by one turn at most. A password that was right is
-//! recognized later without hashing, so that a crowd at a user's name does not lock the user out.
+//! A *lane* is one hashing thread with a set of queues, which it serves round-robin. A login waits
+//! in three lanes at once, and is checked in the one that reaches it first:
+//! 1. One queue per user name, whether or not the user exists. A flood at one name delays logins
+//!    for other names by at most one hash.
+//! 2. One queue per remote address. A flood from one address, at any names, delays logins from
+//!    other addresses by at most one hash.
+//! 3. One queue per existing user, and one for all unknown names, since a flood can invent a name
+//!    for each login. Only logins that have to wait enter this lane, and it can only accept them. A
+//!    wrong password is rejected by the other lanes, which treat all names alike, so that neither
+//!    the timing nor the error reveals whether a user exists. For the same reason, this lane works
+//!    as much for an unknown name as for a real one.
 //!
-//! Callers also queue by the address that they come from, in a second lane, and are checked in the
-//! lane that reaches them first. So a crowd from one address, at whichever names, delays callers
-//! from other addresses by one turn at most, even if this node has not seen their password yet.
+//! When many clients log in at once, the third lane would hash the same passwords as the others,
+//! shortly before or after them. So it skips the logins that the others serve now or soon.
 //!
-//! A crowd can also invent a name, and so a queue, for each of its callers. So those that have to
-//! wait are checked in a third lane as well, where all names that no user has share one queue. It
-//! only lets callers in: a wrong password is refused by the other lanes, in which all names are
-//! equal, so that neither the time nor the text of a refusal tells whether a user exists. For the
-//! same reason, the third lane works as much for an invented name as for a real one.
-//!
-//! When many log in at once, the third lane would hash the same passwords as the others, shortly
-//! before or after them. So it skips the callers that the others serve now or soon.
+//! A correct password is cached, and later recognized without hashing. So a flood at a user's name
+//! does not lock out that user.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -43,10 +45,10 @@ use crate::limits::at_most;
 
 /// Hashes that each of the three lanes computes at the same time.
 const HASHES_PER_LANE_MAX: usize = 1;
-/// Maximum number of threads for the hashes of all three lanes. With fewer, the lanes take turns.
+/// Maximum number of threads for the hashes of all three lanes. With fewer, the lanes share them.
 pub const HASH_THREADS_MAX: usize = 3 * HASHES_PER_LANE_MAX;
-/// Callers next in line in the lane for names that the one for users leaves to the other two: each
-/// of them begins with no more than two while a hash is computed.
+/// The number of logins at the head of the name lane that the user lane skips. Each of the other
+/// two lanes starts at most two hashes while one is computed.
 const SERVED_SOON: usize = 2 * 2 * HASHES_PER_LANE_MAX;
 /// Excess over the configured cost that is allowed for a hash that a client supplies. Each login of
 /// that user then takes up to four times as long, and occupies a thread meanwhile.
@@ -54,15 +56,15 @@ const COST_ABOVE_MAX: u32 = 2;
 /// Cost that is allowed for such a hash whatever the configured one is, since other programs have
 /// made it. It takes a thread about a second.
 const COST_ALLOWED: u32 = 14;
-/// Callers in one queue. A caller is refused if the queues of its name and of its address are both
-/// full.
+/// Maximum number of callers in one queue. A caller is rejected if the queues of its name and of
+/// its address are both full.
 const CALLERS_PER_QUEUE_MAX: usize = 64;
-/// Callers that may come to wait after another one before that one is refused. If the new ones were
-/// refused instead, a crowd could keep all others out.
+/// The number of later waiters after which a waiting caller is rejected. If the new ones were
+/// rejected instead, a flood could keep all others out.
 const CALLERS_MAX: usize = 4_096;
-/// Passwords that were right recently and are recognized without hashing.
-const PROVEN_MAX: usize = 1_024;
-/// Time that a refused caller should wait: about as long as a hash takes.
+/// Maximum number of correct passwords that are cached.
+const CACHED_MAX: usize = 1_024;
+/// The retry delay for a rejected caller: about as long as a hash takes.
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
 /// Bytes of a password that bcrypt uses.
 pub const PASSWORD_BYTES: usize = 72;
@@ -119,16 +121,16 @@ pub(super) struct Passwords {
     /// Every user has a queue; names that no user has share one.
     users: Lane,
     waiting: Waiting,
-    proven: Arc<Proven>,
+    cache: Arc<PasswordCache>,
 }
 
-/// Threads that compute hashes, and the callers that take turns at them.
+/// Threads that compute hashes, and the queues that wait for them.
 #[derive(Debug)]
 struct Lane {
     threads: Arc<Semaphore>,
     queues: Arc<Queues>,
     line: Line,
-    /// The number of the next caller that takes a place.
+    /// The number of the next ticket.
     next: AtomicU64,
 }
 
@@ -154,7 +156,7 @@ enum Group {
     /// Logins from this address. Hosts of one IPv6 network are different addresses, as with IPv4.
     Address(RangeId, Option<IpAddr>),
     /// Logins for names that no user has.
-    Strangers,
+    UnknownNames,
     /// Requests with a password to store.
     Storing,
 }
@@ -163,22 +165,22 @@ enum Group {
 #[derive(Debug)]
 struct Queue {
     callers: usize,
-    /// Lets one caller at a time wait for a thread, beside one of every other queue.
-    turn: Arc<Semaphore>,
+    /// Lets only the head of this queue wait for a thread, which makes the queues alternate.
+    grant: Arc<Semaphore>,
 }
 
-/// A place in a queue. The queue lasts as long as its places.
+/// A caller's entry in a queue. The queue is removed with its last ticket.
 struct QueueTicket {
     number: u64,
     queues: Arc<Queues>,
     group: Group,
-    turn: Arc<Semaphore>,
+    grant: Arc<Semaphore>,
 }
 
-/// A caller's turn at a thread.
-struct Turn {
+/// The right to compute one hash on a lane's thread.
+struct ThreadGrant {
     _permits: [OwnedSemaphorePermit; 2],
-    _place: QueueTicket,
+    _ticket: QueueTicket,
 }
 
 /// The last callers that had to wait, the newest last. The lock is held briefly.
@@ -194,21 +196,22 @@ struct Login {
     seal: [u8; 32],
 }
 
-/// Passwords that were right, with their hashes, as seals that only this process can make.
+/// The cache of correct passwords. Each entry (a "seal") is an HMAC of the password and its hash,
+/// with a key that only this process has.
 #[derive(Default)]
-struct Proven {
+struct PasswordCache {
     key: OnceLock<[u8; 32]>,
     /// The newest is last. The lock is held briefly.
     seals: Mutex<VecDeque<[u8; 32]>>,
 }
 
-impl fmt::Debug for Proven {
+impl fmt::Debug for PasswordCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Proven(…)")
     }
 }
 
-impl Proven {
+impl PasswordCache {
     fn seal(&self, hash: &[u8], password: &Password, entropy: &dyn Entropy) -> [u8; 32] {
         let key = self.key.get_or_init(|| {
             let mut key = [0; 32];
@@ -229,7 +232,7 @@ impl Proven {
         if seals.contains(&seal) {
             return;
         }
-        if seals.len() >= PROVEN_MAX {
+        if seals.len() >= CACHED_MAX {
             seals.pop_front();
         }
         seals.push_back(seal);
@@ -246,39 +249,40 @@ impl Lane {
         }
     }
 
-    /// Takes a place in the queue of `group`.
-    fn place(&self, group: Group) -> Result<QueueTicket, ApiError> {
+    /// Joins the queue of `group`.
+    fn ticket(&self, group: Group) -> Result<QueueTicket, ApiError> {
         let mut queues = self.queues.lock();
         let queue = queues
             .entry(group.clone())
-            .or_insert_with(|| Queue { callers: 0, turn: Arc::new(Semaphore::new(1)) });
+            .or_insert_with(|| Queue { callers: 0, grant: Arc::new(Semaphore::new(1)) });
         if queue.callers >= CALLERS_PER_QUEUE_MAX {
-            return Err(crowded());
+            return Err(overloaded());
         }
         queue.callers += 1;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        Ok(QueueTicket { number, queues: self.queues.clone(), group, turn: queue.turn.clone() })
+        Ok(QueueTicket { number, queues: self.queues.clone(), group, grant: queue.grant.clone() })
     }
 
-    /// Waits for a thread. Returns `None` if `is_needless` says so when the queue has come to this
-    /// caller, or when a thread is free.
-    async fn turn(
+    /// Waits for a thread. Returns `None` if `is_needless` returns true when this caller reaches
+    /// the
+    /// head of its queue, or when a thread is free.
+    async fn acquire(
         &self,
-        place: QueueTicket,
+        ticket: QueueTicket,
         is_needless: impl Fn() -> bool,
         deadline: Deadline,
-    ) -> Result<Option<Turn>, ApiError> {
-        let turn = permit(&place.turn, deadline).await?;
+    ) -> Result<Option<ThreadGrant>, ApiError> {
+        let head = permit(&ticket.grant, deadline).await?;
         if is_needless() {
             return Ok(None);
         }
-        let in_line = self.line.join(place.number);
+        let in_line = self.line.join(ticket.number);
         let thread = permit(&self.threads, deadline).await?;
         drop(in_line);
         if is_needless() {
             return Ok(None);
         }
-        Ok(Some(Turn { _permits: [thread, turn], _place: place }))
+        Ok(Some(ThreadGrant { _permits: [thread, head], _ticket: ticket }))
     }
 }
 
@@ -301,8 +305,8 @@ impl Line {
 impl Drop for InLine<'_> {
     fn drop(&mut self) {
         let mut line = self.line.0.lock();
-        if let Some(place) = line.iter().position(|number| *number == self.number) {
-            line.remove(place);
+        if let Some(index) = line.iter().position(|number| *number == self.number) {
+            line.remove(index);
         }
     }
 }
@@ -320,15 +324,15 @@ impl Drop for QueueTicket {
 }
 
 impl Waiting {
-    /// Adds a caller. The returned receiver ends when the caller has to make room for others.
+    /// Adds a caller. The returned receiver completes when later callers have displaced it.
     fn join(&self) -> oneshot::Receiver<()> {
-        let (place, lost) = oneshot::channel();
-        let mut places = self.0.lock();
-        places.push_back(place);
-        if places.len() > CALLERS_MAX {
-            places.pop_front();
+        let (sender, displaced) = oneshot::channel();
+        let mut senders = self.0.lock();
+        senders.push_back(sender);
+        if senders.len() > CALLERS_MAX {
+            senders.pop_front();
         }
-        lost
+        displaced
     }
 }
 
@@ -338,7 +342,7 @@ impl Login {
     /// this cost.
     fn is_right(&self, highest: u32) -> bool {
         let password = &self.password.0;
-        let stand_in = stand_in(highest);
+        let dummy_hash = dummy_hash(highest);
         let verify = |hash: &str| bcrypt::verify(password, hash).ok();
         let known = self.hash.as_deref().and_then(|hash| std::str::from_utf8(hash).ok());
         let checked = known.and_then(verify);
@@ -346,8 +350,8 @@ impl Login {
             return true;
         }
         let hash = known.filter(|_| checked.is_some()).unwrap_or_else(|| {
-            let _ = verify(&stand_in);
-            &stand_in
+            let _ = verify(&dummy_hash);
+            &dummy_hash
         });
         for cost in missing(cost_of(hash.as_bytes()), highest) {
             let _ = bcrypt::hash_with_salt(password, cost, [0; 16]);
@@ -364,7 +368,7 @@ impl Passwords {
             addresses: Lane::new(),
             users: Lane::new(),
             waiting: Waiting::default(),
-            proven: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -382,22 +386,22 @@ impl Passwords {
         let cost = self.cost;
         let mut salt = [0; 16];
         entropy.fill(&mut salt);
-        let place = self.users.place(Group::Storing)?;
-        let turn = self.users.turn(place, || false, deadline).await?;
+        let ticket = self.users.ticket(Group::Storing)?;
+        let grant = self.users.acquire(ticket, || false, deadline).await?;
         let job = move || bcrypt::hash_with_salt(password.0, cost, salt);
-        let hashed = work(pool, turn, job).await?;
+        let hashed = work(pool, grant, job).await?;
         let hashed = hashed.map_err(|error| ApiError::Internal(error.to_string()))?;
         Ok(hashed.format_for_version(bcrypt::Version::TwoA).into())
     }
 
-    /// Refuses a hash supplied by a client if each login would occupy a thread for too long.
+    /// Rejects a hash supplied by a client if each login would occupy a thread for too long.
     ///
     /// # Errors
     /// [`ApiError::TooLarge`].
     pub fn check_hash(&self, hash: &[u8]) -> Result<(), ApiError> {
-        let most = self.cost_max();
+        let max = self.cost_max();
         let given = cost_of(hash).unwrap_or_default();
-        at_most("cost of the bcrypt hash", most as usize, given as usize)
+        at_most("cost of the bcrypt hash", max as usize, given as usize)
     }
 
     /// Returns the highest cost of a hash that a client may store.
@@ -410,7 +414,7 @@ impl Passwords {
     ///
     /// If it was not, or if there is no hash, the check takes as long as for the user with the most
     /// expensive hash, so that its duration does not reveal which users exist. `highest` finds that
-    /// cost. It is called only when it is the caller's turn, since there may be many users.
+    /// cost. It is called only once the caller has a thread, since there may be many users.
     ///
     /// # Errors
     /// As [`Passwords::hash`].
@@ -423,54 +427,55 @@ impl Passwords {
         (hash, highest): (Option<Bytes>, HighestCost<'_>),
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        // As many bytes are sealed for a name that no user has.
+        // An unknown name costs an HMAC of the same length.
         let sealed = hash.as_deref().unwrap_or(&[0; HASH_BYTES]);
-        let seal = self.proven.seal(sealed, &password, entropy);
-        // Asked again when it is this caller's turn: the one before may have had the same password.
-        let is_proven = || self.proven.has(&seal);
-        if is_proven() {
+        let seal = self.cache.seal(sealed, &password, entropy);
+        // Checked again after the wait: an earlier caller may have had the same password.
+        let is_cached = || self.cache.has(&seal);
+        if is_cached() {
             return Ok(true);
         }
         let login = Login { password, hash, seal };
         let highest = || self.guess_cost(highest());
-        let by_name = self.names.place(Group::Name(caller.range, caller.name.to_owned()));
-        let by_address = self.addresses.place(Group::Address(caller.range, caller.address));
-        let number = by_name.as_ref().ok().map(|place| place.number);
+        let by_name = self.names.ticket(Group::Name(caller.range, caller.name.to_owned()));
+        let by_address = self.addresses.ticket(Group::Address(caller.range, caller.address));
+        let number = by_name.as_ref().ok().map(|ticket| ticket.number);
         let is_begun = AtomicBool::new(false);
-        let places = [(&self.names, by_name), (&self.addresses, by_address)];
-        let turns = places.map(|(lane, place)| {
-            Box::pin(async move { lane.turn(place?, is_proven, deadline).await })
+        let tickets = [(&self.names, by_name), (&self.addresses, by_address)];
+        let grants = tickets.map(|(lane, ticket)| {
+            Box::pin(async move { lane.acquire(ticket?, is_cached, deadline).await })
         });
-        // The first turn ends the wait in the other lane, so that its next caller can go on.
-        let mut turn = pin!(select_ok(turns).map_ok(|(turn, _other)| turn));
-        if let Some(turn) = turn.as_mut().now_or_never() {
-            return self.check(pool, turn?, &login, highest).await;
+        // The first lane to grant a thread cancels the wait in the other, whose next caller can
+        // proceed.
+        let mut grant = pin!(select_ok(grants).map_ok(|(grant, _other)| grant));
+        if let Some(grant) = grant.as_mut().now_or_never() {
+            return self.check(pool, grant?, &login, highest).await;
         }
         let refused = self.waiting.join();
         let among_all = async {
-            let turn = turn.await?;
+            let grant = grant.await?;
             is_begun.store(true, Ordering::Relaxed);
-            self.check(pool, turn, &login, highest).await
+            self.check(pool, grant, &login, highest).await
         };
         let among_users = async {
             let is_user = login.hash.is_some();
             let name = || Group::Name(caller.range, caller.name.to_owned());
-            let group = if is_user { name() } else { Group::Strangers };
-            let place = self.users.place(group)?;
-            let turn = self.users.turn(place, is_proven, deadline).await?;
+            let group = if is_user { name() } else { Group::UnknownNames };
+            let ticket = self.users.ticket(group)?;
+            let grant = self.users.acquire(ticket, is_cached, deadline).await?;
             // If no other caller waits for this thread, it may as well try to be faster.
             let is_next = || number.is_some_and(|number| self.names.line.is_soon(number));
             let is_soon = || is_next() && !self.users.line.is_empty();
-            if turn.is_some() && (is_begun.load(Ordering::Relaxed) || is_soon()) {
+            if grant.is_some() && (is_begun.load(Ordering::Relaxed) || is_soon()) {
                 return Ok(false);
             }
-            self.check(pool, turn, &login, || self.cost).await
+            self.check(pool, grant, &login, || self.cost).await
         };
         tokio::select! {
             biased;
             answer = among_all => answer,
             Ok(true) = among_users => Ok(true),
-            _ = refused => Err(crowded()),
+            _ = refused => Err(overloaded()),
         }
     }
 
@@ -481,42 +486,42 @@ impl Passwords {
         highest.unwrap_or(self.cost).min(self.cost_max())
     }
 
-    /// Checks a password when it is its turn; without one, it has been proven right.
+    /// Checks a password. A `grant` of `None` means that the password was found in the cache.
     async fn check(
         &self,
         pool: &Pool,
-        turn: Option<Turn>,
+        grant: Option<ThreadGrant>,
         login: &Login,
         highest: impl Fn() -> u32,
     ) -> Result<bool, ApiError> {
-        if turn.is_none() {
+        if grant.is_none() {
             return Ok(true);
         }
         let login = login.clone();
         let highest = highest();
-        let proven = self.proven.clone();
+        let cache = self.cache.clone();
         let job = move || {
             let is_right = login.is_right(highest);
             if is_right {
-                // Noted here, so that a caller who was refused meanwhile gets in the next time.
-                proven.add(login.seal);
+                // Cached here, so that a caller who was rejected meanwhile succeeds the next time.
+                cache.add(login.seal);
             }
             is_right
         };
-        work(pool, turn, job).await
+        work(pool, grant, job).await
     }
 }
 
-/// Runs `job` on a thread of the pool; `turn` ends when it is done.
+/// Runs `job` on a thread of the pool, and releases `grant` when it is done.
 async fn work<T: Send + 'static>(
     pool: &Pool,
-    turn: Option<Turn>,
+    grant: Option<ThreadGrant>,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     // A job that has started runs to its end, even if its caller has gone.
     let job = move |_: &CallerInterest| {
         let done = job();
-        drop(turn);
+        drop(grant);
         done
     };
     pool.answer(job)
@@ -524,8 +529,8 @@ async fn work<T: Send + 'static>(
         .map_err(|error| ApiError::NotReady(format!("cannot process the password: {error}")))
 }
 
-/// The error of a caller who has to come back later.
-fn crowded() -> ApiError {
+/// The error for a caller who must retry later.
+fn overloaded() -> ApiError {
     let what = "too many password checks are in progress".to_owned();
     ApiError::Overloaded { what, retry_after: RETRY_AFTER }
 }
@@ -537,7 +542,7 @@ pub(super) fn cost_of(hash: &[u8]) -> Option<u32> {
 }
 
 /// Returns a hash of this cost that no password has, to be checked for a name that no user has.
-fn stand_in(cost: u32) -> String {
+fn dummy_hash(cost: u32) -> String {
     // Salt and hash of zeros, in bcrypt's own digits.
     format!("$2a${cost:02}${}", ".".repeat(53))
 }
@@ -623,11 +628,11 @@ mod tests {
             passwords.matches(&pool, &entropy, caller, password, hash, soon()).await
         };
         assert_eq!(login("anna", "p").await, Ok(true));
-        let places = |_| {
-            let by_name = passwords.names.place(Group::Name(ANNA.range, "anna".to_owned()));
-            [by_name, passwords.addresses.place(Group::Address(ANNA.range, None))]
+        let tickets = |_| {
+            let by_name = passwords.names.ticket(Group::Name(ANNA.range, "anna".to_owned()));
+            [by_name, passwords.addresses.ticket(Group::Address(ANNA.range, None))]
         };
-        let crowd: Result<Vec<_>, _> = (0..CALLERS_PER_QUEUE_MAX).flat_map(places).collect();
+        let crowd: Result<Vec<_>, _> = (0..CALLERS_PER_QUEUE_MAX).flat_map(tickets).collect();
         assert!(crowd.is_ok());
         let sent_away = login("anna", "guess").await;
         assert!(matches!(sent_away, Err(ApiError::Overloaded { .. })), "{sent_away:?}");
@@ -860,23 +865,23 @@ mod tests {
     #[test]
     fn a_name_that_no_user_has_is_checked_against_a_hash_like_any_other() {
         for cost in [4, 10, 14] {
-            let hash = stand_in(cost);
+            let hash = dummy_hash(cost);
             assert_eq!((hash.len(), cost_of(hash.as_bytes())), (HASH_BYTES, Some(cost)));
         }
-        assert_eq!(bcrypt::verify("", &stand_in(COST)).ok(), Some(false), "it can be read");
+        assert_eq!(bcrypt::verify("", &dummy_hash(COST)).ok(), Some(false), "it can be read");
     }
 
     #[test]
     fn a_hash_that_would_hold_a_thread_for_hours_is_refused() {
         let salted = "JQjcsQMTTGz591I/LWTlT.o4TBAcvDzlGFqL6xg2gmQ6su3Q/db6.";
         let hash = |cost: u32| format!("$2a${cost:02}${salted}");
-        for (configured, most) in [(4, 14), (10, 14), (13, 15)] {
+        for (configured, max) in [(4, 14), (10, 14), (13, 15)] {
             let passwords = Passwords::new(configured);
-            assert_eq!(passwords.check_hash(hash(most).as_bytes()), Ok(()), "{configured}");
-            for cost in [most + 1, 31] {
+            assert_eq!(passwords.check_hash(hash(max).as_bytes()), Ok(()), "{configured}");
+            for cost in [max + 1, 31] {
                 let refused = passwords.check_hash(hash(cost).as_bytes()).unwrap_err();
                 let expected =
-                    format!("cost of the bcrypt hash: {cost} exceeds the limit of {most}");
+                    format!("cost of the bcrypt hash: {cost} exceeds the limit of {max}");
                 assert_eq!(refused.to_string(), expected);
             }
             // No password is right for it, and finding that out costs nothing.
