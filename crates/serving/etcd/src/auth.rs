@@ -1,8 +1,9 @@
-//! Service `Auth`: the users of a keyspace, their roles and permissions.
+//! etcd's service `Auth`: the users of a keyspace, their roles and permissions.
 //!
-//! Users are part of the keyspace's replicated state: every call but [`authenticate`] is an
-//! operation in its log, ordered with those on keys, and the caller's permission is checked when
-//! the operation is applied. The node that receives a password hashes it; the log contains none.
+//! Users are part of the keyspace's replicated state. Every request but [`authenticate`] is an
+//! entry in its Raft log, ordered with the writes of keys, and the caller's permission is checked
+//! when the entry is applied. The node that receives a password hashes it, so the log contains
+//! none.
 //!
 //! [`authenticate`]: auth_server::Auth::authenticate
 
@@ -36,8 +37,8 @@ use holdfast_wire::etcd::etcdserverpb::{
 use prost::Message;
 use tonic::{Extensions, Request, Response, Status, async_trait};
 
-use crate::Answers;
-use crate::call::{Failure, KeyspaceCall, Service, unexpected};
+use crate::ResponseBuilder;
+use crate::call::{Failure, RequestContext, Service, unexpected};
 
 /// Longest password, bytes: bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -53,18 +54,19 @@ impl auth_server::Auth for Service {
     async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Reply<AuthEnableResponse> {
         let token_key = self.gateway.draw_token_key();
         let change = Change::Enable(AuthEnable { token_key });
-        self.managed(&request, change, |header| AuthEnableResponse { header }).await
+        self.update_auth(&request, change, |header| AuthEnableResponse { header }).await
     }
 
     async fn auth_disable(
         &self,
         request: Request<AuthDisableRequest>,
     ) -> Reply<AuthDisableResponse> {
-        self.managed(&request, Change::Disable(()), |header| AuthDisableResponse { header }).await
+        self.update_auth(&request, Change::Disable(()), |header| AuthDisableResponse { header })
+            .await
     }
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Reply<AuthStatusResponse> {
-        self.respond(&request, Change::Status(()), |header, answer| match answer {
+        self.respond(&request, Change::Status(()), |header, result| match result {
             AuthAnswer::Status { enabled, revision } => {
                 Ok(AuthStatusResponse { header, enabled, auth_revision: revision })
             }
@@ -78,21 +80,21 @@ impl auth_server::Auth for Service {
         request: Request<AuthenticateRequest>,
     ) -> Reply<AuthenticateResponse> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        from_afar(request.extensions()).into_iter().for_each(note_open_password);
+        let context = self.context(&request)?;
+        plaintext_remote(request.extensions()).into_iter().for_each(note_open_password);
         let AuthenticateRequest { name, password } = request.into_inner();
         let result = async {
             let password = Password::new(password);
-            let call = &asked.call;
-            let keyspace = &asked.keyspace;
-            let answer = self.gateway.authenticate(call, keyspace, name, password).await;
-            let Answer { header, value: token } = answer?;
-            let answers = match header.range.0 {
-                // A user of the cluster, who may know nothing of the keyspace that the login names.
-                0 => Answers::of(header.cluster, KeyspaceId(0)),
-                _ => self.answers(&asked),
+            let call = &context.call;
+            let keyspace = &context.keyspace;
+            let result = self.gateway.authenticate(call, keyspace, name, password).await;
+            let Answer { header, value: token } = result?;
+            let builder = match header.range.0 {
+                // A user of the cluster, who may have no access to the keyspace of this request.
+                0 => ResponseBuilder::of(header.cluster, KeyspaceId(0)),
+                _ => self.builder(&context),
             };
-            let header = Some(answers.header(&header));
+            let header = Some(builder.header(&header));
             Ok(AuthenticateResponse { header, token })
         };
         let result = result.await;
@@ -100,21 +102,19 @@ impl auth_server::Auth for Service {
     }
 
     async fn user_add(&self, request: Request<AuthUserAddRequest>) -> Reply<AuthUserAddResponse> {
-        let asked = request.get_ref();
-        let name = asked.name.clone();
-        let password = asked.password.clone();
-        let no_password = asked.options.is_some_and(|options| options.no_password);
-        let password_hash = match no_password {
-            true => Bytes::new(),
-            false => self.hashed(&request, password).await?,
-        };
+        let message = request.get_ref();
+        let name = message.name.clone();
+        let password = message.password.clone();
+        let no_password = message.options.is_some_and(|options| options.no_password);
+        let password_hash =
+            if no_password { Bytes::new() } else { self.hashed(&request, password).await? };
         let change = Change::UserAdd(AuthUserAdd { name, password_hash, no_password });
-        self.managed(&request, change, |header| AuthUserAddResponse { header }).await
+        self.update_auth(&request, change, |header| AuthUserAddResponse { header }).await
     }
 
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Reply<AuthUserGetResponse> {
         let name = request.get_ref().name.clone();
-        self.respond(&request, Change::UserGet(AuthName { name }), |header, answer| match answer {
+        self.respond(&request, Change::UserGet(AuthName { name }), |header, result| match result {
             AuthAnswer::User { roles } => Ok(AuthUserGetResponse { header, roles }),
             other => Err(unexpected("user get", &other)),
         })
@@ -125,7 +125,7 @@ impl auth_server::Auth for Service {
         &self,
         request: Request<AuthUserListRequest>,
     ) -> Reply<AuthUserListResponse> {
-        self.respond(&request, Change::UserList(()), |header, answer| match answer {
+        self.respond(&request, Change::UserList(()), |header, result| match result {
             AuthAnswer::Names(users) => Ok(AuthUserListResponse { header, users }),
             other => Err(unexpected("user list", &other)),
         })
@@ -138,7 +138,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthUserDeleteResponse> {
         let name = request.get_ref().name.clone();
         let change = Change::UserDelete(AuthName { name });
-        self.managed(&request, change, |header| AuthUserDeleteResponse { header }).await
+        self.update_auth(&request, change, |header| AuthUserDeleteResponse { header }).await
     }
 
     async fn user_change_password(
@@ -147,19 +147,18 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthUserChangePasswordResponse> {
         let AuthUserChangePasswordRequest { name, password, hashed_password } =
             request.get_ref().clone();
-        let password_hash = match password.is_empty() {
-            false => self.hashed(&request, password).await?,
-            // Without either, no password is valid for this user any longer.
-            true => {
-                let decoded = STANDARD.decode(hashed_password);
-                let hash: Bytes = decoded.map_err(|_| Status::unknown(NOT_A_HASH))?.into();
-                let checked = self.gateway.check_password_hash(&hash);
-                checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                hash
-            }
+        let password_hash = if password.is_empty() {
+            // If the hash is empty too, no password is valid for this user any longer.
+            let decoded = STANDARD.decode(hashed_password);
+            let hash: Bytes = decoded.map_err(|_| Status::unknown(NOT_A_HASH))?.into();
+            let checked = self.gateway.check_password_hash(&hash);
+            checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
+            hash
+        } else {
+            self.hashed(&request, password).await?
         };
         let change = Change::UserChangePassword(AuthUserChangePassword { name, password_hash });
-        self.managed(&request, change, |header| AuthUserChangePasswordResponse { header }).await
+        self.update_auth(&request, change, |header| AuthUserChangePasswordResponse { header }).await
     }
 
     async fn user_grant_role(
@@ -168,7 +167,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthUserGrantRoleResponse> {
         let AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let change = Change::UserGrantRole(AuthUserRole { user, role });
-        self.managed(&request, change, |header| AuthUserGrantRoleResponse { header }).await
+        self.update_auth(&request, change, |header| AuthUserGrantRoleResponse { header }).await
     }
 
     async fn user_revoke_role(
@@ -177,18 +176,18 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthUserRevokeRoleResponse> {
         let AuthUserRevokeRoleRequest { name: user, role } = request.get_ref().clone();
         let change = Change::UserRevokeRole(AuthUserRole { user, role });
-        self.managed(&request, change, |header| AuthUserRevokeRoleResponse { header }).await
+        self.update_auth(&request, change, |header| AuthUserRevokeRoleResponse { header }).await
     }
 
     async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Reply<AuthRoleAddResponse> {
         let name = request.get_ref().name.clone();
         let change = Change::RoleAdd(AuthName { name });
-        self.managed(&request, change, |header| AuthRoleAddResponse { header }).await
+        self.update_auth(&request, change, |header| AuthRoleAddResponse { header }).await
     }
 
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Reply<AuthRoleGetResponse> {
         let name = request.get_ref().role.clone();
-        self.respond(&request, Change::RoleGet(AuthName { name }), |header, answer| match answer {
+        self.respond(&request, Change::RoleGet(AuthName { name }), |header, result| match result {
             AuthAnswer::Role { permissions } => {
                 let perm = permissions.into_iter().map(permission).collect();
                 Ok(AuthRoleGetResponse { header, perm })
@@ -202,7 +201,7 @@ impl auth_server::Auth for Service {
         &self,
         request: Request<AuthRoleListRequest>,
     ) -> Reply<AuthRoleListResponse> {
-        self.respond(&request, Change::RoleList(()), |header, answer| match answer {
+        self.respond(&request, Change::RoleList(()), |header, result| match result {
             AuthAnswer::Names(roles) => Ok(AuthRoleListResponse { header, roles }),
             other => Err(unexpected("role list", &other)),
         })
@@ -215,7 +214,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthRoleDeleteResponse> {
         let name = request.get_ref().role.clone();
         let change = Change::RoleDelete(AuthName { name });
-        self.managed(&request, change, |header| AuthRoleDeleteResponse { header }).await
+        self.update_auth(&request, change, |header| AuthRoleDeleteResponse { header }).await
     }
 
     async fn role_grant_permission(
@@ -228,7 +227,8 @@ impl auth_server::Auth for Service {
             AuthPermission { verb, key, range_end }
         });
         let change = Change::RoleGrantPermission(AuthRoleGrant { role, permission });
-        self.managed(&request, change, |header| AuthRoleGrantPermissionResponse { header }).await
+        self.update_auth(&request, change, |header| AuthRoleGrantPermissionResponse { header })
+            .await
     }
 
     async fn role_revoke_permission(
@@ -237,48 +237,49 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthRoleRevokePermissionResponse> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref().clone();
         let change = Change::RoleRevokePermission(AuthRoleRevoke { role, key, range_end });
-        self.managed(&request, change, |header| AuthRoleRevokePermissionResponse { header }).await
+        self.update_auth(&request, change, |header| AuthRoleRevokePermissionResponse { header })
+            .await
     }
 }
 
 impl Service {
-    /// Applies a change whose answer only confirms it.
-    async fn managed<Q: Message, A>(
+    /// Applies a change whose response has only a header.
+    async fn update_auth<Q: Message, A>(
         &self,
         request: &Request<Q>,
         change: Change,
-        answer: impl FnOnce(Option<ResponseHeader>) -> A + Send,
+        convert: impl FnOnce(Option<ResponseHeader>) -> A + Send,
     ) -> Reply<A> {
         self.respond(request, change, |header, outcome| match outcome {
-            AuthAnswer::Done => Ok(answer(header)),
+            AuthAnswer::Done => Ok(convert(header)),
             other => Err(unexpected("user or role update", &other)),
         })
         .await
     }
 
-    /// Applies an operation on users and converts its result into an answer.
+    /// Applies an operation on users and converts its result into a response.
     async fn respond<Q: Message, A>(
         &self,
         request: &Request<Q>,
         change: Change,
-        answer: impl FnOnce(Option<ResponseHeader>, AuthAnswer) -> Result<A, Failure> + Send,
+        convert: impl FnOnce(Option<ResponseHeader>, AuthAnswer) -> Result<A, Failure> + Send,
     ) -> Reply<A> {
         let started = self.gateway.now();
-        let asked = self.asked(request)?;
+        let context = self.context(request)?;
         self.check_size(request.get_ref())?;
-        let result = self.ask_users(&asked, change).await;
-        let result = result.and_then(|(header, outcome)| answer(Some(header), outcome));
+        let result = self.write_auth(&context, change).await;
+        let result = result.and_then(|(header, outcome)| convert(Some(header), outcome));
         self.done(Operation::Cluster, None, started, result)
     }
 
-    async fn ask_users(
+    async fn write_auth(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         change: Change,
     ) -> Result<(ResponseHeader, AuthAnswer), Failure> {
-        match self.write(asked, EtcdAuth::from(change).into()).await? {
+        match self.write(context, EtcdAuth::from(change).into()).await? {
             (header, Outcome::EtcdAuth(outcome)) => {
-                Ok((self.answers(asked).header(&header), outcome))
+                Ok((self.builder(context).header(&header), outcome))
             }
             (_, other) => Err(unexpected("user management", &other)),
         }
@@ -290,11 +291,11 @@ impl Service {
         request: &Request<Q>,
         password: String,
     ) -> Result<Bytes, Status> {
-        let asked = self.asked(request)?;
-        from_afar(request.extensions()).into_iter().for_each(note_open_password);
+        let context = self.context(request)?;
+        plaintext_remote(request.extensions()).into_iter().for_each(note_open_password);
         let hashed = async {
-            let call = &asked.call;
-            let keyspace = &asked.keyspace;
+            let call = &context.call;
+            let keyspace = &context.keyspace;
             self.gateway.require(call, keyspace, RequiredRole::Administrator).await?;
             if password.len() > PASSWORD_BYTES_MAX {
                 return Err(Failure::Recipe(PASSWORD_TOO_LONG));
@@ -305,8 +306,8 @@ impl Service {
     }
 }
 
-/// Returns the address of the client if others could read the request on its way from there.
-fn from_afar(extensions: &Extensions) -> Option<IpAddr> {
+/// Returns the client's address if it is on another machine and does not use TLS.
+fn plaintext_remote(extensions: &Extensions) -> Option<IpAddr> {
     let ends = extensions.get::<ConnectionInfo>().filter(|ends| !ends.is_encrypted)?;
     Some(ends.remote.ip().to_canonical()).filter(|from| !from.is_loopback())
 }
@@ -329,7 +330,7 @@ mod tests {
             let remote: SocketAddr = address.parse().unwrap();
             let mut extensions = Extensions::new();
             extensions.insert(ConnectionInfo::from(Ends::plain(remote, remote)));
-            from_afar(&extensions)
+            plaintext_remote(&extensions)
         };
         for near in ["127.0.0.1:9", "127.8.8.8:9", "[::1]:9", "[::ffff:127.0.0.1]:9"] {
             assert_eq!(from(near), None, "{near}");
@@ -341,7 +342,7 @@ mod tests {
         let mut extensions = Extensions::new();
         extensions
             .insert(ConnectionInfo::from(Ends { is_encrypted: true, ..Ends::plain(far, far) }));
-        assert_eq!(from_afar(&extensions), None, "encrypted passwords cannot be read");
-        assert_eq!(from_afar(&Extensions::new()), None);
+        assert_eq!(plaintext_remote(&extensions), None, "encrypted passwords cannot be read");
+        assert_eq!(plaintext_remote(&Extensions::new()), None);
     }
 }

@@ -1,4 +1,8 @@
-//! The metadata of a request: its deadline, its caller, its keyspace.
+//! The common parts of etcd's services: [`Service`], the context of a request, and its failure.
+//!
+//! Each etcd keyspace looks like a separate etcd cluster. A request selects its keyspace with the
+//! header `holdfast-keyspace`, or else gets that of its connection or port. Its [`RequestContext`]
+//! holds that keyspace and the gateway's [`Call`]: the caller's identity and the deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,55 +20,54 @@ use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use crate::{Answers, EtcdError, Options, error_of};
+use crate::{EtcdError, Options, ResponseBuilder, error_of};
 
-/// Names the keyspace of a call, if it is not that of the port.
+/// The header that selects another keyspace than the port's.
 const KEYSPACE_HEADER: &str = "holdfast-keyspace";
-/// Asks the server to refuse a call if no leader is known, and to end a stream that loses it.
+/// The header by which a request fails if no leader is known, and a stream ends if it loses it.
 const LEADER_HEADER: &str = "hasleader";
-/// Names the version of the API that the client speaks.
+/// The header with the client's version of the API.
 pub(crate) const VERSION_HEADER: &str = "client-api-version";
-/// Interval at which streams that want a leader check for one: etcd's election timeout.
-const LEADER_LOOK: Duration = Duration::from_secs(1);
+/// Interval at which streams that require a leader check for one: etcd's election timeout.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks in a row without a leader after which a stream ends.
-const LEADERLESS_LOOKS_MAX: usize = 3;
+const LEADERLESS_CHECKS_MAX: usize = 3;
 /// Overhead of a request in etcd's log: the number of the request (14 bytes with its tags), the tag
 /// of the request and its length (4 bytes up to 2 MiB).
 const ENTRY_BYTES: usize = 14 + 4;
 
-/// The services of the etcd API on one gateway, for one keyspace unless a call names another.
+/// The services of the etcd API on one gateway.
 #[derive(Clone, Debug)]
 pub struct Service {
     pub(crate) gateway: Gateway,
     options: Arc<Options>,
 }
 
-/// A call and its keyspace.
+/// The caller, deadline and keyspace of a request.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyspaceCall {
+pub(crate) struct RequestContext {
     pub call: Call,
     pub keyspace: String,
-    /// Whether the call itself names the keyspace; otherwise it is that of the port.
+    /// Whether the request itself specifies the keyspace; otherwise it is that of the port.
     pub names_keyspace: bool,
-    /// Whether it is refused if no leader is known.
+    /// Whether the request fails if no leader is known.
     pub wants_leader: bool,
 }
 
 impl Service {
-    /// Creates the services of `gateway`.
     pub fn new(gateway: Gateway, options: Arc<Options>) -> Self {
         Self { gateway, options }
     }
 
-    /// Refuses a write request that is too large. As in etcd, the size of its log entry counts.
+    /// Rejects a write request that is too large. As in etcd, the size of its log entry counts.
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), EtcdError> {
         let fits = request.encoded_len() + ENTRY_BYTES <= self.options.request_bytes_max;
         if fits { Ok(()) } else { Err(EtcdError::RequestTooLarge) }
     }
 
-    /// Returns the call that a request makes.
-    pub(crate) fn asked<T>(&self, request: &Request<T>) -> Result<KeyspaceCall, Status> {
-        self.call_of(request.metadata(), request.extensions())
+    /// Reads the context of a request from its metadata.
+    pub(crate) fn context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
+        self.context_of(request.metadata(), request.extensions())
     }
 
     /// Returns the keyspace that a request names, or else that of its connection.
@@ -79,12 +82,12 @@ impl Service {
         }
     }
 
-    /// The part of [`Self::asked`] that is compiled only once.
-    fn call_of(
+    /// The non-generic part of [`Self::context`], which is compiled only once.
+    fn context_of(
         &self,
         metadata: &MetadataMap,
         extensions: &Extensions,
-    ) -> Result<KeyspaceCall, Status> {
+    ) -> Result<RequestContext, Status> {
         if metadata.get(VERSION_HEADER).is_some_and(|version| !is_utf8(version.as_bytes())) {
             return Err(EtcdError::InvalidClientApiVersion.into());
         }
@@ -99,35 +102,35 @@ impl Service {
         self.check_kind(&call, &keyspace)?;
         let wants_leader = metadata.get(LEADER_HEADER).is_some_and(|value| value == "true");
         let is_led = || self.gateway.keyspace_status(&keyspace).has_leader;
-        // The call itself refuses all others, as if the keyspace did not exist.
+        // Other callers are rejected later, as if the keyspace did not exist.
         if wants_leader && !is_led() && self.gateway.may_know_of(&call, &keyspace) {
             return Err(EtcdError::NoLeader.into());
         }
-        Ok(KeyspaceCall { call, keyspace, names_keyspace, wants_leader })
+        Ok(RequestContext { call, keyspace, names_keyspace, wants_leader })
     }
 
-    /// Returns the call that a request makes, if its caller passes [`Service::check_role`].
-    pub(crate) async fn asked_by<T: Sync>(
+    /// Returns the context of a request, if its caller passes [`Service::check_role`].
+    pub(crate) async fn context_with_role<T: Sync>(
         &self,
         role: RequiredRole,
         request: &Request<T>,
-    ) -> Result<KeyspaceCall, Status> {
-        let asked = self.asked(request)?;
-        self.check_role(&asked, role).await?;
-        Ok(asked)
+    ) -> Result<RequestContext, Status> {
+        let context = self.context(request)?;
+        self.check_role(&context, role).await?;
+        Ok(context)
     }
 
-    /// Refuses a caller without `role` if the keyspace has authentication enabled.
+    /// Rejects a caller without `role` if the keyspace has authentication enabled.
     pub(crate) async fn check_role(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         role: RequiredRole,
     ) -> Result<(), Failure> {
-        Ok(self.gateway.require(&asked.call, &asked.keyspace, role).await?)
+        Ok(self.gateway.require(&context.call, &context.keyspace, role).await?)
     }
 
-    /// Refuses a keyspace that is known not to be of etcd's kind: native writes there keep none of
-    /// the promises of this API.
+    /// Rejects a keyspace that is known not to be an etcd keyspace: native writes there do not give
+    /// the guarantees of this API.
     fn check_kind(&self, call: &Call, keyspace: &str) -> Result<(), Status> {
         match self.gateway.kind_for(call, keyspace) {
             Some(KeyspaceKind::Native) => {
@@ -138,8 +141,8 @@ impl Service {
         }
     }
 
-    /// Returns the deadline of one step of a call that has no deadline of its own.
-    pub(crate) fn deadline_of_one(&self) -> Deadline {
+    /// Returns the default deadline, for one step of a request that has no overall deadline.
+    pub(crate) fn default_deadline(&self) -> Deadline {
         Deadline::after(self.gateway.limits().deadline(None))
     }
 
@@ -158,8 +161,8 @@ impl Service {
         self.options.message_bytes_max()
     }
 
-    /// Interval of progress notifications for a quiet watch that wants them. It is up to a tenth
-    /// longer than configured, so that streams opened together do not stay in step.
+    /// Interval of progress notifications for an idle watch that wants them. It has up to a tenth
+    /// of jitter, so that streams opened together do not stay synchronized.
     pub(crate) fn progress_notify_interval(&self) -> Duration {
         let interval = Duration::from_millis(self.options.progress_notify_interval_ms);
         let spread = self.gateway.now().subsec_nanos() % 100;
@@ -167,26 +170,26 @@ impl Service {
     }
 
     /// Returns the current header of the keyspace, from this node or else from another one.
-    pub(crate) async fn header_now(&self, asked: &KeyspaceCall) -> Result<Header, ApiError> {
-        if let Some(header) = self.gateway.keyspace_status(&asked.keyspace).header {
+    pub(crate) async fn header_now(&self, context: &RequestContext) -> Result<Header, ApiError> {
+        if let Some(header) = self.gateway.keyspace_status(&context.keyspace).header {
             return Ok(header);
         }
-        let keyspace = asked.keyspace.clone();
+        let keyspace = context.keyspace.clone();
         let read = read_options(true);
         let nothing = EtcdRead { keyspace, read, ..EtcdRead::default() };
-        Ok(self.gateway.etcd_read(&asked.call, nothing).await?.header)
+        Ok(self.gateway.etcd_read(&context.call, nothing).await?.header)
     }
 
-    /// Passes on a stream's items while a leader is known, if its caller wants one.
-    pub(crate) fn while_led<T: Send + 'static>(
+    /// Ends a stream with an error when the leader is lost, if its caller requires a leader.
+    pub(crate) fn until_leader_lost<T: Send + 'static>(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         items: BoxStream<'static, Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
-        if !asked.wants_leader {
+        if !context.wants_leader {
             return items;
         }
-        let lost = leader_lost(self.gateway.clone(), asked.clone()).boxed();
+        let lost = leader_lost(self.gateway.clone(), context.clone()).boxed();
         let state = Some((items, lost));
         stream::unfold(state, |state| async move {
             let (mut items, lost) = state?;
@@ -198,19 +201,19 @@ impl Service {
         .boxed()
     }
 
-    /// Returns the answer builder of a keyspace; called after the keyspace has answered, when the
-    /// map contains it.
-    pub(crate) fn answers(&self, asked: &KeyspaceCall) -> Answers {
+    /// Returns the response builder of a keyspace. Call it after the keyspace has responded, when
+    /// the cluster map contains it.
+    pub(crate) fn builder(&self, context: &RequestContext) -> ResponseBuilder {
         let map = self.gateway.known_map();
-        let id = map.keyspace(&asked.keyspace).map_or(KeyspaceId(0), |keyspace| keyspace.id);
-        Answers::of(map.cluster, id)
+        let id = map.keyspace(&context.keyspace).map_or(KeyspaceId(0), |keyspace| keyspace.id);
+        ResponseBuilder::of(map.cluster, id)
     }
 
-    /// Counts a call of the lock or election service and turns its result into gRPC's.
+    /// Like [`Service::done`], for a request to the lock or election service.
     ///
-    /// etcd executes those as a client of itself, and returns what that client makes of an error:
-    /// its text, without a code. Errors that only say that this node cannot serve now keep their
-    /// code here, because callers then turn to another node.
+    /// etcd executes those as a client of itself, and returns an error as that client sees it: its
+    /// text, without a code. Errors that only say that this node is unavailable keep their code
+    /// here, because callers then try another node.
     pub(crate) fn recipe_done<T>(
         &self,
         started: Duration,
@@ -222,7 +225,7 @@ impl Service {
         })
     }
 
-    /// Counts a call and turns its result into gRPC's.
+    /// Counts a finished request in the metrics, and converts its result for gRPC.
     pub(crate) fn done<T>(
         &self,
         operation: Operation,
@@ -239,14 +242,14 @@ impl Service {
     }
 }
 
-/// The reason why a call failed.
+/// The reason why a request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It was refused with an error of etcd's API.
+    /// It was rejected with an error of etcd's API.
     Etcd(EtcdError),
     /// The node could not serve it.
     Api(ApiError),
-    /// A recipe on top of the API failed; the text is returned without a code.
+    /// An error that etcd returns as a text without a code, as its locks and elections do.
     Recipe(&'static str),
 }
 
@@ -273,14 +276,14 @@ impl From<Failure> for Status {
 }
 
 /// Completes when the keyspace has had no leader for a while, if the caller may know of it.
-async fn leader_lost(gateway: Gateway, KeyspaceCall { call, keyspace, .. }: KeyspaceCall) {
-    let (mut looks, mut may_know) = (0, false);
-    while looks < LEADERLESS_LOOKS_MAX {
-        sleep(LEADER_LOOK).await;
-        // The stream goes on after the caller's token has ended.
+async fn leader_lost(gateway: Gateway, RequestContext { call, keyspace, .. }: RequestContext) {
+    let (mut checks, mut may_know) = (0, false);
+    while checks < LEADERLESS_CHECKS_MAX {
+        sleep(LEADER_CHECK_INTERVAL).await;
+        // The stream continues after the caller's token has expired.
         may_know = may_know || gateway.may_know_of(&call, &keyspace);
         let is_led = !may_know || gateway.keyspace_status(&keyspace).has_leader;
-        looks = if is_led { 0 } else { looks + 1 };
+        checks = if is_led { 0 } else { checks + 1 };
     }
 }
 
@@ -288,13 +291,13 @@ fn is_utf8(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok()
 }
 
-/// Makes one of the reads that an answer needs together. While the keyspace has used up its rate,
-/// this waits, until `deadline` at most: the caller would have to begin again with the first read,
-/// and would come no further.
+/// Makes one of several reads that a response needs. While the keyspace's rate limit rejects it,
+/// this waits and retries until `deadline`. Failing instead would make the client start again with
+/// the first read, and never get further.
 ///
 /// # Errors
 /// Those of `read`; [`ApiError::Overloaded`] if there is less time than the wait takes.
-pub(crate) async fn in_turn<T, F>(
+pub(crate) async fn retry_rate_limited<T, F>(
     deadline: Deadline,
     mut read: impl FnMut() -> F,
 ) -> Result<T, ApiError>
@@ -302,22 +305,22 @@ where
     F: Future<Output = Result<T, ApiError>>,
 {
     loop {
-        let answer = read().await;
-        let wait = answer.as_ref().err().and_then(ApiError::retry_after);
+        let result = read().await;
+        let wait = result.as_ref().err().and_then(ApiError::retry_after);
         match wait.filter(|wait| *wait < deadline.remaining()) {
             Some(wait) => sleep(wait).await,
-            None => return answer,
+            None => return result,
         }
     }
 }
 
-/// Reports an answer of another kind than the request asks for, which is a defect.
-pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> Failure {
-    Failure::Api(ApiError::unexpected(what, answer))
+/// Reports a result of the wrong kind for its request, which is a bug.
+pub(crate) fn unexpected(what: &str, result: &impl std::fmt::Debug) -> Failure {
+    Failure::Api(ApiError::unexpected(what, result))
 }
 
-/// Returns the options of a read. With `serializable` it returns the state of the node that serves
-/// it, else everything that was acknowledged.
+/// Returns the options of a read. A `serializable` read returns the state of the node that serves
+/// it; any other is linearizable.
 pub(crate) fn read_options(serializable: bool) -> ReadOptions {
     let level = if serializable { ReadLevel::Follower } else { ReadLevel::Linearizable };
     ReadOptions { level, ..ReadOptions::default() }
@@ -342,7 +345,10 @@ mod tests {
                 let before = attempts.replace(attempts.get() + 1);
                 std::future::ready(if before < 2 { Err(refused(wait_ms)) } else { Ok(before) })
             };
-            assert_eq!(in_turn(Deadline::after(Duration::from_secs(1)), read).await, expected);
+            assert_eq!(
+                retry_rate_limited(Deadline::after(Duration::from_secs(1)), read).await,
+                expected
+            );
         }
     }
 }

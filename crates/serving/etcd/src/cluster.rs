@@ -1,10 +1,11 @@
-//! Service `Cluster`: the nodes that hold a keyspace, as members.
+//! etcd's service `Cluster`, which lists the nodes with a replica of the keyspace as its members.
 //!
-//! Nodes join the cluster and are removed from it as a whole; a client that tries to change the
-//! members of one keyspace gets an error that says what to do instead.
+//! Nodes join and leave the Holdfast cluster as a whole. A client that tries to change the members
+//! of one keyspace gets an error that says what to do instead.
 //!
-//! Clients expect the addresses in the list to serve the etcd they asked, and send their next calls
-//! there (`Sync` of etcd's own client). So each is that of a port that serves the same keyspace.
+//! Clients send later requests to the addresses in the member list (`Sync` of etcd's own client).
+//! So each address must be that of a port that serves the same keyspace. The clients of a *tenant*,
+//! a keyspace with its own CA, may need its server names instead of the nodes' hosts.
 
 use holdfast_gateway::api::{EtcdRead, Header, Operation, RequiredRole};
 use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, ReplicaRole};
@@ -19,15 +20,15 @@ use holdfast_wire::peer::v1::KeyspacePort;
 use tonic::{Extensions, Request, Response, Status, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 
-/// Answer to a client that wants to add a member.
+/// The error for a client that wants to add a member.
 const ADD_INSTEAD: &str = "etcdserver: members cannot be added through the etcd API; start \
                            holdfastd with cluster.seeds, and the node joins automatically";
-/// Answer to a client that wants to remove a member.
+/// The error for a client that wants to remove a member.
 const REMOVE_INSTEAD: &str = "etcdserver: members cannot be removed through the etcd API; use \
                               `holdfast cluster drain`, then `holdfast cluster remove`";
-/// Answer to a client that wants to change the address of a member.
+/// The error for a client that wants to change the address of a member.
 const UPDATE_INSTEAD: &str = "etcdserver: members cannot be updated through the etcd API; restart \
                               holdfastd with a new advertise.peer";
 
@@ -37,12 +38,12 @@ impl cluster_server::Cluster for Service {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
             return Err(EtcdError::MemberBadUrls.into());
         }
-        self.check_role(&asked, RequiredRole::Administrator).await?;
+        self.check_role(&context, RequiredRole::Administrator).await?;
         Err(Status::failed_precondition(ADD_INSTEAD))
     }
 
@@ -50,8 +51,8 @@ impl cluster_server::Cluster for Service {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        self.member(&asked, request.get_ref().id)?;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
+        self.member(&context, request.get_ref().id)?;
         Err(Status::failed_precondition(REMOVE_INSTEAD))
     }
 
@@ -59,15 +60,15 @@ impl cluster_server::Cluster for Service {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        let members = self.as_reached(self.members(&asked), request.extensions());
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
+        let members = self.for_connection(self.members(&context), request.extensions());
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let member = members.iter().find(|member| member.id == id);
         if member.ok_or(EtcdError::MemberNotFound)?.peer_ur_ls != peer_ur_ls {
             return Err(Status::failed_precondition(UPDATE_INSTEAD));
         }
         // The member has these addresses already.
-        let header = Some(self.plain_header(&asked));
+        let header = Some(self.plain_header(&context));
         Ok(Response::new(MemberUpdateResponse { header, members }))
     }
 
@@ -76,10 +77,10 @@ impl cluster_server::Cluster for Service {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        let result = self.list_members(&asked, request.get_ref().linearizable).await;
+        let context = self.context(&request)?;
+        let result = self.list_members(&context, request.get_ref().linearizable).await;
         let result = result.map(|MemberListResponse { header, members }| {
-            let members = self.as_reached(members, request.extensions());
+            let members = self.for_connection(members, request.extensions());
             MemberListResponse { header, members }
         });
         self.done(Operation::Cluster, None, started, result)
@@ -89,43 +90,43 @@ impl cluster_server::Cluster for Service {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         // The leader makes a learner a voter as soon as it has caught up.
-        match self.member(&asked, request.get_ref().id)?.is_learner {
-            true => Err(EtcdError::LearnerNotReady.into()),
-            false => Err(EtcdError::MemberNotLearner.into()),
-        }
+        let is_learner = self.member(&context, request.get_ref().id)?.is_learner;
+        let error =
+            if is_learner { EtcdError::LearnerNotReady } else { EtcdError::MemberNotLearner };
+        Err(error.into())
     }
 }
 
 impl Service {
     async fn list_members(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         linearizable: bool,
     ) -> Result<MemberListResponse, Failure> {
         if linearizable {
-            let nothing = EtcdRead { keyspace: asked.keyspace.clone(), ..EtcdRead::default() };
-            self.gateway.etcd_read(&asked.call, nothing).await?;
+            let nothing = EtcdRead { keyspace: context.keyspace.clone(), ..EtcdRead::default() };
+            self.gateway.etcd_read(&context.call, nothing).await?;
         }
-        self.check_role(asked, RequiredRole::User).await?;
-        let header = Some(self.plain_header(asked));
-        Ok(MemberListResponse { header, members: self.members(asked) })
+        self.check_role(context, RequiredRole::User).await?;
+        let header = Some(self.plain_header(context));
+        Ok(MemberListResponse { header, members: self.members(context) })
     }
 
     /// Returns the nodes that hold the keyspace, ordered by id.
-    pub(crate) fn members(&self, asked: &KeyspaceCall) -> Vec<Member> {
+    pub(crate) fn members(&self, context: &RequestContext) -> Vec<Member> {
         let map = self.gateway.known_map();
         let here = self.gateway.ports(self.gateway.plain_header().node).unwrap_or_default();
         let address = |node: &NodeDescriptor| {
             let reported = self.gateway.ports(node.id);
-            address_of(node, reported.as_deref(), &here, &asked.keyspace, asked.names_keyspace)
+            address_of(node, reported.as_deref(), &here, &context.keyspace, context.names_keyspace)
         };
-        members_of(&map, &asked.keyspace, address)
+        members_of(&map, &context.keyspace, address)
     }
 
     /// Returns members with the URLs that are right for the caller's connection.
-    fn as_reached(&self, mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
+    fn for_connection(&self, mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
         let tenancy = extensions.get::<ConnectionInfo>().and_then(|ends| ends.tenancy.as_deref());
         match tenancy.map(|tenancy| (tenancy.selector, &tenancy.name)) {
             Some((Selector::ServerName, tenant)) => {
@@ -137,7 +138,7 @@ impl Service {
             Some((Selector::Certificate, _)) => self.at_main_ports(&mut members),
             Some((Selector::Port, _)) | None => {}
         }
-        reached(members, extensions)
+        with_scheme(members, extensions)
     }
 
     fn at_main_ports(&self, members: &mut [Member]) {
@@ -149,26 +150,26 @@ impl Service {
         }
     }
 
-    fn member(&self, asked: &KeyspaceCall, id: u64) -> Result<Member, Status> {
-        let found = self.members(asked).into_iter().find(|member| member.id == id);
+    fn member(&self, context: &RequestContext, id: u64) -> Result<Member, Status> {
+        let found = self.members(context).into_iter().find(|member| member.id == id);
         Ok(found.ok_or(EtcdError::MemberNotFound)?)
     }
 
-    /// Returns the header of an answer that is not about keys: it has no revision.
+    /// Returns the header of a response that is not about keys: it has no revision.
     pub(crate) fn plain_header(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
     ) -> holdfast_wire::etcd::etcdserverpb::ResponseHeader {
-        let header = self.gateway.keyspace_status(&asked.keyspace).header;
+        let header = self.gateway.keyspace_status(&context.keyspace).header;
         let header = header.unwrap_or_else(|| self.gateway.plain_header());
         let header = Header { revision: Default::default(), ..header };
-        self.answers(asked).header(&header)
+        self.builder(context).header(&header)
     }
 }
 
-/// Returns members with their URLs as the caller reaches them: clients go on with the scheme of
-/// these URLs, and all nodes have encryption, or none.
-fn reached(mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
+/// Gives the members' URLs the scheme of the caller's connection. Clients use the scheme of these
+/// URLs, and either all nodes have TLS or none.
+fn with_scheme(mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
     if extensions.get::<ConnectionInfo>().is_some_and(|ends| ends.is_encrypted) {
         for member in &mut members {
             for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
@@ -187,9 +188,12 @@ fn under_names(members: &mut [Member], names: &[String]) {
         let Some(first) = index.checked_rem(names.len()) else { return };
         let own = member.client_ur_ls.pop().unwrap_or_default();
         let port = own.rsplit(':').next().unwrap_or_default();
-        let url = |name: &String| match name.contains(':') {
-            true => format!("http://{name}"),
-            false => format!("http://{name}:{port}"),
+        let url = |name: &String| {
+            if name.contains(':') {
+                format!("http://{name}")
+            } else {
+                format!("http://{name}:{port}")
+            }
         };
         member.client_ur_ls = names.iter().skip(first).step_by(count).map(url).collect();
     }
@@ -197,20 +201,20 @@ fn under_names(members: &mut [Member], names: &[String]) {
 
 /// Whether etcd accepts a URL as that of a peer: a scheme it knows, host and port, no path.
 fn is_peer_url(url: &str) -> bool {
-    let Some((scheme, place)) = url.split_once("://") else { return false };
+    let Some((scheme, address)) = url.split_once("://") else { return false };
     match scheme {
-        "unix" | "unixs" => !place.is_empty(),
-        "http" | "https" => place.rsplit_once(':').is_some_and(|(host, port)| {
+        "unix" | "unixs" => !address.is_empty(),
+        "http" | "https" => address.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
         }),
         _ => false,
     }
 }
 
-/// Returns the address at which a client that calls as before reaches `keyspace` on `node`.
-/// `reported` holds the ports that `node` has reported, if any; `here` those of this node. If
-/// `node` has no port for the keyspace, or is not known to have one, the result is the port of this
-/// node.
+/// Returns the address at which a client reaches `keyspace` on `node`, if it selects the keyspace
+/// as in this request. `reported` holds the ports that `node` has reported, if any; `here` those of
+/// this node. If `node` has no port for the keyspace, or is not known to have one, the result is
+/// the port of this node.
 fn address_of(
     node: &NodeDescriptor,
     reported: Option<&[KeyspacePort]>,
@@ -302,7 +306,7 @@ mod tests {
                 is_encrypted,
                 ..Ends::plain(address, address)
             }));
-            let [member] = reached(vec![member.clone()], &extensions).try_into().unwrap();
+            let [member] = with_scheme(vec![member.clone()], &extensions).try_into().unwrap();
             assert_eq!(member.peer_ur_ls, [format!("{scheme}://a:1")]);
             assert_eq!(member.client_ur_ls, [format!("{scheme}://a:2")]);
         }

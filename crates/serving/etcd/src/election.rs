@@ -1,4 +1,8 @@
-//! Service `Election`: the first in a queue leads, and publishes a value.
+//! etcd's service `Election`.
+//!
+//! Each candidate puts a key with its lease under the name of the election. The candidate with the
+//! oldest key is the leader, and can publish a value. [`Queue`] implements the waiting, which is
+//! the same as for locks.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -15,11 +19,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 use crate::key_value;
 use crate::recipe::{Queue, Watched, delete, put};
 
-/// Maximum number of leaders that are queued for an observer.
+/// Maximum number of responses that are buffered for an observer.
 const LEADERS_WAITING_MAX: usize = 16;
 /// Error for a request without the leader it is about.
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
@@ -35,8 +39,8 @@ impl election_server::Election for Service {
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        let result = self.run_for_office(&asked, request.into_inner()).await;
+        let context = self.context(&request)?;
+        let result = self.wait_for_leadership(&context, request.into_inner()).await;
         self.recipe_done(started, result)
     }
 
@@ -45,12 +49,12 @@ impl election_server::Election for Service {
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let result = async {
             let leader = leader.ok_or(Failure::Recipe(NO_LEADER_KEY))?;
-            let header = self.proclaim_as(&asked, &leader, value).await?;
-            Ok(ProclaimResponse { header: Some(self.answers(&asked).header(&header)) })
+            let header = self.proclaim_as(&context, &leader, value).await?;
+            Ok(ProclaimResponse { header: Some(self.builder(&context).header(&header)) })
         };
         let result = result.await;
         self.recipe_done(started, result)
@@ -61,12 +65,12 @@ impl election_server::Election for Service {
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let result = async {
-            let queue = Queue::of(self, &asked, &request.get_ref().name);
+            let queue = Queue::of(self, &context, &request.get_ref().name);
             let (header, first) = queue.first().await?;
             let first = first.ok_or(Failure::Recipe(NO_LEADER))?;
-            Ok(leader_of(self, &asked, &header, first))
+            Ok(leader_of(self, &context, &header, first))
         };
         let result = result.await;
         self.recipe_done(started, result)
@@ -78,19 +82,19 @@ impl election_server::Election for Service {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let asked = self.asked(&request)?;
-        let queue = Queue::of(self, &asked, &request.get_ref().name);
+        let context = self.context(&request)?;
+        let queue = Queue::of(self, &context, &request.get_ref().name);
         let (leaders, receiver) = mpsc::channel(LEADERS_WAITING_MAX);
-        let last_word = leaders.clone();
-        let observer = Observer { service: self.clone(), asked: asked.clone(), queue, leaders };
+        let on_panic = leaders.clone();
+        let observer = Observer { service: self.clone(), context: context.clone(), queue, leaders };
         let observing = contain(Box::pin(observer.run()));
         spawn(async move {
             if let Err(Panicked(request)) = observing.await {
-                // A client that has left does not get it.
-                let _ = last_word.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
+                // This fails if the client has disconnected, which does no harm.
+                let _ = on_panic.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
             }
         });
-        Ok(Response::new(self.while_led(&asked, ReceiverStream::new(receiver).boxed())))
+        Ok(Response::new(self.until_leader_lost(&context, ReceiverStream::new(receiver).boxed())))
     }
 
     async fn resign(
@@ -98,13 +102,13 @@ impl election_server::Election for Service {
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let result = async {
             let leader = request.into_inner().leader.ok_or(Failure::Recipe(NO_LEADER_KEY))?;
-            let queue = Queue::of(self, &asked, &leader.name);
+            let queue = Queue::of(self, &context, &leader.name);
             let steps = vec![delete(&leader.key)];
             let (header, _) = queue.if_there(&leader.key, leader.rev, steps).await?;
-            Ok(ResignResponse { header: Some(self.answers(&asked).header(&header)) })
+            Ok(ResignResponse { header: Some(self.builder(&context).header(&header)) })
         };
         let result = result.await;
         self.recipe_done(started, result)
@@ -113,34 +117,34 @@ impl election_server::Election for Service {
 
 impl Service {
     /// Queues for the leadership and waits for it; a caller that stops waiting leaves the queue.
-    async fn run_for_office(
+    async fn wait_for_leadership(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         request: CampaignRequest,
     ) -> Result<CampaignResponse, Failure> {
         let CampaignRequest { name, lease, value } = request;
-        let queue = Queue::of(self, asked, &name);
+        let queue = Queue::of(self, context, &name);
         let lease = queue.session(lease).await?;
-        let place = queue.join(lease, value.clone()).await?;
-        let guard = queue.guard(&place);
-        let rev = i64::try_from(place.revision.0).unwrap_or(i64::MAX);
-        let leader = LeaderKey { name, key: place.key.clone(), rev, lease };
-        if place.value.as_ref().is_some_and(|before| *before != value) {
-            self.proclaim_as(asked, &leader, value).await?;
+        let own = queue.join(lease, value.clone()).await?;
+        let guard = queue.guard(&own);
+        let rev = i64::try_from(own.revision.0).unwrap_or(i64::MAX);
+        let leader = LeaderKey { name, key: own.key.clone(), rev, lease };
+        if own.value.as_ref().is_some_and(|before| *before != value) {
+            self.proclaim_as(context, &leader, value).await?;
         }
-        queue.turn(place.revision).await?;
+        queue.wait_for_earlier(own.revision).await?;
         guard.keep();
-        let header = Some(self.answers(asked).header(&place.header));
+        let header = Some(self.builder(context).header(&own.header));
         Ok(CampaignResponse { header, leader: Some(leader) })
     }
 
     async fn proclaim_as(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         leader: &LeaderKey,
         value: Bytes,
     ) -> Result<Header, Failure> {
-        let queue = Queue::of(self, asked, &leader.name);
+        let queue = Queue::of(self, context, &leader.name);
         let steps = vec![put(&leader.key, value, leader.lease)];
         let (header, is_leader) = queue.if_there(&leader.key, leader.rev, steps).await?;
         if is_leader { Ok(header) } else { Err(Failure::Recipe(NOT_LEADER)) }
@@ -149,18 +153,18 @@ impl Service {
 
 fn leader_of(
     service: &Service,
-    asked: &KeyspaceCall,
+    context: &RequestContext,
     header: &Header,
     entry: holdfast_kv::Entry,
 ) -> LeaderResponse {
-    let header = Some(service.answers(asked).header(header));
+    let header = Some(service.builder(context).header(header));
     LeaderResponse { header, kv: Some(key_value(entry)) }
 }
 
 /// Reports every leader and its values, until the client stops listening.
 struct Observer {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     queue: Queue,
     leaders: mpsc::Sender<Result<LeaderResponse, Status>>,
 }
@@ -173,7 +177,7 @@ impl Observer {
                 () = self.leaders.closed() => return,
             };
             if let Err(failure) = round {
-                // The last item; a client that has left does not get it.
+                // The last item. Sending fails if the client has disconnected.
                 let _ = self.leaders.send(Err(failure.into())).await;
                 return;
             }
@@ -209,9 +213,9 @@ impl Observer {
         Ok(())
     }
 
-    /// Sends a leader to the client; [`Observer::run`] notices if the client has left.
+    /// Sends a leader to the client; [`Observer::run`] notices if the client has disconnected.
     async fn send(&self, header: &Header, entry: holdfast_kv::Entry) {
-        let leader = leader_of(&self.service, &self.asked, header, entry);
+        let leader = leader_of(&self.service, &self.context, header, entry);
         let _ = self.leaders.send(Ok(leader)).await;
     }
 }

@@ -1,4 +1,6 @@
-//! Errors as etcd's clients know them: a gRPC code and a text, both fixed.
+//! etcd's errors, and the conversion of Holdfast's errors into them.
+//!
+//! etcd's clients recognize an error by its gRPC code and its exact text, so both are fixed.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_grpc::Reconnect;
@@ -74,7 +76,7 @@ errors! {
     /// The learner lags behind.
     LearnerNotReady, FailedPrecondition,
         "can only promote a learner member which is in sync with leader";
-    /// There is no room for another learner.
+    /// The cluster has the maximum number of learners.
     TooManyLearners, FailedPrecondition, "too many learner members in cluster";
     /// The request names another cluster.
     ClusterIdMismatch, FailedPrecondition, "cluster ID mismatch";
@@ -187,7 +189,7 @@ pub fn error_of(error: &ApiError) -> Status {
         ErrorCode::PermissionDenied => EtcdError::PermissionDenied,
         ErrorCode::Unauthenticated => EtcdError::InvalidAuthToken,
         ErrorCode::NotLeader | ErrorCode::NoQuorum | ErrorCode::NotHere => EtcdError::NoLeader,
-        // The address that the client has dialed may lead to etcd by now.
+        // After a migration back to etcd, the address that the client has dialed may lead there.
         ErrorCode::NotReady if info.suspended => return Reconnect::after(own()),
         ErrorCode::NotReady => EtcdError::Stopped,
         ErrorCode::Deadline => EtcdError::Timeout,

@@ -1,7 +1,11 @@
-//! Service `KV`: keys, transactions, compaction.
+//! etcd's service `KV`: reads, writes, transactions and compaction.
 //!
-//! A single native command or lookup answers a request if it can. All other requests are
-//! transactions of the state machine; read-only ones bypass its log.
+//! Here, as in etcd, a *range* is a read of a key or an interval, not a shard. A single get, put or
+//! delete uses Holdfast's native operation if it can. All other requests run as an etcd transaction
+//! in the state machine; read-only ones bypass the Raft log.
+//!
+//! A large response reserves memory from the node's budget (`held`). If it exceeds the size of one
+//! read, or no memory is free, [`crate::large`] builds it in parts.
 
 use std::convert::identity;
 use std::time::Duration;
@@ -24,9 +28,9 @@ use holdfast_wire::etcd::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, KeyspaceCall, Service, in_turn, read_options, unexpected};
+use crate::call::{Failure, RequestContext, Service, read_options, retry_rate_limited, unexpected};
 use crate::large::{Form, Reply, may_be_large};
-use crate::{Answers, EtcdError, key_value, request};
+use crate::{EtcdError, ResponseBuilder, key_value, request};
 
 /// Maximum number of entries in a stream's first chunk: few, so that the client gets it soon.
 const FIRST_CHUNK_KEYS: i64 = 10;
@@ -40,12 +44,12 @@ impl kv_server::Kv for Service {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let read = read_options(request.get_ref().serializable);
         let level = Some(read.level);
         let range = request::lone_range(request.into_inner())?;
         let kind = if range.range_end.is_empty() { Operation::Get } else { Operation::Scan };
-        let result = self.read_range(&asked, range, read, Form::Step).await;
+        let result = self.read_range(&context, range, read, Form::Step).await;
         Ok(self.done(kind, level, started, result)?.into_inner().into_response(identity))
     }
 
@@ -55,7 +59,7 @@ impl kv_server::Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let read = read_options(request.get_ref().serializable);
         let range = request::lone_range(request.into_inner())?;
         if !range.comes_sorted() {
@@ -65,15 +69,15 @@ impl kv_server::Kv for Service {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         if range.sort != i32::from(EtcdSort::Key) && !range.count_only {
-            // Chunks in key order cannot make up an answer that is sorted by another field.
-            let reply = self.read_range(&asked, range, read, Form::Stream).await?;
+            // Chunks in key order cannot form a response that is sorted by another field.
+            let reply = self.read_range(&context, range, read, Form::Stream).await?;
             return Ok(reply.into_response(|whole| {
                 stream::iter([Ok(RangeStreamResponse { range_response: Some(whole) })]).boxed()
             }));
         }
-        let time = asked.call.deadline.remaining();
+        let time = context.call.deadline.remaining();
         let chunks =
-            Chunks { service: self.clone(), asked, read, time, pinned: None, range, count: 0 };
+            Chunks { service: self.clone(), context, read, time, pinned: None, range, count: 0 };
         let chunks = stream::unfold(Some(Box::new(chunks)), |chunks| async move {
             match chunks?.next().await {
                 Ok((chunk, rest)) => Some((Ok(chunk), rest)),
@@ -85,22 +89,22 @@ impl kv_server::Kv for Service {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         self.check_size(request.get_ref())?;
         let operation = request::put(request.into_inner())?;
-        let result = self.write(&asked, operation).await.and_then(|(header, outcome)| {
-            let answers = self.answers(&asked);
+        let result = self.write(&context, operation).await.and_then(|(header, outcome)| {
+            let builder = self.builder(&context);
             match outcome {
-                Outcome::Applied(mutation) => Ok(answers.put(&header, mutation)),
+                Outcome::Applied(mutation) => Ok(builder.put(&header, mutation)),
                 Outcome::Etcd(outcome) => {
-                    let answer = answers.etcd_put(&header, outcome);
-                    answer.ok_or_else(|| unexpected("put", &"another step"))
+                    let result = builder.etcd_put(&header, outcome);
+                    result.ok_or_else(|| unexpected("put", &"another step"))
                 }
                 other => Err(unexpected("put", &other)),
             }
         });
         let response = self.done(Operation::Put, None, started, result)?.into_inner();
-        Ok(self.written(&asked, response).into_response(identity))
+        Ok(self.written(&context, response).into_response(identity))
     }
 
     async fn delete_range(
@@ -108,9 +112,9 @@ impl kv_server::Kv for Service {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         self.check_size(request.get_ref())?;
-        let result = self.delete(&asked, request::delete_range(request.into_inner())?).await;
+        let result = self.delete(&context, request::delete_range(request.into_inner())?).await;
         Ok(self
             .done(Operation::Delete, None, started, result)?
             .into_inner()
@@ -119,18 +123,18 @@ impl kv_server::Kv for Service {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let reads = reads_of(request.get_ref());
-        let most = self.operations_max(&asked, request.get_ref()).await;
+        let operations_max = self.operations_max(&context, request.get_ref()).await;
         if reads.is_none() {
             self.check_size(request.get_ref())?;
         }
-        let txn = request::txn(request.into_inner(), most)?;
+        let txn = request::txn(request.into_inner(), operations_max)?;
         check_depth(&txn).map_err(|error| crate::error_of(&error))?;
         let level = reads.as_ref().map(|read| read.level);
         let result = match reads {
-            Some(read) => self.read_txn(&asked, txn, read).await,
-            None => self.write_txn(&asked, txn).await,
+            Some(read) => self.read_txn(&context, txn, read).await,
+            None => self.write_txn(&context, txn).await,
         };
         Ok(self.done(Operation::Txn, level, started, result)?.into_inner().into_response(identity))
     }
@@ -139,22 +143,23 @@ impl kv_server::Kv for Service {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         // The engine reclaims space by itself later; `physical` has nothing to wait for.
-        let asked_for = request.into_inner().revision;
-        let revision = u64::try_from(asked_for).map_err(|_| EtcdError::Compacted)?;
-        let keyspace = asked.keyspace.clone();
+        let requested = request.into_inner().revision;
+        let revision = u64::try_from(requested).map_err(|_| EtcdError::Compacted)?;
+        let keyspace = context.keyspace.clone();
         let write = Write { keyspace, operation: Compact { revision }.into(), session: None };
-        let header = match self.gateway.write(&asked.call, write).await {
-            Ok(answer) => answer.header,
+        let header = match self.gateway.write(&context.call, write).await {
+            Ok(result) => result.header,
             // In etcd revision 0 is not compacted at first, so compacting it succeeds once.
             Err(ApiError::Compacted { oldest: 0 }) if revision == 0 => {
-                let answer = self.gateway.etcd_read(&asked.call, nothing(&asked.keyspace)).await;
-                answer.map_err(|error| crate::error_of(&error))?.header
+                let result =
+                    self.gateway.etcd_read(&context.call, empty_read(&context.keyspace)).await;
+                result.map_err(|error| crate::error_of(&error))?.header
             }
             Err(error) => return Err(crate::error_of(&error)),
         };
-        let header = Some(self.answers(&asked).header(&header));
+        let header = Some(self.builder(&context).header(&header));
         Ok(Response::new(CompactionResponse { header }))
     }
 }
@@ -162,8 +167,8 @@ impl kv_server::Kv for Service {
 impl Service {
     /// Returns the limit of operations for `txn`. A caller that must not know of the keyspace gets
     /// that of the node, as for a keyspace that does not exist.
-    async fn operations_max(&self, asked: &KeyspaceCall, txn: &TxnRequest) -> usize {
-        let KeyspaceCall { call, keyspace, .. } = asked;
+    async fn operations_max(&self, context: &RequestContext, txn: &TxnRequest) -> usize {
+        let RequestContext { call, keyspace, .. } = context;
         let of_node = self.gateway.limits().transaction_operations_max;
         let Some(own) = self.gateway.etcd_operations_max(keyspace) else { return of_node };
         let applies = operations_of(txn) <= own.min(of_node)
@@ -172,133 +177,136 @@ impl Service {
         if applies { own } else { of_node }
     }
 
-    /// Reserves memory for an answer that may contain what a write has replaced, if it is large and
-    /// there is some. The answer is sent in any case.
-    fn written<T: Message>(&self, asked: &KeyspaceCall, response: T) -> Reply<T> {
-        let held = self.gateway.hold_written(&asked.keyspace, response.encoded_len());
+    /// Wraps the response to a write, which may contain previous values. A large one reserves
+    /// memory if any is free, but is sent in any case.
+    fn written<T: Message>(&self, context: &RequestContext, response: T) -> Reply<T> {
+        let held = self.gateway.hold_written(&context.keyspace, response.encoded_len());
         Reply::Whole(response, held)
     }
 
-    /// Reads a range, and reserves memory for its answer if that is large.
+    /// Reads a range, and reserves memory for its response if that is large.
     async fn read_range(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         range: EtcdRange,
         mut read: ReadOptions,
         form: Form,
     ) -> Result<Reply<RangeResponse>, Failure> {
         if is_lookup(&range) {
-            return self.look_up(asked, range, read).await;
+            return self.look_up(context, range, read).await;
         }
-        let mut attempt = match may_be_large(&range) {
-            true => Box::pin(self.read_without_waiting(asked, &range, &read, form)).await,
-            false => self.read_once(asked, range.clone(), &read, form).await,
+        let mut attempt = if may_be_large(&range) {
+            Box::pin(self.read_without_waiting(context, &range, &read, form)).await
+        } else {
+            self.read_once(context, range.clone(), &read, form).await
         };
         if range.revision <= 0 && attempt.as_ref().is_err_and(Failure::is_compacted) {
             // A compaction has come between two reads of the newest revision.
             read.is_admitted = true;
-            attempt = self.read_once(&self.renewed(asked), range.clone(), &read, form).await;
+            attempt = self.read_once(&self.renewed(context), range.clone(), &read, form).await;
         }
         match attempt {
             Ok(Some(reply)) => return Ok(reply),
-            // Other answers take the room, so it is read again when there is some.
+            // Other responses use up the memory, so the range is read again when some is free.
             Ok(None) => {}
             Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
-        // The rate has admitted the first attempt, and charged for it.
+        // The rate limit has admitted the first attempt, and charged for it.
         read.is_admitted = true;
-        Box::pin(self.run_large(asked, &only(range), Some(read), form)).await
+        Box::pin(self.run_large(context, &only(range), Some(read), form)).await
     }
 
-    /// Reads a range with a single read. Returns `None` if its answer lacks memory.
+    /// Reads a range with a single read. Returns `None` if no memory is free for its response.
     async fn read_once(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         range: EtcdRange,
         read: &ReadOptions,
         form: Form,
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
-        let (header, outcome) = self.run(asked, only(range), Some(read.clone())).await?;
-        let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes_of(&outcome)) else {
+        let (header, outcome) = self.run(context, only(range), Some(read.clone())).await?;
+        let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) else {
             return Ok(None);
         };
-        let answer = self.answers(asked).range(&header, outcome);
-        let response = answer.ok_or_else(|| unexpected("range", &"another step"))?;
-        self.range_reply(asked, header, response, held, form).await.map(Some)
+        let result = self.builder(context).range(&header, outcome);
+        let response = result.ok_or_else(|| unexpected("range", &"another step"))?;
+        self.range_reply(context, header, response, held, form).await.map(Some)
     }
 
-    /// Executes a transaction that only reads, and reserves memory for its answer if that is large.
+    /// Executes a read-only transaction, and reserves memory for its response if that is large.
     async fn read_txn(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         txn: EtcdTxn,
         mut read: ReadOptions,
     ) -> Result<Reply<TxnResponse>, Failure> {
-        match self.run(asked, txn.clone(), Some(read.clone())).await {
+        match self.run(context, txn.clone(), Some(read.clone())).await {
             Ok((header, outcome)) => {
-                if let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes_of(&outcome)) {
-                    return Ok(Reply::Whole(self.answers(asked).txn(&header, outcome), held));
+                if let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) {
+                    return Ok(Reply::Whole(self.builder(context).txn(&header, outcome), held));
                 }
             }
             Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
-        // As for a range. Nothing of the first answer stays in memory meanwhile.
+        // As for a range. Nothing of the first result stays in memory meanwhile.
         read.is_admitted = true;
-        Box::pin(self.run_large(asked, &txn, Some(read), Form::Txn)).await
+        Box::pin(self.run_large(context, &txn, Some(read), Form::Txn)).await
     }
 
     /// Executes a transaction through the log.
     async fn write_txn(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         txn: EtcdTxn,
     ) -> Result<Reply<TxnResponse>, Failure> {
         let copy = may_return_many(&txn).then(|| txn.clone());
-        let result = self.run(asked, txn, None).await;
-        if let Some(txn) = copy.filter(|_| result.as_ref().is_err_and(Failure::is_result_too_large))
+        let result = self.run(context, txn, None).await;
+        if let Some(txn) = copy
+            && result.as_ref().is_err_and(Failure::is_result_too_large)
         {
-            return Box::pin(self.run_large(asked, &txn, None, Form::Txn)).await;
+            return Box::pin(self.run_large(context, &txn, None, Form::Txn)).await;
         }
         let (header, outcome) = result?;
-        Ok(self.written(asked, self.answers(asked).txn(&header, outcome)))
+        Ok(self.written(context, self.builder(context).txn(&header, outcome)))
     }
 
     /// Deletes a key or an interval.
     async fn delete(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         operation: holdfast_kv::Operation,
     ) -> Result<Reply<DeleteRangeResponse>, Failure> {
         let copy = match &operation {
             holdfast_kv::Operation::Etcd(txn) if may_return_many(txn) => Some(txn.clone()),
             _ => None,
         };
-        let result = self.write(asked, operation).await;
-        if let Some(txn) = copy.filter(|_| result.as_ref().is_err_and(Failure::is_result_too_large))
+        let result = self.write(context, operation).await;
+        if let Some(txn) = copy
+            && result.as_ref().is_err_and(Failure::is_result_too_large)
         {
-            return Box::pin(self.run_large(asked, &txn, None, Form::Step)).await;
+            return Box::pin(self.run_large(context, &txn, None, Form::Step)).await;
         }
-        let answers = self.answers(asked);
+        let builder = self.builder(context);
         let response = match result? {
-            (header, Outcome::Applied(mutation)) => Some(answers.delete(&header, mutation)),
-            (header, Outcome::Etcd(outcome)) => answers.delete_range(&header, outcome),
+            (header, Outcome::Applied(mutation)) => Some(builder.delete(&header, mutation)),
+            (header, Outcome::Etcd(outcome)) => builder.delete_range(&header, outcome),
             (_, other) => return Err(unexpected("delete", &other)),
         };
-        Ok(self.written(asked, response.ok_or_else(|| unexpected("delete", &"another step"))?))
+        Ok(self.written(context, response.ok_or_else(|| unexpected("delete", &"another step"))?))
     }
 
     async fn look_up(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         range: EtcdRange,
         read: ReadOptions,
     ) -> Result<Reply<RangeResponse>, Failure> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
-        let get = Get { keyspace: asked.keyspace.clone(), key: range.key, read, revision };
+        let get = Get { keyspace: context.keyspace.clone(), key: range.key, read, revision };
         let Answer { header, value: GetResult { entry, held, .. } } =
-            self.gateway.get(&asked.call, get).await?;
+            self.gateway.get(&context.call, get).await?;
         let count = i64::from(entry.is_some());
         let mut kvs: Vec<_> = entry.map(key_value).into_iter().collect();
         if let (true, Some(kv)) = (range.keys_only, kvs.first_mut()) {
@@ -307,54 +315,54 @@ impl Service {
                 kv.lease = 0;
             }
         }
-        let header = Some(self.answers(asked).header(&header));
+        let header = Some(self.builder(context).header(&header));
         Ok(Reply::Whole(RangeResponse { header, kvs, more: false, count }, held))
     }
 
     pub(crate) async fn write(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         operation: holdfast_kv::Operation,
     ) -> Result<(Header, Outcome), Failure> {
-        let write = Write { keyspace: asked.keyspace.clone(), operation, session: None };
-        let Answer { header, value } = self.gateway.write(&asked.call, write).await?;
+        let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
+        let Answer { header, value } = self.gateway.write(&context.call, write).await?;
         match value {
             Outcome::ConditionFailed { current: None } => Err(EtcdError::KeyNotFound.into()),
             outcome => Ok((header, outcome)),
         }
     }
 
-    /// Executes a transaction, or only reads, with the options in `reads`.
+    /// Executes a transaction. If `reads` is given, it only reads, with these options.
     pub(crate) async fn run(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         txn: EtcdTxn,
         reads: Option<ReadOptions>,
     ) -> Result<(Header, EtcdOutcome), Failure> {
         if let Some(read) = reads {
-            let request = EtcdRead { keyspace: asked.keyspace.clone(), txn, read };
-            let Answer { header, value } = self.gateway.etcd_read(&asked.call, request).await?;
+            let request = EtcdRead { keyspace: context.keyspace.clone(), txn, read };
+            let Answer { header, value } = self.gateway.etcd_read(&context.call, request).await?;
             return Ok((header, value));
         }
-        match self.write(asked, txn.into()).await? {
+        match self.write(context, txn.into()).await? {
             (header, Outcome::Etcd(outcome)) => Ok((header, outcome)),
             (_, other) => Err(unexpected("transaction", &other)),
         }
     }
 
-    /// Reads a part of a range that is streamed; see [`in_turn`].
+    /// Reads a part of a range that is streamed; see [`retry_rate_limited`].
     async fn read_part(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         range: EtcdRange,
         read: &ReadOptions,
     ) -> Result<(Header, EtcdOutcome), Failure> {
-        let keyspace = asked.keyspace.clone();
+        let keyspace = context.keyspace.clone();
         let txn = only(range);
         let read = read.clone();
         let request = EtcdRead { keyspace, txn, read };
-        let read = || self.gateway.etcd_read(&asked.call, request.clone());
-        let Answer { header, value } = in_turn(asked.call.deadline, read).await?;
+        let read = || self.gateway.etcd_read(&context.call, request.clone());
+        let Answer { header, value } = retry_rate_limited(context.call.deadline, read).await?;
         Ok((header, value))
     }
 }
@@ -378,7 +386,7 @@ fn may_return_many(txn: &EtcdTxn) -> bool {
     })
 }
 
-/// Returns the size of the entries in the answer to a range, bytes.
+/// Returns the size in bytes of the entries that the ranges of `outcome` have read.
 fn bytes_of(outcome: &EtcdOutcome) -> usize {
     let entries = outcome.results.iter().filter_map(|result| match result {
         EtcdResult::Range { entries, .. } => Some(entries),
@@ -387,9 +395,9 @@ fn bytes_of(outcome: &EtcdOutcome) -> usize {
     entries.flatten().map(Entry::weight).sum()
 }
 
-/// Creates a response that holds the memory reserved for its answer until it is sent.
-pub(crate) fn answered<T>((answer, held): (T, Option<AnswerHeld>)) -> Response<T> {
-    let mut response = Response::new(answer);
+/// Creates a response that keeps its memory reservation until it is sent.
+pub(crate) fn with_reservation<T>((message, held): (T, Option<AnswerHeld>)) -> Response<T> {
+    let mut response = Response::new(message);
     if let Some(held) = held {
         response.extensions_mut().insert(held);
     }
@@ -401,12 +409,12 @@ pub(crate) fn only(range: EtcdRange) -> EtcdTxn {
     EtcdTxn { success: vec![EtcdOperation::Range(range).into()], ..EtcdTxn::default() }
 }
 
-/// Returns a read whose answer is only a header.
-fn nothing(keyspace: &str) -> EtcdRead {
+/// Returns a read whose result is only a header.
+fn empty_read(keyspace: &str) -> EtcdRead {
     EtcdRead { keyspace: keyspace.to_owned(), ..EtcdRead::default() }
 }
 
-/// Refuses a transaction that is nested deeper than replicas apply. etcd has no such limit, and so
+/// Rejects a transaction that is nested deeper than replicas apply. etcd has no such limit, and so
 /// no error that would name the cause.
 fn check_depth(txn: &EtcdTxn) -> Result<(), ApiError> {
     let depth = depth_of(txn);
@@ -446,10 +454,10 @@ fn reads_of(request: &TxnRequest) -> Option<ReadOptions> {
     Some(read_options(serializable))
 }
 
-/// A range that is answered in chunks, all of them at the revision of the first one.
+/// A range that is streamed in chunks, all of them at the revision of the first one.
 struct Chunks {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     read: ReadOptions,
     /// Time limit of each chunk.
     time: Duration,
@@ -467,9 +475,9 @@ impl Chunks {
         mut self: Box<Self>,
     ) -> Result<(RangeStreamResponse, Option<Box<Self>>), Failure> {
         if self.range.count_only {
-            let Self { service, asked, range, read, .. } = *self;
-            let (header, outcome) = service.run(&asked, only(range), Some(read)).await?;
-            let range_response = service.answers(&asked).range(&header, outcome);
+            let Self { service, context, range, read, .. } = *self;
+            let (header, outcome) = service.run(&context, only(range), Some(read)).await?;
+            let range_response = service.builder(&context).range(&header, outcome);
             return Ok((RangeStreamResponse { range_response }, None));
         }
         let mut chunk = self.chunk().await?;
@@ -497,35 +505,35 @@ impl Chunks {
     }
 
     async fn chunk(&mut self) -> Result<RangeResponse, Failure> {
-        self.asked.call.deadline = Deadline::after(self.time);
+        self.context.call.deadline = Deadline::after(self.time);
         let mut range = EtcdRange { part_bytes: CHUNK_BYTES, sort: 0, ..self.range.clone() };
         if self.pinned.is_none() {
             let limited = (range.limit > 0).then_some(range.limit);
             range.limit = limited.unwrap_or(i64::MAX).min(FIRST_CHUNK_KEYS);
         }
-        let (header, outcome) = self.service.read_part(&self.asked, range, &self.read).await?;
+        let (header, outcome) = self.service.read_part(&self.context, range, &self.read).await?;
         if self.pinned.is_none() {
             self.pinned = Some(header);
             if self.range.revision <= 0 {
                 self.range.revision = i64::try_from(header.revision.0).unwrap_or(i64::MAX);
             }
         }
-        let answer = self.service.answers(&self.asked).range(&header, outcome);
-        answer.ok_or_else(|| unexpected("range", &"another step"))
+        let result = self.service.builder(&self.context).range(&header, outcome);
+        result.ok_or_else(|| unexpected("range", &"another step"))
     }
 
     /// Returns the number of keys after those that were sent.
     async fn rest(&mut self) -> Result<i64, Failure> {
-        self.asked.call.deadline = Deadline::after(self.time);
+        self.context.call.deadline = Deadline::after(self.time);
         let range = EtcdRange { limit: 0, count_only: true, ..self.range.clone() };
-        let (header, outcome) = self.service.read_part(&self.asked, range, &self.read).await?;
-        let answer = self.service.answers(&self.asked).range(&header, outcome);
-        Ok(answer.ok_or_else(|| unexpected("range", &"another step"))?.count)
+        let (header, outcome) = self.service.read_part(&self.context, range, &self.read).await?;
+        let result = self.service.builder(&self.context).range(&header, outcome);
+        Ok(result.ok_or_else(|| unexpected("range", &"another step"))?.count)
     }
 
     fn header(&self, header: &Header) -> ResponseHeader {
-        let answers: Answers = self.service.answers(&self.asked);
-        answers.header(header)
+        let builder: ResponseBuilder = self.service.builder(&self.context);
+        builder.header(header)
     }
 }
 

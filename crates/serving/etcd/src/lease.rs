@@ -1,4 +1,6 @@
-//! Service `Lease`: keys that live as long as a client renews their lease.
+//! etcd's service `Lease`: keys that live as long as a client renews their lease.
+//!
+//! etcd counts TTLs in seconds and has signed IDs; the gateway uses milliseconds and unsigned IDs.
 
 use std::time::Duration;
 
@@ -18,8 +20,8 @@ use holdfast_wire::etcd::etcdserverpb::{
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, KeyspaceCall, Service};
-use crate::kv::answered;
+use crate::call::{Failure, RequestContext, Service};
+use crate::kv::with_reservation;
 
 /// Minimum time to live, to which shorter ones are raised: one and a half election timeouts
 /// of etcd's default.
@@ -38,9 +40,9 @@ impl lease_server::Lease for Service {
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let LeaseGrantRequest { ttl, id } = request.into_inner();
-        let result = self.grant_lease(&asked, id, ttl).await;
+        let result = self.grant_lease(&context, id, ttl).await;
         self.done(Operation::Lease, None, started, result)
     }
 
@@ -49,11 +51,11 @@ impl lease_server::Lease for Service {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let result = async {
             let id = lease_id(request.get_ref().id)?;
-            let answer = self.gateway.revoke(&asked.call, &asked.keyspace, id, None).await?;
-            let header = Some(self.answers(&asked).header(&answer.header));
+            let result = self.gateway.revoke(&context.call, &context.keyspace, id, None).await?;
+            let header = Some(self.builder(&context).header(&result.header));
             Ok(LeaseRevokeResponse { header })
         };
         let result = result.await;
@@ -66,17 +68,17 @@ impl lease_server::Lease for Service {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let service = self.clone();
-        let renewing = asked.clone();
+        let renewing = context.clone();
         let renew = move |batch| service.clone().renew_batch(renewing.clone(), batch).boxed();
-        let (gateway, caller) = (self.gateway.clone(), asked.clone());
+        let (gateway, caller) = (self.gateway.clone(), context.clone());
         let together = move |a: &LeaseKeepAliveRequest, b: &LeaseKeepAliveRequest| {
             let ids = [a.id, b.id].map(|id| LeaseId(id.cast_unsigned()));
             gateway.renews_together(&caller.call, &caller.keyspace, ids)
         };
-        let answers = in_batches(request.into_inner(), together, renew);
-        Ok(Response::new(self.while_led(&asked, until_failed(answers))))
+        let responses = in_batches(request.into_inner(), together, renew);
+        Ok(Response::new(self.until_leader_lost(&context, until_failed(responses))))
     }
 
     async fn lease_time_to_live(
@@ -84,10 +86,10 @@ impl lease_server::Lease for Service {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let result = self.look_at_lease(&asked, id, keys).await;
-        Ok(answered(self.done(Operation::Lease, None, started, result)?.into_inner()))
+        let result = self.inspect_lease(&context, id, keys).await;
+        Ok(with_reservation(self.done(Operation::Lease, None, started, result)?.into_inner()))
     }
 
     async fn lease_leases(
@@ -95,16 +97,16 @@ impl lease_server::Lease for Service {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        let result = self.list_leases(&asked).await;
-        Ok(answered(self.done(Operation::Lease, None, started, result)?.into_inner()))
+        let context = self.context(&request)?;
+        let result = self.list_leases(&context).await;
+        Ok(with_reservation(self.done(Operation::Lease, None, started, result)?.into_inner()))
     }
 }
 
 impl Service {
     pub(crate) async fn grant_lease(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         id: i64,
         ttl: i64,
     ) -> Result<LeaseGrantResponse, Failure> {
@@ -113,43 +115,43 @@ impl Service {
             return Err(EtcdError::LeaseTtlTooLarge.into());
         }
         let grant = LeaseGrant {
-            keyspace: asked.keyspace.clone(),
+            keyspace: context.keyspace.clone(),
             ttl_ms: millis(ttl.max(TTL_MIN)),
             key: bytes::Bytes::new(),
             id: LeaseId(id.cast_unsigned()),
             session: None,
         };
-        let Answer { header, value } = self.gateway.grant(&asked.call, grant).await?;
+        let Answer { header, value } = self.gateway.grant(&context.call, grant).await?;
         Ok(LeaseGrantResponse {
-            header: Some(self.answers(asked).header(&header)),
+            header: Some(self.builder(context).header(&header)),
             id: value.id.0.cast_signed(),
             ttl: seconds(value.ttl_ms),
             error: String::new(),
         })
     }
 
-    /// Renews leases of a stream, with the deadline that a unary call would have.
+    /// Renews leases of a stream, with the deadline that a unary request would have.
     async fn renew_batch(
         self,
-        mut asked: KeyspaceCall,
+        mut context: RequestContext,
         batch: Vec<LeaseKeepAliveRequest>,
     ) -> Vec<Result<LeaseKeepAliveResponse, Status>> {
         let started = self.gateway.now();
-        asked.call.deadline = self.deadline_of_one();
-        // Taken before the renewal, so that no answer says that a lease lives at a revision at
-        // which it was revoked.
-        let before = self.gateway.keyspace_status(&asked.keyspace).header;
+        context.call.deadline = self.default_deadline();
+        // This is read before the renewal, so that no response shows a lease as alive at a revision
+        // at which it was revoked.
+        let before = self.gateway.keyspace_status(&context.keyspace).header;
         let ids: Result<Vec<_>, _> = batch.iter().map(|request| lease_id(request.id)).collect();
         let results = match ids {
-            Ok(ids) => self.gateway.renew_batch(&asked.call, &asked.keyspace, &ids).await,
+            Ok(ids) => self.gateway.renew_batch(&context.call, &context.keyspace, &ids).await,
             // No lease has this id, but only callers who may know of the keyspace learn that.
             Err(_) => {
                 let role = RequiredRole::User;
-                let allowed = self.gateway.require(&asked.call, &asked.keyspace, role).await;
+                let allowed = self.gateway.require(&context.call, &context.keyspace, role).await;
                 vec![allowed.and(Err(ApiError::LeaseNotFound)); batch.len()]
             }
         };
-        let answers = self.answers(&asked);
+        let builder = self.builder(&context);
         let responses = batch.iter().zip(results).map(|(request, renewed)| {
             self.gateway.finished(Operation::Lease, None, renewed.as_ref().err(), started);
             let (header, ttl) = match renewed {
@@ -158,53 +160,54 @@ impl Service {
                 Err(ApiError::LeaseNotFound) => (self.gateway.plain_header(), 0),
                 Err(error) => return Err(crate::error_of(&error)),
             };
-            let header = Some(answers.header(&before.unwrap_or(header)));
+            let header = Some(builder.header(&before.unwrap_or(header)));
             Ok(LeaseKeepAliveResponse { header, id: request.id, ttl })
         });
         responses.collect()
     }
 
     /// Returns the state of a lease, and the memory that is reserved for it if it has many keys.
-    async fn look_at_lease(
+    async fn inspect_lease(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         id: i64,
         keys: bool,
     ) -> Result<(LeaseTimeToLiveResponse, Option<AnswerHeld>), Failure> {
         let found = match lease_id(id) {
-            Ok(lease) => self.gateway.look(&asked.call, &asked.keyspace, lease, keys).await?,
+            Ok(lease) => self.gateway.look(&context.call, &context.keyspace, lease, keys).await?,
             Err(_) => {
-                self.check_role(asked, RequiredRole::User).await?;
-                Answer { header: self.header_now(asked).await?, value: None }
+                self.check_role(context, RequiredRole::User).await?;
+                Answer { header: self.header_now(context).await?, value: None }
             }
         };
-        let header = Some(self.answers(asked).header(&found.header));
+        let header = Some(self.builder(context).header(&found.header));
         let Some(state) = found.value else {
             let none = LeaseTimeToLiveResponse { header, id, ttl: NO_LEASE, ..Default::default() };
             return Ok((none, None));
         };
         let left_ms = state.expires_at_ms.saturating_sub(found.header.clock_ms);
-        let answer = LeaseTimeToLiveResponse {
+        let result = LeaseTimeToLiveResponse {
             header,
             id,
             ttl: seconds(left_ms),
             granted_ttl: seconds(state.ttl_ms),
             keys: state.keys,
         };
-        Ok((answer, state.held))
+        Ok((result, state.held))
     }
 
     /// Returns all leases, ordered by the time they expire, and the memory that is reserved for the
     /// list if it takes several reads.
     async fn list_leases(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
     ) -> Result<(LeaseLeasesResponse, Option<AnswerHeld>), Failure> {
         let mut found = Vec::new();
         let mut after = LeaseId(0);
-        let mut room = None;
+        let mut reservation = None;
         let header = loop {
-            let part = self.gateway.leases(&asked.call, &asked.keyspace, after, LEASES_LISTED_MAX);
+            let part =
+                self.gateway.leases(&context.call, &context.keyspace, after, LEASES_LISTED_MAX);
             let Answer { header, value } = part.await?;
             let is_last = value.len() < LEASES_LISTED_MAX;
             after = value.last().map_or(after, |lease| lease.id);
@@ -212,14 +215,15 @@ impl Service {
             if is_last || found.len() >= LISTED_MAX {
                 break header;
             }
-            if room.is_none() {
-                room = Some(self.gateway.answer_room(&asked.keyspace, asked.call.deadline).await?);
+            if reservation.is_none() {
+                reservation =
+                    Some(self.gateway.answer_room(&context.keyspace, context.call.deadline).await?);
             }
         };
-        let held = room.map(|room| room.keep(found.len() * LISTED_BYTES));
+        let held = reservation.map(|reservation| reservation.keep(found.len() * LISTED_BYTES));
         found.sort_unstable();
         let leases = found.into_iter().map(|(_, id)| LeaseStatus { id: id.0.cast_signed() });
-        let header = Some(self.answers(asked).header(&header));
+        let header = Some(self.builder(context).header(&header));
         Ok((LeaseLeasesResponse { header, leases: leases.collect() }, held))
     }
 }

@@ -1,14 +1,16 @@
 //! The etcd v3 API as a translation onto `gateway::api`.
 //!
+//! An etcd keyspace has a single range (shard), and appears to its clients as a separate etcd
+//! cluster. [`adapter`] adds the services to a client port.
+//!
 //! Owns: etcd's messages in both directions, the order of its checks, its error texts and codes.
 //! Must never know: Raft, storage, which node holds what.
 //! Invariants:
 //! * Texts of [`EtcdError`] match etcd's byte for byte: its clients look errors up by them.
-//! * Requests that etcd refuses before it proposes them are refused here, in the same order.
+//! * Requests that etcd rejects before it proposes them are rejected here, in the same order.
 //! * A keyspace of one range is one etcd cluster: its revisions are dense and order everything.
 //! Source: etcd 3.7.1, `api/v3rpc`, `etcdserver/txn`, `rpctypes`.
 
-mod answer;
 mod auth;
 mod call;
 mod cluster;
@@ -24,6 +26,7 @@ mod metrics;
 mod options;
 mod recipe;
 mod request;
+mod response;
 mod watch;
 
 use std::sync::Arc;
@@ -42,7 +45,6 @@ use holdfast_wire::etcd::v3lockpb::lock_server::LockServer;
 use tonic::Status;
 use tonic::service::Routes;
 
-pub use answer::{Answers, key_value};
 pub use call::Service;
 pub use error::{EtcdError, error_of};
 pub use http::Pages;
@@ -50,6 +52,7 @@ use http::Threads;
 use metrics::Counted;
 pub use options::{InvalidOption, Listen, MetricsPort, Options};
 pub use request::{delete_range, lone_range, put, range, txn};
+pub use response::{ResponseBuilder, key_value};
 
 /// The etcd API on a client port.
 pub fn adapter(options: &Options) -> Adapter {
@@ -77,8 +80,8 @@ fn kv(gateway: &Gateway, options: &Arc<Options>) -> Counted<Guard<KvServer<Servi
     guarded(gateway, options, kv.max_decoding_message_size(limit))
 }
 
-/// Adds all services but that of keys. The guard refuses over-long messages first, with etcd's
-/// text; tonic's own limit only backs it up.
+/// Adds all services but `KV`. The guard rejects over-long messages first, with etcd's text;
+/// tonic's own limit is a fallback.
 fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
     let limit = options.message_bytes_max();
     let service = || Service::new(gateway.clone(), options.clone());
@@ -99,14 +102,15 @@ fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
         .add_service(guarded(gateway, options, election))
 }
 
-/// Puts a service behind the guard, which reports errors like etcd's transport, and counts calls.
+/// Wraps a service in the size check, which reports errors like etcd's transport, and in the
+/// metrics.
 fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> Counted<Guard<S>> {
     let limit = options.message_bytes_max();
     let guard = Guard::with_statuses(too_large, service, limit, gateway.arrivals());
     Counted::new(guard, Service::new(gateway.clone(), options.clone()))
 }
 
-/// Returns the error of etcd's transport for a message that was refused.
+/// Returns the error of etcd's transport for a message that was rejected.
 fn too_large(error: &ApiError) -> Status {
     match error {
         ApiError::TooLarge { limit, given, .. } => Status::resource_exhausted(format!(

@@ -1,4 +1,7 @@
-//! Service `Lock`: mutual exclusion by the order in which keys were created.
+//! etcd's service `Lock`.
+//!
+//! Each caller puts a key with its lease under the name of the lock, and the caller with the oldest
+//! key holds it. [`Queue`] implements the waiting, which is the same as for elections.
 
 use bytes::Bytes;
 use holdfast_wire::etcd::etcdserverpb::DeleteRangeRequest;
@@ -7,20 +10,20 @@ use holdfast_wire::etcd::v3lockpb::{
 };
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 use crate::recipe::Queue;
 use crate::request;
 
-/// Error for a lease that ended while its owner waited.
+/// Error for a lease that expired while its owner waited.
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 #[async_trait]
 impl lock_server::Lock for Service {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let LockRequest { name, lease } = request.into_inner();
-        let result = self.take_lock(&asked, name, lease).await;
+        let result = self.take_lock(&context, name, lease).await;
         self.recipe_done(started, result)
     }
 
@@ -29,15 +32,15 @@ impl lock_server::Lock for Service {
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let key = request.into_inner().key;
         let delete = DeleteRangeRequest { key, ..Default::default() };
         let result = match request::delete_range(delete) {
-            Ok(delete) => self.write(&asked, delete).await,
+            Ok(delete) => self.write(&context, delete).await,
             Err(error) => Err(error.into()),
         };
         let result = result.map(|(header, _)| {
-            let header = Some(self.answers(&asked).header(&header));
+            let header = Some(self.builder(&context).header(&header));
             UnlockResponse { header }
         });
         self.recipe_done(started, result)
@@ -48,19 +51,19 @@ impl Service {
     /// Queues for a lock and waits for it; a caller that stops waiting leaves the queue.
     async fn take_lock(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         name: Bytes,
         lease: i64,
     ) -> Result<LockResponse, Failure> {
-        let queue = Queue::of(self, asked, &name);
+        let queue = Queue::of(self, context, &name);
         let lease = queue.session(lease).await?;
-        let place = queue.join(lease, Bytes::new()).await?;
-        let is_first = |first: &holdfast_kv::Entry| first.create_revision == place.revision;
-        let mut header = place.header;
-        if !place.first.as_ref().is_none_or(is_first) {
-            let guard = queue.guard(&place);
-            queue.turn(place.revision).await?;
-            let (held, own) = queue.get(place.key.clone()).await?;
+        let entry = queue.join(lease, Bytes::new()).await?;
+        let is_first = |first: &holdfast_kv::Entry| first.create_revision == entry.revision;
+        let mut header = entry.header;
+        if !entry.first.as_ref().is_none_or(is_first) {
+            let guard = queue.guard(&entry);
+            queue.wait_for_earlier(entry.revision).await?;
+            let (held, own) = queue.get(entry.key.clone()).await?;
             if own.is_none() {
                 guard.keep();
                 return Err(Failure::Recipe(SESSION_EXPIRED));
@@ -68,7 +71,7 @@ impl Service {
             guard.keep();
             header = held;
         }
-        let header = Some(self.answers(asked).header(&header));
-        Ok(LockResponse { header, key: place.key })
+        let header = Some(self.builder(context).header(&header));
+        Ok(LockResponse { header, key: entry.key })
     }
 }

@@ -1,4 +1,4 @@
-//! Section `[etcd]` of the configuration.
+//! Section `[etcd]` of a node's configuration: its defaults, parsing and validation.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 const SECTION: &str = "etcd";
 /// Size of a message beyond that of the write request in it, bytes: names, conditions, frames.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1_024;
-/// Minimum of the limit on requests: a lower one would refuse requests that every client relies on.
+/// Minimum of the limit on requests: a lower one would reject requests that every client relies on.
 const REQUEST_BYTES_FLOOR: usize = 64 * 1_024;
-/// Maximum of the limit on requests: a higher one would leave no room for the rest of a message.
+/// Maximum of the limit on requests: a higher one would leave no space for the rest of a message.
 const REQUEST_BYTES_CEILING: usize = limits::REQUEST_BYTES_MAX - MESSAGE_OVERHEAD_BYTES;
 /// etcd's floor for the interval of progress notifications.
 const PROGRESS_NOTIFY_MIN_MS: u64 = 100;
-/// Minimum life of a token: a shorter one would end before a client has used the token.
+/// Minimum TTL of a token: a shorter one could expire before a client has used the token.
 const TOKEN_TTL_MIN_MS: u64 = 1_000;
-/// Maximum life of a token, a day: a stolen one should not stay valid for long.
+/// Maximum TTL of a token, a day: a stolen one should not stay valid for long.
 const TOKEN_TTL_MAX_MS: u64 = 24 * 3_600 * 1_000;
 /// Costs that bcrypt supports.
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
@@ -43,15 +43,15 @@ pub struct InvalidOption {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// The keyspace of calls that name none, on the port of section `[listen]`.
+    /// The keyspace of requests that specify none, on the port of section `[listen]`.
     pub keyspace: String,
     /// Maximum size of a write request, bytes.
     pub request_bytes_max: usize,
     /// The version of etcd that is reported to clients, `major.minor.patch`.
     pub version: String,
-    /// Interval of progress notifications for a quiet watch that wants them, milliseconds.
+    /// Interval of progress notifications for an idle watch that wants them, milliseconds.
     pub progress_notify_interval_ms: u64,
-    /// Life of a token after it was created, and after every use on the same node, milliseconds.
+    /// TTL of a token after it was issued, and after every use on the same node, milliseconds.
     pub auth_token_ttl_ms: u64,
     /// Cost of the hash of a password: each increment doubles the time it takes.
     pub bcrypt_cost: u32,
@@ -76,7 +76,7 @@ pub struct MetricsPort {
 pub struct Listen {
     /// Address it listens on, `ip:port`.
     pub address: String,
-    /// The keyspace of calls there that name none.
+    /// The keyspace of requests on this port that specify none.
     pub keyspace: String,
     /// Address at which clients reach it, `host:port`; if empty, the host of the main port, if this
     /// port listens there.
@@ -153,8 +153,8 @@ impl Options {
     }
 
     /// Returns the keyspace that a connection has selected, or else that of the port.
-    pub(crate) fn keyspace_at<'a>(&'a self, ends: Option<&'a ConnectionInfo>) -> &'a str {
-        ends.and_then(ConnectionInfo::keyspace).unwrap_or(&self.keyspace)
+    pub(crate) fn keyspace_at<'a>(&'a self, connection: Option<&'a ConnectionInfo>) -> &'a str {
+        connection.and_then(ConnectionInfo::keyspace).unwrap_or(&self.keyspace)
     }
 
     /// Returns the settings for users.
@@ -175,10 +175,10 @@ impl Options {
     }
 
     fn validate(&self) -> Result<(), InvalidOption> {
-        let (least, most) = (REQUEST_BYTES_FLOOR, REQUEST_BYTES_CEILING);
+        let (min, max) = (REQUEST_BYTES_FLOOR, REQUEST_BYTES_CEILING);
         let given = self.request_bytes_max;
-        if !(least..=most).contains(&given) {
-            let problem = format!("must be between {least} and {most}, got {given}");
+        if !(min..=max).contains(&given) {
+            let problem = format!("must be between {min} and {max}, got {given}");
             return Err(invalid("etcd.request_bytes_max", problem));
         }
         if !is_version(&self.version) {
@@ -190,16 +190,16 @@ impl Options {
             let problem = format!("must be at least {PROGRESS_NOTIFY_MIN_MS}, got {given}");
             return Err(invalid("etcd.progress_notify_interval_ms", problem));
         }
-        let (least, most) = (TOKEN_TTL_MIN_MS, TOKEN_TTL_MAX_MS);
+        let (min, max) = (TOKEN_TTL_MIN_MS, TOKEN_TTL_MAX_MS);
         let given = self.auth_token_ttl_ms;
-        if !(least..=most).contains(&given) {
-            let problem = format!("must be between {least} and {most}, got {given}");
+        if !(min..=max).contains(&given) {
+            let problem = format!("must be between {min} and {max}, got {given}");
             return Err(invalid("etcd.auth_token_ttl_ms", problem));
         }
         if !BCRYPT_COSTS.contains(&self.bcrypt_cost) {
-            let least = BCRYPT_COSTS.start();
-            let most = BCRYPT_COSTS.end();
-            let problem = format!("must be between {least} and {most}, got {}", self.bcrypt_cost);
+            let min = BCRYPT_COSTS.start();
+            let max = BCRYPT_COSTS.end();
+            let problem = format!("must be between {min} and {max}, got {}", self.bcrypt_cost);
             return Err(invalid("etcd.bcrypt_cost", problem));
         }
         if self.listen.len() > LISTENERS_MAX {

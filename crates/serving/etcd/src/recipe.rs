@@ -1,5 +1,11 @@
-//! The common part of locks and elections: the keys under a name, each bound to the lease of its
-//! owner, in the order of their creation. It is the turn of the first one.
+//! The queue that etcd's locks and elections (its "recipes") are built on.
+//!
+//! Each waiter puts a key under the name, attached to its lease. The keys are ordered by their
+//! creation revision, and the first one holds the lock or leads. Every other waiter watches the key
+//! just before its own, until no earlier key is left.
+//!
+//! Example: `job/1f` was created at revision 5, and `job/a3` at revision 8. The owner of `job/a3`
+//! gets the lock when `job/1f` is deleted or its lease expires.
 //!
 //! Clients that implement these recipes themselves compete on the same keys with callers of the
 //! services: names, compares and orders are those of etcd's package `concurrency`.
@@ -19,7 +25,7 @@ use holdfast_runtime::request::contain;
 use holdfast_runtime::spawn;
 use holdfast_runtime::stages;
 
-use crate::call::{Failure, KeyspaceCall, Service, read_options, unexpected};
+use crate::call::{Failure, RequestContext, Service, read_options, unexpected};
 
 /// Time to live of the lease that is granted to a caller without one, seconds.
 const SESSION_TTL_S: i64 = 60;
@@ -28,7 +34,7 @@ const SESSION_TTL_S: i64 = 60;
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     prefix: Bytes,
 }
 
@@ -48,15 +54,15 @@ pub(crate) struct QueueEntry {
 
 impl Queue {
     /// Returns the queue called `name`.
-    pub fn of(service: &Service, asked: &KeyspaceCall, name: &[u8]) -> Self {
+    pub fn of(service: &Service, context: &RequestContext, name: &[u8]) -> Self {
         let prefix = [name, b"/"].concat().into();
-        Self { service: service.clone(), asked: asked.clone(), prefix }
+        Self { service: service.clone(), context: context.clone(), prefix }
     }
 
-    /// Returns the lease of a caller: the one it names, or else one that is granted to it.
+    /// Returns the lease of a caller: the one it specifies, or else a new one.
     pub async fn session(&self, lease: i64) -> Result<i64, Failure> {
         match lease {
-            0 => Ok(self.service.grant_lease(&self.now(), 0, SESSION_TTL_S).await?.id),
+            0 => Ok(self.service.grant_lease(&self.step_context(), 0, SESSION_TTL_S).await?.id),
             lease => Ok(lease),
         }
     }
@@ -68,7 +74,7 @@ impl Queue {
         [self.prefix.as_ref(), number.as_bytes()].concat().into()
     }
 
-    /// Takes a place with `value`, or finds the one that the lease already has.
+    /// Joins the queue with `value`, or finds the entry that the lease already has.
     pub async fn join(&self, lease: i64, value: Bytes) -> Result<QueueEntry, Failure> {
         let key = self.key_of(lease);
         let put = put(&key, value, lease);
@@ -80,7 +86,7 @@ impl Queue {
             failure: vec![found.into(), first()],
             bulk_keys_max: 0,
         };
-        let (header, outcome) = self.service.run(&self.now(), txn, None).await?;
+        let (header, outcome) = self.service.run(&self.step_context(), txn, None).await?;
         let EtcdOutcome { succeeded, revision, mut results, .. } = outcome;
         let first = entry_of(results.pop())?;
         if succeeded {
@@ -93,7 +99,7 @@ impl Queue {
     }
 
     /// Waits until all keys that were created before `revision` are gone.
-    pub async fn turn(&self, revision: Revision) -> Result<(), Failure> {
+    pub async fn wait_for_earlier(&self, revision: Revision) -> Result<(), Failure> {
         stages::waits_by_design();
         let before = i64::try_from(revision.0).unwrap_or(i64::MAX) - 1;
         loop {
@@ -126,7 +132,7 @@ impl Queue {
             Watched::Key(key) => (key, false),
             Watched::All => (self.prefix.clone(), true),
         };
-        let KeyspaceCall { call, keyspace, .. } = self.now();
+        let RequestContext { call, keyspace, .. } = self.step_context();
         let watch = Watch { keyspace, key, prefix, from, ..Watch::default() };
         let mut items = self.service.gateway.watch(&call, watch);
         match items.next().await {
@@ -145,21 +151,21 @@ impl Queue {
     ) -> Result<(Header, bool), Failure> {
         let compares = vec![created_at(key, revision)];
         let txn = EtcdTxn { compares, success: steps, ..EtcdTxn::default() };
-        let (header, outcome) = self.service.run(&self.now(), txn, None).await?;
+        let (header, outcome) = self.service.run(&self.step_context(), txn, None).await?;
         Ok((header, outcome.succeeded))
     }
 
-    /// Returns a guard that gives `place` up when it is dropped, unless it is kept.
-    pub fn guard(&self, place: &QueueEntry) -> Guard {
-        let revision = i64::try_from(place.revision.0).unwrap_or(i64::MAX);
-        Guard(Some((self.clone(), place.key.clone(), revision)))
+    /// Returns a guard that removes `entry` from the queue when it is dropped, unless it is kept.
+    pub fn guard(&self, entry: &QueueEntry) -> Guard {
+        let revision = i64::try_from(entry.revision.0).unwrap_or(i64::MAX);
+        Guard(Some((self.clone(), entry.key.clone(), revision)))
     }
 
     async fn read(&self, range: EtcdRange) -> Result<(Header, Option<Entry>), Failure> {
         let success = vec![EtcdOperation::Range(range).into()];
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
         let reads = Some(read_options(false));
-        let (header, mut outcome) = self.service.run(&self.now(), txn, reads).await?;
+        let (header, mut outcome) = self.service.run(&self.step_context(), txn, reads).await?;
         Ok((header, entry_of(outcome.results.pop())?))
     }
 
@@ -175,20 +181,20 @@ impl Queue {
         }
     }
 
-    /// Returns the call with a deadline for one of its steps: the wait for a turn has no bound.
-    fn now(&self) -> KeyspaceCall {
-        let mut asked = self.asked.clone();
-        asked.call.deadline = self.service.deadline_of_one();
-        asked
+    /// Returns the context with a deadline for one step, since the whole wait has no bound.
+    fn step_context(&self) -> RequestContext {
+        let mut context = self.context.clone();
+        context.call.deadline = self.service.default_deadline();
+        context
     }
 }
 
-/// A place that is given up when this is dropped.
+/// Removes an entry from its queue when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Guard(Option<(Queue, Bytes, i64)>);
 
 impl Guard {
-    /// Keeps the place.
+    /// Leaves the entry in the queue.
     pub fn keep(mut self) {
         self.0 = None;
     }
@@ -197,7 +203,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         let Some((queue, key, revision)) = self.0.take() else { return };
-        // The caller has stopped waiting; if this fails too, the place ends with its lease.
+        // The caller has stopped waiting. If this fails too, the entry expires with its lease.
         spawn(contain(Box::pin(async move {
             let _ = queue.if_there(&key, revision, vec![delete(&key)]).await;
         })));

@@ -1,7 +1,8 @@
-//! Conversion of requests on keys into commands of the state machine, checked in etcd's order.
+//! Converts etcd's requests on keys into commands of the state machine.
 //!
-//! Puts and deletes become native commands, which cost less to execute, unless they need what only
-//! a transaction can do.
+//! The checks run in etcd's order, so that a request with several mistakes gets the same error.
+//! Puts and deletes become Holdfast's native commands, which cost less to execute, unless they need
+//! something that only an etcd transaction can do.
 
 use holdfast_kv::Operation;
 use holdfast_kv::command::{
@@ -47,8 +48,8 @@ pub fn range(request: RangeRequest) -> Result<EtcdRange, EtcdError> {
     })
 }
 
-/// Converts a range read outside a transaction. A negative revision means the present there; inside
-/// a transaction etcd refuses it as compacted.
+/// Converts a range read outside a transaction. A negative revision means the current one there;
+/// inside a transaction etcd rejects it as compacted.
 ///
 /// # Errors
 /// Those of [`range`].
@@ -99,7 +100,7 @@ pub fn txn(request: TxnRequest, operations_max: usize) -> Result<EtcdTxn, EtcdEr
         return Err(EtcdError::EmptyKey);
     }
     Ok(EtcdTxn {
-        compares: compare.into_iter().map(question).collect(),
+        compares: compare.into_iter().map(convert_compare).collect(),
         success: steps(success, left)?,
         failure: steps(failure, left)?,
         bulk_keys_max: 0,
@@ -151,11 +152,11 @@ fn checked_delete(request: DeleteRangeRequest) -> Result<EtcdDelete, EtcdError> 
 
 /// Converts a compare. As in etcd, an operand of another kind than the target counts as zero or
 /// empty, a compare with an unknown result is true, and an unknown target makes both sides equal.
-fn question(request: Compare) -> EtcdCompare {
+fn convert_compare(request: Compare) -> EtcdCompare {
     let Compare { result, target, key, range_end, target_union: given } = request;
     let result = CompareResult::try_from(result).ok();
     let (comparison, target) = match (result, CompareTarget::try_from(target)) {
-        (Some(result), Ok(target)) => (comparison(result), figure(target, given)),
+        (Some(result), Ok(target)) => (comparison(result), operand(target, given)),
         (Some(CompareResult::Equal) | None, _) => {
             (Comparison::NotEqual, EtcdTarget::Version(VERSION_OF_NONE))
         }
@@ -173,7 +174,7 @@ fn comparison(result: CompareResult) -> Comparison {
     }
 }
 
-fn figure(target: CompareTarget, given: Option<TargetUnion>) -> EtcdTarget {
+fn operand(target: CompareTarget, given: Option<TargetUnion>) -> EtcdTarget {
     match (target, given) {
         (CompareTarget::Version, Some(TargetUnion::Version(given))) => EtcdTarget::Version(given),
         (CompareTarget::Version, _) => EtcdTarget::Version(0),
@@ -281,7 +282,7 @@ mod tests {
     fn a_compare_without_its_figure_compares_with_nothing() {
         let of = |target: CompareTarget, given| {
             let target = target.into();
-            question(Compare { target, target_union: given, ..Compare::default() }).target
+            convert_compare(Compare { target, target_union: given, ..Compare::default() }).target
         };
         assert_eq!(of(CompareTarget::Mod, None), Some(EtcdTarget::ModRevision(0)));
         let other = Some(TargetUnion::Version(9));
@@ -293,9 +294,9 @@ mod tests {
     #[test]
     fn a_compare_of_an_unknown_kind_takes_its_figures_for_equal() {
         let of = |result: i32, target: i32| {
-            let asked = question(Compare { result, target, ..Compare::default() });
-            assert_eq!(asked.target, Some(EtcdTarget::Version(VERSION_OF_NONE)));
-            asked.comparison()
+            let context = convert_compare(Compare { result, target, ..Compare::default() });
+            assert_eq!(context.target, Some(EtcdTarget::Version(VERSION_OF_NONE)));
+            context.comparison()
         };
         let equal = CompareResult::Equal.into();
         let less = CompareResult::Less.into();

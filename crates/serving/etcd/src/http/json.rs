@@ -1,8 +1,9 @@
-//! The API as JSON over HTTP: `POST /v3/…`.
+//! etcd's JSON gateway: the API as JSON over HTTP, at `POST /v3/…`.
 //!
-//! A request is read whole, its messages are translated by the names of the API, and the services
-//! are called as over gRPC, so that no part of them is written twice. A method that answers with a
-//! stream sends one line per answer while the client listens. A long answer is sent in pieces.
+//! A request is read completely, translated into protobuf, and passed to the gRPC services in this
+//! process, so that none of their logic is written twice. The response is translated back. A
+//! streaming method sends one line per message while the client listens. A long response is sent in
+//! pieces.
 
 use std::pin::Pin;
 
@@ -34,7 +35,7 @@ use super::write::append;
 const PREFIX_BYTES: usize = 5;
 /// Maximum number of lines that wait for the client.
 const LINES_WAITING_MAX: usize = 4;
-/// Maximum number of pieces of a long answer that wait for the client.
+/// Maximum number of pieces of a long response that wait for the client.
 const PIECES_WAITING_MAX: usize = 1;
 /// Headers that are passed on to the services unchanged.
 const PASSED_HEADERS: [&str; 3] = ["holdfast-keyspace", "hasleader", "grpc-timeout"];
@@ -52,8 +53,8 @@ pub(super) fn method_of(path: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.service == *service && method.name == *name)
 }
 
-/// Calls `method` with a request from [`request_of`] and returns the answer as JSON.
-pub(super) async fn ask(
+/// Calls `method` with a request from [`request_of`] and returns the response as JSON.
+pub(super) async fn respond(
     mut routes: Routes,
     method: &Method,
     request: Result<Request<Body>, Status>,
@@ -66,14 +67,14 @@ pub(super) async fn ask(
     let Ok(mut response) = routes.call(request).await;
     Splice::apply(&mut response);
     let held = response.extensions_mut().remove::<AnswerHeld>();
-    let mut answers = Answers { reconnect, ..Answers::of(response) };
+    let mut reader = MessageReader { reconnect, ..MessageReader::of(response) };
     if method.returns_stream {
-        return lines(answers, method.response);
+        return lines(reader, method.response);
     }
-    let length = answers.begin().await.and_then(|length| length.ok_or_else(nothing));
-    let body = length.and_then(|length| match held.is_none().then(|| answers.take(length)) {
+    let length = reader.begin().await.and_then(|length| length.ok_or_else(no_response));
+    let body = length.and_then(|length| match held.is_none().then(|| reader.take(length)) {
         Some(Some(message)) => json_of(method.response, message).map(Body::from),
-        _ => Ok(in_pieces(answers, Pieces::of(method.response, length), held)),
+        _ => Ok(in_pieces(reader, Pieces::of(method.response, length), held)),
     });
     match body {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
@@ -81,16 +82,16 @@ pub(super) async fn ask(
     }
 }
 
-/// Returns a body that holds its share of the memory for answers until it is sent. A task on this
-/// thread writes its pieces, not the thread that serves the connection.
-fn in_pieces(mut answers: Answers, pieces: Pieces, held: Option<AnswerHeld>) -> Body {
+/// Returns a body that keeps its memory reservation `held` until it is sent. A task on this thread
+/// writes its pieces, not the thread that serves the connection.
+fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<AnswerHeld>) -> Body {
     let (text, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let last_word = text.clone();
-    let writing = contain(Box::pin(async move { write_pieces(&mut answers, pieces, &text).await }));
+    let on_panic = text.clone();
+    let writing = contain(Box::pin(async move { write_pieces(&mut reader, pieces, &text).await }));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
-            // The client learns from the missing end that the answer is not complete.
-            let _ = last_word.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
+            // The client learns from the missing end that the response is incomplete.
+            let _ = on_panic.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
         }
     });
     let text = tonic::body::Body::new(Body::from_stream(ReceiverStream::new(receiver)));
@@ -98,9 +99,9 @@ fn in_pieces(mut answers: Answers, pieces: Pieces, held: Option<AnswerHeld>) -> 
 }
 
 /// Writes the message that has begun, while it arrives. Returns whether all of it was written.
-async fn write_pieces(answers: &mut Answers, mut pieces: Pieces, text: &Text) -> bool {
+async fn write_pieces(reader: &mut MessageReader, mut pieces: Pieces, text: &Text) -> bool {
     while !pieces.is_done() {
-        let piece = answers.piece(&mut pieces).await;
+        let piece = reader.piece(&mut pieces).await;
         let has_failed = piece.is_err();
         if text.send(piece).await.is_err() || has_failed {
             return false;
@@ -109,7 +110,7 @@ async fn write_pieces(answers: &mut Answers, mut pieces: Pieces, text: &Text) ->
     true
 }
 
-fn nothing() -> Status {
+fn no_response() -> Status {
     Status::internal("the method returned no response")
 }
 
@@ -175,37 +176,37 @@ fn json_of(message: &Message, encoded: Bytes) -> Result<Vec<u8>, Status> {
     Ok(text)
 }
 
-/// Returns one line per answer, then one for the error that ended the stream, if any. A task on
+/// Returns one line per message, then one for the error that ended the stream, if any. A task on
 /// this thread writes them, not the thread that serves the connection.
-fn lines(answers: Answers, response: &'static Message) -> Response {
+fn lines(reader: MessageReader, response: &'static Message) -> Response {
     let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
-    let last_word = lines.clone();
-    let writing = contain(Box::pin(write_lines(answers, response, lines)));
+    let on_panic = lines.clone();
+    let writing = contain(Box::pin(write_lines(reader, response, lines)));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
             let line = last_line(&crate::error_of(&ApiError::Defect(request)));
-            // A client that has left does not get it.
-            let _ = last_word.send(Ok(line)).await;
+            // This fails if the client has disconnected, which does no harm.
+            let _ = on_panic.send(Ok(line)).await;
         }
     });
     let body = Body::from_stream(ReceiverStream::new(receiver));
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-async fn write_lines(mut answers: Answers, response: &'static Message, lines: Text) {
+async fn write_lines(mut reader: MessageReader, response: &'static Message, lines: Text) {
     loop {
-        let answer = tokio::select! {
-            answer = answers.begin() => answer,
+        let next = tokio::select! {
+            next = reader.begin() => next,
             () = lines.closed() => return,
         };
-        let line = match answer {
+        let line = match next {
             Ok(None) => return,
-            Ok(Some(length)) => match answers.take(length) {
+            Ok(Some(length)) => match reader.take(length) {
                 Some(message) => line_of(response, message),
                 None => {
                     let pieces = Pieces::of(response, length);
                     let has_begun = lines.send(Ok(LINE.0.into())).await.is_ok();
-                    if !has_begun || !write_pieces(&mut answers, pieces, &lines).await {
+                    if !has_begun || !write_pieces(&mut reader, pieces, &lines).await {
                         return;
                     }
                     Ok(LINE.1.into())
@@ -238,17 +239,18 @@ fn error_of(status: &Status) -> Value {
     json!({ "code": i32::from(status.code()), "message": status.message() })
 }
 
-/// Returns a refusal in the format of etcd's gateway.
+/// Returns an error response in the format of etcd's gateway.
 pub(super) fn refusal(status: &Status) -> Response {
     let code = StatusCode::from_u16(http_code(status.code())).unwrap_or_default();
     (code, axum::Json(error_of(status))).into_response()
 }
 
-/// Returns the refusal of a call of `method`: in a stream, as a line.
+/// Returns the error response of `method`, which for a stream is a line.
 pub(super) fn refusal_of(method: &Method, status: &Status) -> Response {
-    match method.returns_stream {
-        true => ([(header::CONTENT_TYPE, "application/json")], last_line(status)).into_response(),
-        false => refusal(status),
+    if method.returns_stream {
+        ([(header::CONTENT_TYPE, "application/json")], last_line(status)).into_response()
+    } else {
+        refusal(status)
     }
 }
 
@@ -270,7 +272,7 @@ fn http_code(code: Code) -> u16 {
 }
 
 /// The messages of a gRPC response.
-struct Answers {
+struct MessageReader {
     body: tonic::body::Body,
     /// Bytes that have arrived and were not returned yet.
     read: Bytes,
@@ -280,7 +282,7 @@ struct Answers {
     reconnect: Option<Reconnect>,
 }
 
-impl Answers {
+impl MessageReader {
     fn of(response: axum::http::Response<tonic::body::Body>) -> Self {
         let status = Status::from_header_map(response.headers());
         Self { body: response.into_body(), read: Bytes::new(), status, reconnect: None }
@@ -401,16 +403,16 @@ mod tests {
     #[tokio::test]
     async fn a_message_stays_where_its_frame_is_in_memory() {
         let response = axum::http::Response::new(tonic::body::Body::empty());
-        let mut answers = Answers::of(response);
+        let mut reader = MessageReader::of(response);
         let frame = Bytes::from_static(b"\0\0\0\0\x03abc\0\0\0\0\x02d");
-        answers.add(frame.clone());
-        assert_eq!(answers.begin().await.unwrap(), Some(3));
-        let first = answers.take(3).unwrap();
+        reader.add(frame.clone());
+        assert_eq!(reader.begin().await.unwrap(), Some(3));
+        let first = reader.take(3).unwrap();
         assert_eq!((first.as_ref(), first.as_ptr()), (b"abc".as_slice(), frame[5..].as_ptr()));
-        assert_eq!(answers.begin().await.unwrap(), Some(2));
-        assert_eq!(answers.take(2), None, "the rest of the second one is missing");
-        answers.add("e".into());
-        assert_eq!(answers.take(2), Some("de".into()));
+        assert_eq!(reader.begin().await.unwrap(), Some(2));
+        assert_eq!(reader.take(2), None, "the rest of the second one is missing");
+        reader.add("e".into());
+        assert_eq!(reader.take(2), Some("de".into()));
     }
 
     /// Returns the text of a range with eight values of 1.5 MB, which reserves all of `room`.
@@ -429,7 +431,7 @@ mod tests {
         };
         let (routes, method) = (axum::Router::new().fallback(range), method("/v3/kv/range"));
         let request = request_of(method, &HeaderMap::new(), b"");
-        ask(routes.into(), method, request, None).await.into_body().into_data_stream()
+        respond(routes.into(), method, request, None).await.into_body().into_data_stream()
     }
 
     #[tokio::test(start_paused = true)]

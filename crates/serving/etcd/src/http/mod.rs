@@ -1,6 +1,7 @@
-//! The pages that etcd serves over HTTP: metrics, probes, `/version`, and the API as JSON. They are
-//! served on the HTTP port and, besides gRPC, on every client port for the keyspace of the
-//! connection: clients that speak JSON use the addresses in the list of members.
+//! etcd's plain HTTP endpoints ("pages"): metrics, health probes, `/version`, and the API as JSON.
+//!
+//! They are served on the node's HTTP port. They are also served beside gRPC on every client port,
+//! for the keyspace of the connection, because JSON clients use the addresses in the member list.
 
 mod json;
 mod paths;
@@ -36,7 +37,7 @@ use tonic::service::Routes;
 
 use crate::{MetricsPort, Options, Service};
 
-/// Answer of a node that is still recovering.
+/// The error of a node that is still recovering.
 const STARTING: &str = "the node is starting";
 
 /// The pages. The node counts as unhealthy until [`Pages::arrived`] is called.
@@ -44,17 +45,17 @@ const STARTING: &str = "the node is starting";
 pub struct Pages {
     options: Arc<Options>,
     threads: Threads,
-    node: OnceLock<Arrived>,
+    node: OnceLock<RunningNode>,
 }
 
 /// A running node: its API, and the services on it.
 #[derive(Debug)]
-struct Arrived {
+struct RunningNode {
     gateway: Gateway,
     routes: Routes,
 }
 
-/// The keyspace that a probe or a scrape is about, and its caller.
+/// The keyspace and the caller of a probe or a scrape.
 struct Target<'a> {
     gateway: &'a Gateway,
     keyspace: &'a str,
@@ -88,7 +89,7 @@ impl Threads {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Translated;
 
-/// A request in progress on another thread; it ends when this is dropped.
+/// A request in progress on another thread, which is cancelled when this is dropped.
 struct Serving<T>(JoinHandle<Result<T, Panicked>>);
 
 impl<T> Drop for Serving<T> {
@@ -124,7 +125,7 @@ impl Pages {
     /// Reports that the node is running. Only the first call has an effect.
     pub fn arrived(&self, gateway: &Gateway) {
         let routes = crate::services(gateway, &self.options).prepare();
-        let _ = self.node.set(Arrived { gateway: gateway.clone(), routes });
+        let _ = self.node.set(RunningNode { gateway: gateway.clone(), routes });
     }
 
     /// Returns the routes for the HTTP port, which has its own `/metrics`, `/livez` and `/readyz`.
@@ -141,24 +142,24 @@ impl Pages {
     /// Returns the subject of a probe or a scrape.
     fn target<'a>(&'a self, head: &'a Parts) -> Result<Target<'a>, &'static str> {
         let gateway = &self.node.get().ok_or(STARTING)?.gateway;
-        let ends = head.extensions.get::<ConnectionInfo>();
+        let connection = head.extensions.get::<ConnectionInfo>();
         let port = head.extensions.get::<MetricsPort>();
         let published = port.and_then(|port| port.keyspace.as_deref());
         // Credentials have no effect on a port without TLS, so there is no reason to send them.
-        let shown = head.headers.get(header::AUTHORIZATION).filter(|_| port.is_none());
-        let identity = gateway.caller(ends, shown.map(HeaderValue::as_bytes));
+        let token = head.headers.get(header::AUTHORIZATION).filter(|_| port.is_none());
+        let identity = gateway.caller(connection, token.map(HeaderValue::as_bytes));
         let deadline = Deadline::after(gateway.limits().deadline(None));
         Ok(Target {
             gateway,
-            keyspace: published.unwrap_or_else(|| self.options.keyspace_at(ends)),
+            keyspace: published.unwrap_or_else(|| self.options.keyspace_at(connection)),
             is_published: published.is_some(),
             call: Call { identity, deadline, direct: false },
         })
     }
 
-    /// Refuses a request without valid credentials by its head alone, if the cluster has users.
-    /// Short requests for a stream are left to their service, which has its own form of refusal: a
-    /// watch is reported as created and canceled.
+    /// Rejects a request without valid credentials before its body is read, if the cluster has
+    /// users. Short requests for a stream are left to their service, which reports the error in its
+    /// own way: a watch is reported as created and canceled.
     async fn authenticate(
         &self,
         gateway: &Gateway,
@@ -174,10 +175,11 @@ impl Pages {
         }
         let mut request = tonic::Request::from_http(json::request_of(method, &head.headers, &[])?);
         *request.extensions_mut() = head.extensions.clone();
-        let asked = Service::new(gateway.clone(), self.options.clone()).asked(&request)?;
+        let context = Service::new(gateway.clone(), self.options.clone()).context(&request)?;
         drop(request);
         let steps = || Steps::unread(head.uri.path());
-        let checked = gateway.authenticate_early(&asked.call, Some(&asked.keyspace), steps).await;
+        let checked =
+            gateway.authenticate_early(&context.call, Some(&context.keyspace), steps).await;
         checked.map_err(|error| crate::error_of(&error))
     }
 }
@@ -238,20 +240,20 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     let routes = node.routes.clone();
     let name = RequestName::Path(head.uri.path_and_query().cloned());
     let arrived = node.gateway.arrival(name, &head.headers);
-    let asked = async move {
+    let response = async move {
         let request = json::request_of(method, &head.headers, &body).map(|mut request| {
             request.extensions_mut().insert(Translated);
-            if let Some(ends) = head.extensions.get::<ConnectionInfo>() {
-                request.extensions_mut().insert(ends.clone());
+            if let Some(connection) = head.extensions.get::<ConnectionInfo>() {
+                request.extensions_mut().insert(connection.clone());
             }
             request
         });
         drop((body, arrival));
-        json::ask(routes, method, request, head.extensions.get().cloned()).await
+        json::respond(routes, method, request, head.extensions.get().cloned()).await
     };
-    let asked = arrived.serve(Box::pin(asked), |it| Outcome::Http(it.status().as_u16()));
+    let response = arrived.serve(Box::pin(response), |it| Outcome::Http(it.status().as_u16()));
     let thread = pages.threads.json().next_handle();
-    let mut serving = Serving(spawn_on(thread, contain(asked)));
+    let mut serving = Serving(spawn_on(thread, contain(response)));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,
         Ok(Err(Panicked(id))) => json::refusal(&crate::error_of(&ApiError::Defect(id))),

@@ -1,10 +1,10 @@
-//! The text of a long answer, written piece by piece while it is sent.
+//! Converts a long protobuf response into JSON piece by piece, while it is sent.
 //!
-//! The text is a third longer than the answer, and an answer of many short entries takes many times
-//! its length once it is decoded. So neither is ever in memory as a whole. An encoded message is a
-//! sequence of fields, and each field alone, or one item of a list, is an encoded message of the
-//! same type. They are decoded and written one after the other, and long messages in them, such as
-//! the ranges that a transaction has read, in the same way.
+//! The JSON text is a third longer than the response, and a response of many short entries takes
+//! many times its length once it is decoded. So neither is ever in memory as a whole. An encoded
+//! message is a sequence of fields, and each field alone, or one item of a list, is a valid message
+//! of the same type. The fields are decoded and written one after the other. Long nested messages,
+//! such as the ranges that a transaction has read, are treated in the same way.
 
 use bytes::{Buf, Bytes};
 use holdfast_wire::names::{Field, Kind, Message};
@@ -13,15 +13,15 @@ use tonic::Status;
 
 use super::write::append;
 
-/// Length from which on a piece is complete, bytes. The last field in it is whole, unless that is a
-/// longer message.
+/// The size at which a piece is complete. Its last field is not split, unless that is a longer
+/// message.
 const PIECE_BYTES: usize = 64 * 1_024;
 /// The text of a message without fields.
 const EMPTY: &[u8] = b"{}";
 
-/// The pieces of an answer's text. Together they are what [`append`] would write.
+/// The pieces of a response's JSON text. Together they are what [`append`] would write.
 pub(super) struct Pieces {
-    /// The answer, the message in it that is being written, and so on; empty at the end.
+    /// The stack of messages that are being written, the outermost first; empty at the end.
     open: Vec<Open>,
 }
 
@@ -117,13 +117,13 @@ impl Open {
         let long = self.long_type(head).map(|message| Self::of(message, head.content_bytes));
         let encoded = input.split_to(if long.is_some() { head.bytes } else { field_bytes });
         let Some(field) = self.message.field(number) else { return Ok(None) };
-        let goes_on = self.list == Some(number);
-        if !goes_on && self.list.take().is_some() {
+        let continues_list = self.list == Some(number);
+        if !continues_list && self.list.take().is_some() {
             text.push(b']');
         }
         if long.is_some() {
-            self.write_name(field, goes_on, text);
-        } else if !self.write_short(field, encoded, goes_on, text)? {
+            self.write_name(field, continues_list, text);
+        } else if !self.write_short(field, encoded, continues_list, text)? {
             return Ok(None);
         }
         self.list = field.is_list.then_some(number);
@@ -131,10 +131,10 @@ impl Open {
         Ok(long)
     }
 
-    /// Writes what precedes the value of a field, or the next item of a list that `goes_on`.
-    fn write_name(&self, field: &Field, goes_on: bool, text: &mut Vec<u8>) {
+    /// Writes what precedes the value of a field, or the next item of a list that `continues_list`.
+    fn write_name(&self, field: &Field, continues_list: bool, text: &mut Vec<u8>) {
         text.push(if self.has_begun { b',' } else { b'{' });
-        if !goes_on {
+        if !continues_list {
             let bracket = if field.is_list { "[" } else { "" };
             text.extend_from_slice(format!("\"{}\":{bracket}", field.name).as_bytes());
         }
@@ -145,7 +145,7 @@ impl Open {
         &self,
         field: &Field,
         encoded: Bytes,
-        goes_on: bool,
+        continues_list: bool,
         text: &mut Vec<u8>,
     ) -> Result<bool, Status> {
         // This is `{"name":value}`, or `{"name":[item]}`.
@@ -155,7 +155,7 @@ impl Open {
             text.truncate(start);
             return Ok(false);
         }
-        if goes_on {
+        if continues_list {
             // What is left begins with the bracket of the list.
             text.drain(start..start + r#"{"":"#.len() + field.name.len());
         }

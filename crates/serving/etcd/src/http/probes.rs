@@ -1,4 +1,4 @@
-//! etcd's probes of one keyspace: `/health`, and `/livez` and `/readyz` with their checks.
+//! etcd's health probes for one keyspace: `/health`, and `/livez` and `/readyz` with their checks.
 //!
 //! They need no credentials. A detailed reason may name any keyspace or range, so only callers who
 //! may monitor all keyspaces get one.
@@ -37,8 +37,9 @@ const CHECKS: [(&str, &str, Check); 5] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
-    /// The threads that serve reads respond. A real read would have a supervisor restart the node
-    /// of all keyspaces because one of them is suspended, or has its replicas elsewhere.
+    /// The threads that serve reads respond. A real read would fail if this keyspace is suspended
+    /// or has its replicas elsewhere, and a supervisor would then restart a node that serves other
+    /// keyspaces.
     Threads,
     Intact,
     SerializableRead,

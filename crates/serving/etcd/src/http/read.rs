@@ -1,7 +1,8 @@
-//! JSON read as encoded messages.
+//! Translates a JSON request directly into an encoded protobuf message.
 //!
-//! Fields may have the names of the API or those of JSON, and unknown ones are ignored. Numbers may
-//! be text. Nothing is built in between: the tree of a text takes a hundred times its memory.
+//! Tables generated from etcd's API describe each [`Message`] and [`Field`]. A field may have its
+//! protobuf name or its JSON name, and unknown fields are ignored. Numbers may be strings. No tree
+//! is built in between, because it can take a hundred times the memory of the text.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! The readiness of the node, for `/health`.
 //!
-//! It takes a look at every range, and every keyspace may be probed. So the check runs beside the
-//! reactors, and its result is reused for a time that grows with its cost.
+//! The check visits every range, and every keyspace may be probed. So it runs on a separate thread,
+//! not on those that serve requests, and its result is cached for a time that grows with its cost.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! The routes for metrics under etcd's names.
+//! The HTTP handlers for Prometheus metrics under etcd's names, for one keyspace or for all.
+//!
+//! The metrics of a tenant (a keyspace with its own CA) are private, unless the operator has
+//! published them on a metrics port.
 
 use std::sync::Arc;
 

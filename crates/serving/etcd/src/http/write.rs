@@ -1,5 +1,7 @@
-//! Messages written as JSON: set fields only, in the order of the API and with its names. Long
-//! numbers are text, and bytes are in base64.
+//! Translates an encoded protobuf message into JSON, as etcd's gateway does.
+//!
+//! Only fields that are set are written, in the order and with the names of the API. 64-bit numbers
+//! become strings, and bytes are in base64.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,8 +1,10 @@
 //! Watch responses with more events or previous versions than a watch holds in memory.
 //!
-//! A deletion of a range or the expiry of a lease can remove gigabytes in one revision. The
-//! versions that the replica has left out are read here, at the revision before their event. The
-//! keys of a bulk deletion arrive packed into runs, and are unpacked a few at a time.
+//! The deletion of an interval or the expiry of a lease can remove gigabytes in one revision. The
+//! replica then omits the previous versions, and this module reads them at the revision before
+//! their event. The keys of such a bulk deletion arrive packed into *runs*, each one event for many
+//! keys, and are unpacked a few at a time. As for [other large responses](super), a first pass
+//! measures the parts of the message, and a second pass produces them.
 
 use std::ops::Range;
 
@@ -20,7 +22,7 @@ use tokio::sync::oneshot;
 use super::WORKING_BYTES;
 use super::layout::{Layout, Measure, PART_BYTES, Source, split};
 use super::reader::Reader;
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 use crate::key_value;
 
 /// Number of the field `WatchResponse.events`.
@@ -30,9 +32,13 @@ const UNPACKED_KEYS_MAX: usize = 1_024;
 
 impl Service {
     /// Whether an event lacks a previous version that the history may still have.
-    pub(crate) fn lacks_previous(&self, asked: &KeyspaceCall, response: &WatchResponse) -> bool {
+    pub(crate) fn lacks_previous(
+        &self,
+        context: &RequestContext,
+        response: &WatchResponse,
+    ) -> bool {
         response.events.iter().rfind(|event| lacks_previous(event)).is_some_and(|newest| {
-            let oldest = self.gateway.keyspace_status(&asked.keyspace).oldest;
+            let oldest = self.gateway.keyspace_status(&context.keyspace).oldest;
             revision_of(newest) > oldest.0.cast_signed()
         })
     }
@@ -40,16 +46,16 @@ impl Service {
     /// Returns `response` with all previous versions, in fragments if `fragment_bytes` is given.
     pub(crate) async fn with_all_previous(
         self,
-        mut asked: KeyspaceCall,
+        mut context: RequestContext,
         header: Header,
         mut response: WatchResponse,
         fragment_bytes: Option<usize>,
     ) -> Result<LongMessages, Failure> {
         // The watch is authorized for these keys, and outlives the token that it was opened with.
-        asked.call.identity = Identity::system();
-        let reader = Reader::new(&self, &asked, header, false);
+        context.call.identity = Identity::system();
+        let reader = Reader::new(&self, &context, header, false);
         let held =
-            self.gateway.hold_answer(&asked.keyspace, WORKING_BYTES, reader.deadline()).await?;
+            self.gateway.hold_answer(&context.keyspace, WORKING_BYTES, reader.deadline()).await?;
         let events = std::mem::take(&mut response.events);
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
@@ -63,22 +69,23 @@ impl Service {
 
     /// Returns `response` with the events of `revisions`, some of which are packed into runs.
     ///
-    /// A task prepares it: a stream is polled only while its client reads, and would keep its turn.
+    /// A separate task prepares it, because a stream is polled only while its client reads, and
+    /// would keep its permit for bulk responses meanwhile.
     pub(crate) async fn with_runs(
         self,
-        asked: KeyspaceCall,
+        context: RequestContext,
         header: Header,
         response: WatchResponse,
         revisions: Vec<RevisionEvents>,
         previous: bool,
         fragment_bytes: Option<usize>,
     ) -> Result<LongMessages, Failure> {
-        let plan = self.plan_runs(asked, header, response, revisions, previous, fragment_bytes);
-        let (mut answer, planned) = oneshot::channel();
+        let plan = self.plan_runs(context, header, response, revisions, previous, fragment_bytes);
+        let (mut sender, planned) = oneshot::channel();
         spawn(contain(Box::pin(async move {
             tokio::select! {
-                messages = plan => drop(answer.send(messages)),
-                () = answer.closed() => {}
+                messages = plan => drop(sender.send(messages)),
+                () = sender.closed() => {}
             }
         })));
         planned.await.map_err(|_| ApiError::Internal("cannot prepare the events".into()))?
@@ -86,19 +93,19 @@ impl Service {
 
     async fn plan_runs(
         self,
-        mut asked: KeyspaceCall,
+        mut context: RequestContext,
         header: Header,
         response: WatchResponse,
         revisions: Vec<RevisionEvents>,
         previous: bool,
         fragment_bytes: Option<usize>,
     ) -> Result<LongMessages, Failure> {
-        asked.call.identity = Identity::system();
-        let reader = Reader::new(&self, &asked, header, false);
-        let turn = self.gateway.bulk_watch_turn(&asked.keyspace).await;
+        context.call.identity = Identity::system();
+        let reader = Reader::new(&self, &context, header, false);
+        let permit = self.gateway.bulk_watch_turn(&context.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
         let held =
-            self.gateway.hold_answer(&asked.keyspace, working_bytes, reader.deadline()).await?;
+            self.gateway.hold_answer(&context.keyspace, working_bytes, reader.deadline()).await?;
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for revision in revisions {
@@ -111,7 +118,8 @@ impl Service {
                 }
             }
         }
-        Ok(messages(&response, parts, fragment_bytes.is_some())?.send_in_turn(reader, held, turn))
+        Ok(messages(&response, parts, fragment_bytes.is_some())?
+            .send_with_permit(reader, held, permit))
     }
 }
 

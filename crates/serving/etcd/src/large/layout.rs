@@ -1,7 +1,10 @@
-//! An encoded message as a list of parts, most of which are not in memory.
+//! The layout of a large response: an encoded message as a list of parts, most of which are not in
+//! memory.
 //!
 //! A protobuf message is a sequence of fields, and each item of a list is a field of its own. So
-//! parts can be encoded separately, once the lengths of the messages around them are known.
+//! parts can be encoded separately, once the lengths of the messages around them are known. The
+//! first pass over the data builds the layout. A *deferred* part stores only how to read its items
+//! again, and their [`Measure`], with which the second pass verifies that it got the same ones.
 
 use std::ops::Range;
 
@@ -102,7 +105,7 @@ impl Layout {
         self.parts.append(&mut other.parts);
     }
 
-    /// Appends measured items of the list `field`, and lets the reactor serve other requests.
+    /// Appends measured items of the list `field`, and yields to other tasks.
     pub async fn encode(&mut self, field: u32, items: &[KeyValue], measure: Measure) {
         self.append(Self::encoded(measure.encode(field, items)));
         holdfast_runtime::yield_now().await;
@@ -134,7 +137,7 @@ impl Layout {
         Ok(self.after(prefix))
     }
 
-    /// Refuses fields that do not fit into a gRPC message.
+    /// Rejects fields that do not fit into a gRPC message.
     pub fn check_size(&self) -> Result<(), Failure> {
         if self.bytes <= MESSAGE_BYTES_MAX {
             return Ok(());
@@ -148,21 +151,21 @@ impl Layout {
 
     /// Returns the second pass, which produces each part when the transport asks for it.
     pub fn send(self, reader: Reader, held: AnswerHeld) -> LongMessages {
-        self.send_in_turn(reader, held, ())
+        self.send_with_permit(reader, held, ())
     }
 
-    /// As [`Layout::send`], and keeps `turn` until the messages are sent or dropped.
-    pub fn send_in_turn(
+    /// As [`Layout::send`], and keeps `permit` until the messages are sent or dropped.
+    pub fn send_with_permit(
         self,
         reader: Reader,
         held: AnswerHeld,
-        turn: impl Send + 'static,
+        permit: impl Send + 'static,
     ) -> LongMessages {
-        let state = (self.parts.into_iter(), reader, turn);
-        let parts = stream::unfold(state, |(mut parts, reader, turn)| async move {
+        let state = (self.parts.into_iter(), reader, permit);
+        let parts = stream::unfold(state, |(mut parts, reader, permit)| async move {
             let encoded = parts.next()?.encode(&reader).await;
             let encoded = encoded.map_err(|failure| Status::from(reader.reported(failure)));
-            Some((encoded, (parts, reader, turn)))
+            Some((encoded, (parts, reader, permit)))
         });
         LongMessages::new(parts.boxed(), held)
     }

@@ -1,11 +1,18 @@
 //! Responses that are too large for a single read.
 //!
-//! etcd bounds requests, not responses, and its clients rely on it: Kubernetes lists 10,000 objects
-//! at a time. A gRPC message begins with its length, so such a response takes two passes over the
-//! data at one revision. The first ([`plan`]) produces the [`layout`] of the message: its parts,
-//! with their lengths. The second reads each part again when the client is ready for it. Parts for
-//! which the node has memory to spare are kept, and read only once. A long range that fits into one
-//! read is encoded in parts too, so that it does not block the reactor.
+//! etcd limits requests, not responses, and its clients rely on that: Kubernetes lists 10,000
+//! objects at a time. A gRPC message begins with its length, so such a response takes two passes
+//! over the data at one revision. The first ([`plan`]) produces the [`layout`] of the message: its
+//! parts, with their lengths. The second reads each part again when the client is ready for it.
+//! Parts for which the node has memory to spare are kept, and read only once. A long response that
+//! fits into one read is encoded in parts too, so that it does not block its thread.
+//!
+//! Example: a client lists 500 MiB. The first pass reads it in pages, and notes the first key, last
+//! key and length of each part of 1 MiB. The node sends the total length, and then reads and sends
+//! one part at a time.
+//!
+//! As in etcd, a *range* here is a read of an interval. A transaction first runs as a [`skeleton`],
+//! which returns no entries.
 //!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
@@ -28,9 +35,9 @@ use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_wire::etcd::etcdserverpb::RangeResponse;
 use tonic::Response;
 
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 use crate::key_value;
-use crate::kv::{answered, only};
+use crate::kv::{only, with_reservation};
 pub(crate) use plan::Form;
 use plan::{Executed, Planner, Stop, in_parts};
 use reader::{Page, Reader, Scan, is_in_key_order};
@@ -60,7 +67,7 @@ impl<T> Reply<T> {
         T: Default,
     {
         match self {
-            Self::Whole(message, held) => answered((convert(message), held)),
+            Self::Whole(message, held) => with_reservation((convert(message), held)),
             Self::Long(message) => {
                 let mut response = Response::new(convert(T::default()));
                 Splice::replace(&mut response, message);
@@ -82,30 +89,32 @@ impl Service {
     /// Returns `None` if there is no memory for the response at the moment.
     pub(crate) async fn read_without_waiting(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         range: &EtcdRange,
         read: &ReadOptions,
         form: Form,
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let scan = Scan::of(range, None);
         let first = only(scan.request(FIRST_PAGE_BYTES));
-        let (read_at, outcome) = self.run(asked, first, Some(read.clone())).await?;
+        let (read_at, outcome) = self.run(context, first, Some(read.clone())).await?;
         let first = Page::of(outcome)?;
-        let reader = || Reader::new(self, asked, read_at, false);
-        let header = Some(self.answers(asked).header(&read_at));
+        let reader = || Reader::new(self, context, read_at, false);
+        let header = Some(self.builder(context).header(&read_at));
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
-            let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes) else { return Ok(None) };
+            let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes) else {
+                return Ok(None);
+            };
             let more = range.arrange(&mut entries);
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
             let response = RangeResponse { header, kvs, more, count };
-            return self.range_reply(asked, read_at, response, held, form).await.map(Some);
+            return self.range_reply(context, read_at, response, held, form).await.map(Some);
         }
         let held = self
             .gateway
-            .hold_answer(&asked.keyspace, WORKING_BYTES, asked.call.deadline)
+            .hold_answer(&context.keyspace, WORKING_BYTES, context.call.deadline)
             .now_or_never();
         let Some(held) = held.transpose()? else { return Ok(None) };
         let reader = reader();
@@ -118,7 +127,7 @@ impl Service {
     /// Returns the reply for a range that is in memory. `held` is `None` if it is small.
     pub(crate) async fn range_reply(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         read_at: Header,
         response: RangeResponse,
         held: Option<AnswerHeld>,
@@ -126,14 +135,14 @@ impl Service {
     ) -> Result<Reply<RangeResponse>, Failure> {
         let Some(held) = held else { return Ok(Reply::Whole(response, None)) };
         let layout = form.frame(Box::pin(in_parts(response)).await)?;
-        Ok(Reply::Long(layout.send(Reader::new(self, asked, read_at, false), held)))
+        Ok(Reply::Long(layout.send(Reader::new(self, context, read_at, false), held)))
     }
 
     /// Executes a transaction whose response did not fit into one read, or into the free memory.
     /// `reads` is as for [`Service::run`].
     pub(crate) async fn run_large<T>(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         txn: &EtcdTxn,
         reads: Option<ReadOptions>,
         form: Form,
@@ -141,14 +150,14 @@ impl Service {
         let skeleton = skeleton::of(txn);
         let mut restarts = 0;
         loop {
-            let asked = if reads.is_some() { self.renewed(asked) } else { asked.clone() };
+            let context = if reads.is_some() { self.renewed(context) } else { context.clone() };
             let held = self
                 .gateway
-                .hold_answer(&asked.keyspace, WORKING_BYTES, asked.call.deadline)
+                .hold_answer(&context.keyspace, WORKING_BYTES, context.call.deadline)
                 .await?;
-            let (header, outcome) = self.run(&asked, skeleton.clone(), reads.clone()).await?;
-            let reader = Reader::new(self, &asked, header, outcome.changed);
-            let response = self.answers(&asked).txn(&header, outcome);
+            let (header, outcome) = self.run(&context, skeleton.clone(), reads.clone()).await?;
+            let reader = Reader::new(self, &context, header, outcome.changed);
+            let response = self.builder(&context).txn(&header, outcome);
             let executed = Executed { txn, skeleton: &skeleton, response: &response };
             let planned = self.plan(&reader, executed, form, held).await;
             match planned.map_err(|failure| reader.reported(failure)) {
@@ -158,14 +167,14 @@ impl Service {
         }
     }
 
-    /// Returns the call for a read that starts again. Its first pass may have outlasted the default
-    /// deadline, and the transport enforces one that the client has set.
-    pub(crate) fn renewed(&self, asked: &KeyspaceCall) -> KeyspaceCall {
-        let mut asked = asked.clone();
-        if asked.call.deadline.has_passed() {
-            asked.call.deadline = self.deadline_of_one();
+    /// Returns the context for a read that starts again. Its first pass may have outlasted the
+    /// default deadline, and the transport enforces a deadline that the client has set.
+    pub(crate) fn renewed(&self, context: &RequestContext) -> RequestContext {
+        let mut context = context.clone();
+        if context.call.deadline.has_passed() {
+            context.call.deadline = self.default_deadline();
         }
-        asked
+        context
     }
 
     /// Makes the first pass. If sorting needs more than the spare memory, waits for as much as a
@@ -181,15 +190,15 @@ impl Service {
             Err(Stop::SortMemory { .. }) => drop(held),
             layout => return Ok(layout?.send(reader.clone(), held)),
         }
-        let room = self.gateway.answer_room(reader.keyspace(), reader.deadline()).await?;
-        let mut planner = Planner::with_sort_memory(reader, room.bytes());
+        let reservation = self.gateway.answer_room(reader.keyspace(), reader.deadline()).await?;
+        let mut planner = Planner::with_sort_memory(reader, reservation.bytes());
         let layout = planner.response(executed, form).await?;
-        Ok(layout.send(reader.clone(), room.keep(planner.sort_bytes() + WORKING_BYTES)))
+        Ok(layout.send(reader.clone(), reservation.keep(planner.sort_bytes() + WORKING_BYTES)))
     }
 }
 
 impl Failure {
-    /// Whether the request was refused, and changed nothing, because of the size of its response.
+    /// Whether the request was rejected, and changed nothing, because of the size of its response.
     pub(crate) fn is_result_too_large(&self) -> bool {
         matches!(self, Self::Api(error) if error.is_result_too_large())
     }

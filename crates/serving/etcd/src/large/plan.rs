@@ -1,4 +1,8 @@
-//! The first pass: adding the entries to the response of a [skeleton](super::skeleton).
+//! The first pass over a large response, which measures its entries and builds its [`Layout`].
+//!
+//! The transaction has already run as a [skeleton](super::skeleton): with its compares and writes,
+//! but without returning entries. The planner walks the steps of the skeleton's response, and reads
+//! the entries that each step would have returned. As in etcd, a *range* is a read of an interval.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

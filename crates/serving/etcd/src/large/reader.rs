@@ -1,4 +1,8 @@
-//! The reads of one large response, which all see the same history.
+//! The reads from which one large response is built.
+//!
+//! They are pinned to the revision that the request has seen, so both passes over the data get the
+//! same entries. As in etcd, a *range* is a read of an interval, except in `Header.range`, which is
+//! the keyspace's shard.
 
 use std::time::Duration;
 
@@ -8,7 +12,7 @@ use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult};
 use holdfast_runtime::Deadline;
 
-use crate::call::{Failure, KeyspaceCall, Service, read_options, unexpected};
+use crate::call::{Failure, RequestContext, Service, read_options, unexpected};
 use crate::kv::only;
 
 /// Size of a page of the first pass, without its last entry.
@@ -18,7 +22,7 @@ const PAGE_BYTES: u64 = 2 << 20;
 #[derive(Clone)]
 pub(super) struct Reader {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     /// The header of the response.
     header: Header,
     /// Whether the request has created the revision in the header.
@@ -46,13 +50,19 @@ pub(super) struct Scan<'a> {
 }
 
 impl Reader {
-    pub fn new(service: &Service, asked: &KeyspaceCall, header: Header, has_changed: bool) -> Self {
-        let timeout = asked.call.deadline.remaining().max(service.gateway.limits().deadline(None));
-        Self { service: service.clone(), asked: asked.clone(), header, has_changed, timeout }
+    pub fn new(
+        service: &Service,
+        context: &RequestContext,
+        header: Header,
+        has_changed: bool,
+    ) -> Self {
+        let timeout =
+            context.call.deadline.remaining().max(service.gateway.limits().deadline(None));
+        Self { service: service.clone(), context: context.clone(), header, has_changed, timeout }
     }
 
     pub fn keyspace(&self) -> &str {
-        &self.asked.keyspace
+        &self.context.keyspace
     }
 
     pub fn gateway(&self) -> &Gateway {
@@ -111,13 +121,13 @@ impl Reader {
     }
 
     async fn run(&self, txn: EtcdTxn) -> Result<EtcdOutcome, Failure> {
-        let mut asked = self.asked.clone();
-        asked.call.deadline = self.deadline();
+        let mut context = self.context.clone();
+        context.call.deadline = self.deadline();
         let Header { range, revision, .. } = self.header;
         let min_points = vec![(range, Point { revision, clock_ms: 0 })];
         // The rate limit does not delay these reads, because other responses wait for the memory.
         let read = ReadOptions { min_points, is_admitted: true, ..read_options(true) };
-        let (header, outcome) = Box::pin(self.service.run(&asked, txn, Some(read))).await?;
+        let (header, outcome) = Box::pin(self.service.run(&context, txn, Some(read))).await?;
         // Another keyspace may have taken the name, and has other data at the same revision.
         if header.range == range { Ok(outcome) } else { Err(history_changed()) }
     }

@@ -1,4 +1,4 @@
-//! The first pass over a range that is not in key order.
+//! The first pass over a large read whose entries must be sorted by something other than their key.
 //!
 //! Only the keys and their metadata are sorted in memory, and the second pass looks up the values.
 //! Sorting by value needs the values too.

@@ -1,7 +1,11 @@
-//! A kept mark, which lets a snapshot read its revision after a client has compacted it.
+//! Protects the revision of a snapshot from history compaction.
 //!
-//! The cluster itself keeps and uses the mark: the root user of a keyspace may take a snapshot
-//! without the cluster's `backup` permission. The caller must have checked that role.
+//! A *mark* is a revision whose data a range retains for a backup, even after a client has
+//! compacted it. It is created by a *cut*, the request with which a backup fixes its revisions.
+//!
+//! The mark is created and read with the cluster's own identity, because the root user of a
+//! keyspace may take a snapshot without the cluster's `backup` permission. The caller must have
+//! checked that role.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ use holdfast_wire::v1::{BackupReadRequest, BackupReadResponse, CutRequest, Relea
 const KEEP_MS: u64 = 3_600 * 1_000;
 /// Number of times that a mark is released.
 const RELEASES: usize = 2;
-/// Longest wait for keeping or releasing a mark. A snapshot can succeed without either.
+/// Timeout for creating or releasing a mark. A snapshot can succeed without either.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Retains the versions of a keyspace from now on, until it is dropped.
@@ -36,8 +40,8 @@ pub(super) struct Page {
 }
 
 impl Mark {
-    /// Tries to keep a mark; `None` if the cluster's version has none. If it fails otherwise, the
-    /// outcome can be unknown, and [`Self::read`] finds out.
+    /// Tries to create a mark; `None` if the cluster version has no marks. After any other failure
+    /// the outcome can be unknown, and [`Self::read`] finds out.
     pub(super) async fn keep(gateway: &Gateway, keyspace: &str) -> Option<Self> {
         let holder = format!("etcd-snapshot-{:016x}", gateway.entropy().u64());
         let request = CutRequest {
@@ -48,7 +52,7 @@ impl Mark {
         };
         // It exists before the request, which the client may cancel at any moment.
         let mut mark = Self { gateway: gateway.clone(), keyspace: keyspace.to_owned(), holder };
-        match gateway.cut(&of_cluster(Deadline::after(WAIT_MAX)), request).await {
+        match gateway.cut(&system_call(Deadline::after(WAIT_MAX)), request).await {
             Err(ApiError::FailedPrecondition(_)) => {
                 mark.holder.clear();
                 None
@@ -73,7 +77,7 @@ impl Mark {
             bytes_max: page.bytes_max,
             ..BackupReadRequest::default()
         };
-        Ok(self.gateway.backup_read(&of_cluster(deadline), request).await?.page)
+        Ok(self.gateway.backup_read(&system_call(deadline), request).await?.page)
     }
 }
 
@@ -86,9 +90,10 @@ impl Drop for Mark {
         let keyspaces = vec![self.keyspace.clone()];
         let request = ReleaseMarksRequest { keyspaces, holder, retain_cut_id: 0 };
         spawn(contain(Box::pin(async move {
-            // A cut whose request was canceled may still follow. A mark that stays expires.
+            // A cut whose request was canceled may still take effect after the first release. A
+            // mark that remains expires.
             for _ in 0..RELEASES {
-                let call = of_cluster(Deadline::after(WAIT_MAX));
+                let call = system_call(Deadline::after(WAIT_MAX));
                 let _ = gateway.release_marks(&call, request.clone()).await;
                 sleep(WAIT_MAX).await;
             }
@@ -96,6 +101,6 @@ impl Drop for Mark {
     }
 }
 
-fn of_cluster(deadline: Deadline) -> Call {
+fn system_call(deadline: Deadline) -> Call {
     Call { identity: Identity::system(), deadline, direct: false }
 }

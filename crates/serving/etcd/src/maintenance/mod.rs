@@ -1,9 +1,10 @@
-//! Service `Maintenance`: the operations that etcd offers to operators.
+//! etcd's service `Maintenance`: alarms, status, hashes, snapshots and leadership transfer.
 //!
-//! Tasks for which etcd needs an operator (reclaiming space, handing the leadership over before a
-//! stop) are automatic or cost nothing. Alarms that were raised stay in the keyspace's replicated
-//! state until they are cleared; problems of the node that is called (its disk is full, its copy is
-//! damaged) are reported beside them and disappear with their cause.
+//! Tasks for which etcd needs an operator, such as reclaiming space or transferring leadership
+//! before a stop, are automatic or cost nothing here. Alarms that were raised stay in the
+//! keyspace's replicated state until they are cleared. Problems of the node that receives the
+//! request (its disk is full, its replica is damaged) are reported beside them, and disappear with
+//! their cause.
 
 mod mark;
 mod snapshot;
@@ -31,7 +32,7 @@ use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, KeyspaceCall, Service, unexpected};
+use crate::call::{Failure, RequestContext, Service, unexpected};
 
 /// Maximum number of attempts at a hash of the whole state. Each reads everything, and fails if
 /// entries are applied meanwhile.
@@ -40,7 +41,7 @@ const HASH_ATTEMPTS_MAX: usize = 17;
 const DEFRAGMENT_MAX: Duration = Duration::from_secs(3_600);
 /// Value that stands for "nothing was compacted".
 const NEVER_COMPACTED: i64 = -1;
-/// Answer to a client that wants to begin a downgrade.
+/// The error for a client that wants to begin a downgrade.
 const NO_DOWNGRADE: &str = "etcdserver: downgrade is not supported; the reported version is set \
                             by etcd.version in the configuration";
 
@@ -51,8 +52,8 @@ impl maintenance_server::Maintenance for Service {
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        let result = self.alarms(&asked, request.get_ref()).await;
+        let context = self.context(&request)?;
+        let result = self.alarms(&context, request.get_ref()).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -61,8 +62,8 @@ impl maintenance_server::Maintenance for Service {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked_by(RequiredRole::User, &request).await?;
-        let result = self.own_status(&asked).await;
+        let context = self.context_with_role(RequiredRole::User, &request).await?;
+        let result = self.own_status(&context).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -70,17 +71,17 @@ impl maintenance_server::Maintenance for Service {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        let mut asked = self.asked_by(RequiredRole::Administrator, &request).await?;
+        let mut context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         let time = timeout(request.metadata()).map_err(Failure::from)?;
-        asked.call.deadline = Deadline::after(time.unwrap_or(DEFRAGMENT_MAX).min(DEFRAGMENT_MAX));
-        self.gateway.defragment(&asked.call, &asked.keyspace).await.map_err(Failure::from)?;
+        context.call.deadline = Deadline::after(time.unwrap_or(DEFRAGMENT_MAX).min(DEFRAGMENT_MAX));
+        self.gateway.defragment(&context.call, &context.keyspace).await.map_err(Failure::from)?;
         Ok(Response::new(DefragmentResponse::default()))
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        let result = self.state_hash(&asked).await;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
+        let result = self.state_hash(&context).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -89,8 +90,8 @@ impl maintenance_server::Maintenance for Service {
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked(&request)?;
-        let result = self.history_hash(&asked, request.get_ref().revision).await;
+        let context = self.context(&request)?;
+        let result = self.history_hash(&context, request.get_ref().revision).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -101,9 +102,10 @@ impl maintenance_server::Maintenance for Service {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         let budget = self.gateway.arrivals().of(request.extensions().get());
-        let result = snapshot::snapshot(self.clone(), asked, budget, self.cluster_version()).await;
+        let result =
+            snapshot::snapshot(self.clone(), context, budget, self.cluster_version()).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -112,8 +114,8 @@ impl maintenance_server::Maintenance for Service {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let started = self.gateway.now();
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        let result = self.hand_over(&asked, request.get_ref().target_id).await;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
+        let result = self.transfer_leadership(&context, request.get_ref().target_id).await;
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -121,7 +123,7 @@ impl maintenance_server::Maintenance for Service {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
+        let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         let cluster = self.cluster_version();
         let request = request.get_ref();
         if request.action() != DowngradeAction::Cancel {
@@ -137,8 +139,8 @@ impl maintenance_server::Maintenance for Service {
         // As in etcd, validating a downgrade succeeds, and so does cancelling one that never began.
         let version = minor_of(&cluster).map(|(major, minor)| format!("{major}.{minor}"));
         let version = version.unwrap_or_default();
-        let header = self.header_now(&asked).await.map_err(Failure::from)?;
-        let header = Some(self.answers(&asked).header(&header));
+        let header = self.header_now(&context).await.map_err(Failure::from)?;
+        let header = Some(self.builder(&context).header(&header));
         Ok(Response::new(DowngradeResponse { header, version }))
     }
 }
@@ -147,63 +149,63 @@ impl Service {
     /// Lists, raises or clears alarms, in the order of the keyspace's log.
     async fn alarms(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         request: &AlarmRequest,
     ) -> Result<AlarmResponse, Failure> {
         let AlarmRequest { action, member_id, alarm } = *request;
         let operation = EtcdAlarm { action, member: member_id, kind: alarm }.into();
-        let write = Write { keyspace: asked.keyspace.clone(), operation, session: None };
-        let Answer { header, value } = self.gateway.write(&asked.call, write).await?;
+        let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
+        let Answer { header, value } = self.gateway.write(&context.call, write).await?;
         let mut alarms: BTreeSet<Alarm> = match value {
             Outcome::Alarms(alarms) => alarms.into_iter().collect(),
             other => return Err(unexpected("alarm", &other)),
         };
         if request.action() == AlarmAction::Get {
-            let is_asked = |found: &Alarm| alarm == 0 || i32::from(found.kind) == alarm;
-            alarms.extend(self.own_alarms(asked).into_iter().filter(is_asked));
+            let is_requested = |found: &Alarm| alarm == 0 || i32::from(found.kind) == alarm;
+            alarms.extend(self.own_alarms(context).into_iter().filter(is_requested));
         }
         let member =
             |alarm: &Alarm| AlarmMember { member_id: alarm.member, alarm: alarm.kind.into() };
-        let header = Some(self.answers(asked).header(&header));
+        let header = Some(self.builder(context).header(&header));
         Ok(AlarmResponse { header, alarms: alarms.iter().map(member).collect() })
     }
 
     /// Returns the problems of this node and of the keyspace's size as alarms.
-    fn own_alarms(&self, asked: &KeyspaceCall) -> BTreeSet<Alarm> {
-        let is_damaged = self.gateway.has_failed_replica(&asked.keyspace);
-        let usage = self.gateway.keyspace_status(&asked.keyspace).usage;
+    fn own_alarms(&self, context: &RequestContext) -> BTreeSet<Alarm> {
+        let is_damaged = self.gateway.has_failed_replica(&context.keyspace);
+        let usage = self.gateway.keyspace_status(&context.keyspace).usage;
         let has_no_space =
             self.gateway.disk_figures().is_full || usage.is_some_and(|usage| usage.is_used_up());
         let facts = [(has_no_space, EtcdAlarmKind::NoSpace), (is_damaged, EtcdAlarmKind::Corrupt)];
         let member = self.gateway.node().0;
-        let stands = facts.into_iter().filter(|(stands, _)| *stands);
-        stands.map(|(_, kind)| Alarm { kind, member }).collect()
+        let active = facts.into_iter().filter(|(is_active, _)| *is_active);
+        active.map(|(_, kind)| Alarm { kind, member }).collect()
     }
 
     /// The keyspace's range.
-    fn range(&self, asked: &KeyspaceCall) -> Option<u64> {
+    fn range(&self, context: &RequestContext) -> Option<u64> {
         let map = self.gateway.known_map();
-        map.ranges_of(&asked.keyspace).ok()?.first().map(|range| range.id.0)
+        map.ranges_of(&context.keyspace).ok()?.first().map(|range| range.id.0)
     }
 
-    async fn own_status(&self, asked: &KeyspaceCall) -> Result<StatusResponse, Failure> {
-        let mut header = self.header_now(asked).await?;
+    async fn own_status(&self, context: &RequestContext) -> Result<StatusResponse, Failure> {
+        let mut header = self.header_now(context).await?;
         // Without a replica, the header is another node's, and would show this one as the leader.
         header.node = self.gateway.node();
-        let keyspace = self.gateway.keyspace_status(&asked.keyspace);
-        let mut alarms = self.own_alarms(asked);
+        let keyspace = self.gateway.keyspace_status(&context.keyspace);
+        let mut alarms = self.own_alarms(context);
         alarms.extend(keyspace.alarms);
         let no_leader = (!keyspace.has_leader).then(|| EtcdError::NoLeader.to_string());
         let errors = no_leader.into_iter().chain(alarms.iter().map(alarm_text)).collect();
-        let replica = self.gateway.member_figures(&asked.keyspace).unwrap_or_default();
+        let replica = self.gateway.member_figures(&context.keyspace).unwrap_or_default();
         let bytes = i64::try_from(replica.stored_bytes).unwrap_or(i64::MAX);
-        // Without a quota: the size at which writes are refused if nothing else fills the disk.
+        // Without a quota: the size at which writes are rejected if nothing else fills the disk.
         let quota = match keyspace.usage.filter(|usage| usage.quota_bytes > 0) {
             Some(usage) => i64::try_from(usage.quota_bytes).unwrap_or(i64::MAX),
             None => bytes.saturating_add_unsigned(self.gateway.disk_figures().room_bytes),
         };
         Ok(StatusResponse {
-            header: Some(self.answers(asked).header(&header)),
+            header: Some(self.builder(context).header(&header)),
             version: self.version().to_owned(),
             db_size: bytes,
             leader: header.leader.map_or(0, |leader| leader.0),
@@ -220,73 +222,73 @@ impl Service {
     }
 
     /// Returns a hash of everything in this node's copy of the keyspace.
-    async fn state_hash(&self, asked: &KeyspaceCall) -> Result<HashResponse, Failure> {
-        let range_id = self.range(asked).ok_or(EtcdError::NoLeader)?;
+    async fn state_hash(&self, context: &RequestContext) -> Result<HashResponse, Failure> {
+        let range_id = self.range(context).ok_or(EtcdError::NoLeader)?;
         let mut attempts = 0;
         let hash = loop {
             let request = v1::StateHashRequest { range_id };
-            match self.gateway.state_hash(&asked.call, request).await {
-                Ok(answer) => break answer.hash,
+            match self.gateway.state_hash(&context.call, request).await {
+                Ok(result) => break result.hash,
                 Err(error) => {
                     attempts += 1;
-                    hash_again(self.without_replica(asked, error), attempts)?;
+                    hash_again(self.without_replica(context, error), attempts)?;
                 }
             }
         };
-        let header = self.header_now(asked).await?;
-        let header = Some(self.answers(asked).header(&header));
+        let header = self.header_now(context).await?;
+        let header = Some(self.builder(context).header(&header));
         Ok(HashResponse { header, hash: folded(hash) })
     }
 
     /// Returns a hash of all keys as they were at a revision, from this node's copy.
     async fn history_hash(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         upto: i64,
     ) -> Result<HashKvResponse, Failure> {
         let upto = Revision(u64::try_from(upto).unwrap_or(0));
-        let answer = self.gateway.history_hash(&asked.call, &asked.keyspace, upto).await;
-        let answer = answer.map_err(|error| self.without_replica(asked, error))?;
+        let result = self.gateway.history_hash(&context.call, &context.keyspace, upto).await;
+        let result = result.map_err(|error| self.without_replica(context, error))?;
         let signed = |revision: Revision| i64::try_from(revision.0).unwrap_or(i64::MAX);
-        let compacted = answer.value.compacted;
+        let compacted = result.value.compacted;
         Ok(HashKvResponse {
-            header: Some(self.answers(asked).header(&answer.header)),
-            hash: answer.value.hash,
+            header: Some(self.builder(context).header(&result.header)),
+            hash: result.value.hash,
             compact_revision: if compacted.0 == 0 { NEVER_COMPACTED } else { signed(compacted) },
-            hash_revision: signed(answer.value.revision),
+            hash_revision: signed(result.value.revision),
         })
     }
 
     /// Explains the error of a hash that this node has no replica for. etcd's clients would get "no
     /// leader", and try again. The hash of another node would defeat the comparison of members.
-    fn without_replica(&self, asked: &KeyspaceCall, error: ApiError) -> ApiError {
+    fn without_replica(&self, context: &RequestContext, error: ApiError) -> ApiError {
         if !matches!(error, ApiError::NotHere(_)) {
             return error;
         }
         ApiError::FailedPrecondition(format!(
             "this node has no replica of keyspace {:?}; send the request to one of the members \
              that `etcdctl member list` shows",
-            asked.keyspace
+            context.keyspace
         ))
     }
 
-    async fn hand_over(
+    async fn transfer_leadership(
         &self,
-        asked: &KeyspaceCall,
+        context: &RequestContext,
         target: u64,
     ) -> Result<MoveLeaderResponse, Failure> {
         let own = self.gateway.node().0;
-        let range_id = self.range(asked).ok_or(EtcdError::NotLeader)?;
-        if !self.gateway.member_figures(&asked.keyspace).is_some_and(|member| member.is_leader) {
+        let range_id = self.range(context).ok_or(EtcdError::NotLeader)?;
+        if !self.gateway.member_figures(&context.keyspace).is_some_and(|member| member.is_leader) {
             return Err(EtcdError::NotLeader.into());
         }
-        let members = self.members(asked);
+        let members = self.members(context);
         if !members.iter().any(|member| member.id == target && !member.is_learner) {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
         if target != own {
             let transfer = v1::TransferLeaderRequest { range_id, to_node_id: target };
-            self.gateway.change(&asked.call, transfer).await?;
+            self.gateway.change(&context.call, transfer).await?;
         }
         Ok(MoveLeaderResponse::default())
     }
@@ -307,12 +309,11 @@ pub(crate) fn alarm_name(kind: EtcdAlarmKind) -> &'static str {
     kind.as_str_name()
 }
 
-/// Decides whether another attempt at a hash of the whole state follows the one that failed with
-/// `error`, which was the `attempts`th.
+/// Returns `Ok` if the hash of the whole state should be retried after `attempts` failures, the
+/// last with `error`.
 ///
 /// # Errors
-/// The error to return. If the state changed each time, it is one after which etcd's clients do not
-/// repeat the call by themselves.
+/// The error to return. If the state changed each time, it is one that etcd's clients do not retry.
 fn hash_again(error: ApiError, attempts: usize) -> Result<(), ApiError> {
     match error {
         ApiError::NotReady(_) | ApiError::StateChanged { .. } if attempts < HASH_ATTEMPTS_MAX => {

@@ -1,4 +1,5 @@
-//! The stream of a snapshot: a file that `etcdutl` can restore, in blobs, and then its SHA-256.
+//! Streams a snapshot of a keyspace: a file that `etcdutl` can restore, in blobs, and then its
+//! SHA-256.
 //!
 //! The keys are read twice at one revision. The first pass builds the index that fixes the size of
 //! the file, before the response starts. The second pass reads the values as they are sent, so a
@@ -18,13 +19,13 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::state::{PART_BYTES, State};
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, RequestContext, Service};
 
 /// Size of a blob, bytes: the same as in etcd.
 const BLOB_BYTES: usize = 32 * 1_024;
 /// Memory that a snapshot is charged for its buffers. This also limits the number of snapshots.
 const BUFFER_BYTES: usize = 8 << 20;
-/// Part of the node's budget that snapshots leave to requests.
+/// Part of the node's memory budget for incoming requests that snapshots must leave free.
 const SPARED_BYTES: usize = 4 << 20;
 /// Estimated memory of a lease and its record, bytes.
 const LEASE_BYTES: usize = 160;
@@ -46,13 +47,13 @@ struct Snapshot {
 /// Fails if the keys, leases or users cannot be read, or the index does not fit into memory.
 pub(super) async fn snapshot(
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     budget: Arrivals,
     version: String,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Failure> {
     let keys_max = service.gateway.limits().transaction_operations_max;
     let mut memory = Memory::new(&budget)?;
-    let (mut state, mut keys) = State::begin(service, asked).await?;
+    let (mut state, mut keys) = State::begin(service, context).await?;
     // Leases and users have no history, so they are read as soon after the revision as possible.
     let auth = state.auth().await?;
     let leases = state.leases().await?;
@@ -78,8 +79,9 @@ pub(super) async fn snapshot(
     Ok(blobs.boxed())
 }
 
-/// Plans the pages of the file on a thread of its own. Sorting millions of keys on the reactor
-/// would stall its ranges. The memory that each snapshot reserves bounds the number of threads.
+/// Plans the pages of the file on a separate thread. Sorting millions of keys on the current one
+/// would stall the replicas that run there. The memory that each snapshot reserves bounds the
+/// number of threads.
 async fn lay_out(
     index: Index,
     leases: Vec<SavedLease>,

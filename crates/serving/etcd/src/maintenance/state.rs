@@ -1,7 +1,9 @@
 //! Reads a keyspace for a snapshot, at one revision.
 //!
-//! Keys are read in the name of the caller, within the rate of the keyspace. Once a client has
-//! compacted the revision, those that have changed since then come from a [`Mark`].
+//! The first pass lists the keys, and the second reads their values. Both run with the caller's
+//! identity, within the rate limit of the keyspace. If a client compacts the revision meanwhile,
+//! the keys that have changed since come from a [`Mark`], which retains their old versions
+//! ("kept").
 
 use std::time::Duration;
 
@@ -15,14 +17,14 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::v1::{BackupReadResponse, EtcdAuth, KeyVersion, SavedLease};
 
 use super::mark::{Mark, Page};
-use crate::call::{KeyspaceCall, Service, in_turn};
+use crate::call::{RequestContext, Service, retry_rate_limited};
 
 /// Size of the entries that are read together, bytes.
 pub(super) const PART_BYTES: u32 = 1_024 * 1_024;
 /// Number of leases that are read together.
 const PART_LEASES: usize = 1_000;
-/// Longest time that a read waits for its turn while the keyspace has used up its rate.
-const TURN_MAX: Duration = Duration::from_secs(600);
+/// Longest time that a read waits while the keyspace's rate limit rejects it.
+const RATE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Stands for all keys, both as first key and as range end.
 const EVERYTHING: Bytes = Bytes::from_static(&[0]);
 /// The cluster version from which a node without a replica can read the users of a keyspace.
@@ -43,7 +45,7 @@ enum Next {
 /// A keyspace at the revision of a snapshot.
 pub(super) struct State {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     /// `None` before the first read, which sets the revision too.
     range: Option<RangeId>,
     revision: u64,
@@ -55,11 +57,11 @@ impl State {
     /// Fixes the revision by a linearizable read, and returns the first keys.
     pub(super) async fn begin(
         service: Service,
-        asked: KeyspaceCall,
+        context: RequestContext,
     ) -> Result<(Self, Vec<KeyVersion>), ApiError> {
-        let mark = Mark::keep(&service.gateway, &asked.keyspace).await;
+        let mark = Mark::keep(&service.gateway, &context.keyspace).await;
         let next = Next::Finished;
-        let mut state = Self { service, asked, range: None, revision: 0, mark, next };
+        let mut state = Self { service, context, range: None, revision: 0, mark, next };
         let keys = state.keys_from(EVERYTHING).await?;
         Ok((state, keys))
     }
@@ -70,9 +72,9 @@ impl State {
 
     /// Returns the users and roles that exist now.
     pub(super) async fn auth(&self) -> Result<EtcdAuth, ApiError> {
-        let (gateway, keyspace) = (&self.service.gateway, &self.asked.keyspace);
+        let (gateway, keyspace) = (&self.service.gateway, &self.context.keyspace);
         let read = || async move { gateway.etcd_auth_set(&self.call(), keyspace).await };
-        match in_turn(Deadline::after(TURN_MAX), read).await {
+        match retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await {
             // Earlier releases returned snapshots here too, and never included users.
             Err(ApiError::FailedPrecondition(_)) if gateway.version() < USERS_VERSION => {
                 Ok(EtcdAuth::default())
@@ -83,13 +85,13 @@ impl State {
 
     /// Returns the leases that exist now.
     pub(super) async fn leases(&self) -> Result<Vec<SavedLease>, ApiError> {
-        let (gateway, keyspace) = (&self.service.gateway, &self.asked.keyspace);
+        let (gateway, keyspace) = (&self.service.gateway, &self.context.keyspace);
         let mut leases: Vec<SavedLease> = Vec::new();
         loop {
             let after = LeaseId(leases.last().map_or(0, |last| last.id));
             let read =
                 || async move { gateway.leases(&self.call(), keyspace, after, PART_LEASES).await };
-            let found = in_turn(Deadline::after(TURN_MAX), read).await?.value;
+            let found = retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await?.value;
             for lease in &found {
                 leases.push(SavedLease {
                     id: lease.id.0,
@@ -181,11 +183,13 @@ impl State {
     ) -> Result<Answer<Vec<(Vec<Entry>, bool)>>, ApiError> {
         let success = ranges.into_iter().map(|range| EtcdOperation::Range(range).into()).collect();
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
-        let request = EtcdRead { keyspace: self.asked.keyspace.clone(), txn, ..Default::default() };
+        let request =
+            EtcdRead { keyspace: self.context.keyspace.clone(), txn, ..Default::default() };
         let request = &request;
         let read =
             || async move { self.service.gateway.etcd_read(&self.call(), request.clone()).await };
-        let Answer { header, value } = in_turn(Deadline::after(TURN_MAX), read).await?;
+        let Answer { header, value } =
+            retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await?;
         if self.range.is_some_and(|range| range != header.range) {
             return Err(replaced());
         }
@@ -223,8 +227,8 @@ impl State {
         let keyspace = self.range.and_then(|range| map.keyspace_of_range(range));
         let keyspace_id = keyspace.ok_or_else(replaced)?.id.0;
         let page = Page { keyspace_id, revision: self.revision, prefix, cursor, bytes_max };
-        let read = || mark.read(&page, self.service.deadline_of_one());
-        let page = in_turn(Deadline::after(TURN_MAX), read).await;
+        let read = || mark.read(&page, self.service.default_deadline());
+        let page = retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await;
         page.map_err(|error| if is_compacted(&error) { self.compacted() } else { error })
     }
 
@@ -235,9 +239,9 @@ impl State {
         ))
     }
 
-    /// Returns a call for one read: the client sets no deadline for the whole snapshot.
+    /// Returns the call for one read: the client sets no deadline for the whole snapshot.
     fn call(&self) -> Call {
-        Call { deadline: self.service.deadline_of_one(), ..self.asked.call.clone() }
+        Call { deadline: self.service.default_deadline(), ..self.context.call.clone() }
     }
 }
 

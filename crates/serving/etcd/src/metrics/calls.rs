@@ -1,7 +1,8 @@
-//! Counts the calls of a service, with their status, latency and size.
+//! Counts the gRPC calls of a service by keyspace and method, with their status, latency and size.
 //!
-//! It works on HTTP frames around the whole service, so it also sees the requests that are refused
-//! before they are decoded, and the streams that clients abandon.
+//! [`Counted`] wraps the whole service and works on HTTP frames. So it also sees the requests that
+//! are rejected before they are decoded, and the streams that clients abandon. Only authorized
+//! callers affect the counters of a keyspace.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -25,14 +26,14 @@ use tower_service::Service as Tower;
 
 use crate::Service;
 
-type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// A service whose calls are counted.
 #[derive(Clone, Debug)]
 pub(crate) struct Counted<S> {
     inner: S,
-    /// Behind a pointer of its own, so that reactors share no reference count.
+    /// Each wrapper has its own `Arc`, so that threads share no reference count.
     service: Arc<Service>,
 }
 
@@ -59,7 +60,7 @@ struct OpenCall {
     /// The time that the client allows.
     limit: Option<Duration>,
     /// The time at which the only response was ready. A slow reader does not add to the latency.
-    answered: Option<Duration>,
+    responded_at: Option<Duration>,
     code: Option<Code>,
 }
 
@@ -75,25 +76,30 @@ impl<S: NamedService> NamedService for Counted<S> {
 
 impl<S> Tower<Request<Body>> for Counted<S>
 where
-    S: Tower<Request<Received>, Response = Response<Body>, Error = Infallible, Future = Answer>,
+    S: Tower<
+            Request<Received>,
+            Response = Response<Body>,
+            Error = Infallible,
+            Future = ResponseFuture,
+        >,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Answer {
+    fn call(&mut self, mut request: Request<Body>) -> ResponseFuture {
         let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
         let call = OpenCall::begin(&self.service, &request, &metadata);
         *request.headers_mut() = metadata.into_headers();
         let activity = call.as_ref().and_then(OpenCall::activity).cloned();
-        let answer = self.inner.call(request.map(|body| Received { body, activity }));
+        let future = self.inner.call(request.map(|body| Received { body, activity }));
         match call {
-            Some(call) => Box::pin(call.follow(answer)),
-            None => answer,
+            Some(call) => Box::pin(call.follow(future)),
+            None => future,
         }
     }
 }
@@ -116,14 +122,14 @@ impl OpenCall {
             method,
             started: gateway.now(),
             limit: timeout(metadata).ok().flatten(),
-            answered: None,
+            responded_at: None,
             code: None,
         };
         call.count_start();
         Some(call)
     }
 
-    /// The counters, if this call may move them.
+    /// Returns the counters, if the caller is authorized.
     fn activity(&self) -> Option<&Arc<Activity>> {
         self.attribution.is_authorized.then_some(&self.attribution.activity)
     }
@@ -134,8 +140,8 @@ impl OpenCall {
         }
     }
 
-    async fn follow(mut self, answer: Answer) -> Result<Response<Body>, Infallible> {
-        let mut response = answer.await?;
+    async fn follow(mut self, future: ResponseFuture) -> Result<Response<Body>, Infallible> {
+        let mut response = future.await?;
         self.code = code_in(response.headers());
         if self.code.is_some() {
             return Ok(response);
@@ -143,7 +149,7 @@ impl OpenCall {
         // Anyone can open a stream, so only the success of another call shows that it was allowed.
         if !METHODS[self.method].returns_stream {
             self.code = Some(Code::Ok);
-            self.answered = Some(self.service.gateway.now());
+            self.responded_at = Some(self.service.gateway.now());
             if !std::mem::replace(&mut self.attribution.is_authorized, true) {
                 self.count_start();
             }
@@ -156,7 +162,7 @@ impl OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         let Some(activity) = self.activity() else { return };
-        let finished = self.answered.unwrap_or_else(|| self.service.gateway.now());
+        let finished = self.responded_at.unwrap_or_else(|| self.service.gateway.now());
         let elapsed = finished.saturating_sub(self.started);
         let code = match self.code {
             Some(code) => code,

@@ -1,4 +1,4 @@
-//! The metrics of keyspaces under etcd's names, with its types and labels.
+//! Renders the metrics of keyspaces with etcd's names, types and labels, for existing dashboards.
 //!
 //! A series exists only if this node measures its counterpart. So a node without a replica reports
 //! no log, size or disk, and a keyspace without a quota reports none.
@@ -48,11 +48,12 @@ pub(crate) enum Scope {
     One(KeyspaceDescriptor),
     /// All, with the label `keyspace`. The series of the node appear once, without that label.
     All,
-    /// The same without tenants.
+    /// The same without tenants, the keyspaces with their own CA.
     Public,
 }
 
-/// Renders a page. Not for reactors: it reads `/proc`, and may cover thousands of keyspaces.
+/// Renders a page. Do not call it on a thread that serves requests: it reads `/proc`, and may cover
+/// thousands of keyspaces.
 pub(crate) fn render(gateway: &Gateway, options: &Options, scope: &Scope) -> String {
     let map = gateway.known_map();
     let all = map.keyspaces.values().filter(|keyspace| keyspace.kind == KeyspaceKind::Etcd);
@@ -171,8 +172,8 @@ fn clients(page: &mut Page, labels: &Labels, activity: &Activity, watches: u64) 
     page.gauge("etcd_debugging_mvcc_watcher_total", "Open client watches").set(labels, watches);
 }
 
-/// Adds the methods that were called. `rate` misses the errors with which a series begins, so a
-/// page that can afford it has series for `all_codes`.
+/// Adds the methods that were called. Prometheus's `rate` misses the errors with which a series
+/// begins, so with `all_codes` a series exists from the start for every status code.
 fn methods(page: &mut Page, labels: &Labels, activity: &Activity, all_codes: bool) {
     for (method, counts) in activity.methods() {
         let kind = match (method.takes_stream, method.returns_stream) {

@@ -1,21 +1,23 @@
-//! Service `Watch`: many watches on one stream.
+//! etcd's service `Watch`, which multiplexes many watches on one gRPC stream.
 //!
-//! Requests are executed in order, one at a time, while the events of open watches continue. All of
-//! it happens while the client takes its answers: a client that does not read stops its watches
-//! here, and they fall back to reading history at its own pace.
+//! A [`Multiplexer`] executes the client's requests (create, cancel, progress) in order, one at a
+//! time, while the events of open watches continue. It has no task of its own, and runs only when
+//! the transport polls for the next response. So a client that does not read stops its watches, and
+//! they later catch up from history at its pace.
+//!
+//! If only this node can no longer serve a watch, the whole stream ends. Clients then open another
+//! stream on another node, and resume where they were.
+//!
 //! Invariants:
-//! * The answer that a watch was created precedes all others about it, and none follows the answer
-//!   that it has ended.
+//! * The response that a watch was created precedes all its other responses, and none follows the
+//!   response that it has ended.
 //! * Watches are reported as created in the order in which they were requested.
-//! * A watch that is refused gets the reason in its creation response.
+//! * A watch that is rejected gets the reason in its creation response.
 //! * A progress notification for all watches of a stream is not ahead of any event of any of them.
-//!
-//! If only this node can no longer serve a watch, the whole stream ends instead: clients open
-//! another one on another node, and continue where they were.
 
-mod answer;
 mod open;
 mod progress;
+mod response;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -36,13 +38,13 @@ use tokio::sync::watch;
 use tokio::task::coop::has_budget_remaining;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
-use crate::Answers;
-use crate::call::{Failure, KeyspaceCall, Service, VERSION_HEADER};
+use crate::ResponseBuilder;
+use crate::call::{Failure, RequestContext, Service, VERSION_HEADER};
 use crate::http::Translated;
-pub(crate) use answer::event;
-use answer::{ended, fragments, happened, refused};
-use open::{Given, OpenWatch, Opened, RequestedWatch, open};
+use open::{OpenWatch, Opened, RequestedWatch, TaggedItem, open};
 use progress::Round;
+pub(crate) use response::event;
+use response::{ended, fragments, refused, with_events};
 
 /// Items that are sent in a row before the stream checks for requests again.
 const ITEMS_IN_A_ROW_MAX: usize = 64;
@@ -51,28 +53,28 @@ const EMPTY_POLLS_MAX: usize = 1_024;
 /// The id in a request that leaves the choice of the watch id to the server.
 const AUTOMATIC_ID: i64 = 0;
 
-type Answer = Result<WatchResponse, Status>;
-/// The answers of one step of a stream, or the error that ends the stream.
-type Said = Result<Vec<WatchResponse>, Status>;
+type ResponseResult = Result<WatchResponse, Status>;
+/// The responses of one step of a stream, or the error that ends the stream.
+type StepResult = Result<Vec<WatchResponse>, Status>;
 
 #[async_trait]
 impl watch_server::Watch for Service {
-    type WatchStream = BoxStream<'static, Answer>;
+    type WatchStream = BoxStream<'static, ResponseResult>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let splice = Splice::default();
         let multiplexer = Box::new(Multiplexer {
             service: self.clone(),
-            asked: asked.clone(),
+            context: context.clone(),
             is_json: request.extensions().get::<Translated>().is_some(),
             drops_reasons: request.metadata().contains_key(VERSION_HEADER),
             requests: Some(SelectAll::from_iter([request.into_inner()])),
             opening: None,
-            said: VecDeque::new(),
+            outgoing: VecDeque::new(),
             long: None,
             splice: splice.clone(),
             watches: BTreeMap::new(),
@@ -80,16 +82,16 @@ impl watch_server::Watch for Service {
             ending: None,
             woken: ReadyQueue::default(),
             items_in_a_row: 0,
-            ask: watch::Sender::new(0),
+            progress_requests: watch::Sender::new(0),
             next_id: 0,
             round: None,
-            beat: interval(self.progress_notify_interval()),
+            progress_timer: interval(self.progress_notify_interval()),
         });
-        let answers = stream::unfold(multiplexer, |mut multiplexer| async move {
-            let answer = multiplexer.next().await?;
-            Some((answer, multiplexer))
+        let responses = stream::unfold(multiplexer, |mut multiplexer| async move {
+            let response = multiplexer.next().await?;
+            Some((response, multiplexer))
         });
-        let mut response = Response::new(self.while_led(&asked, answers.boxed()));
+        let mut response = Response::new(self.until_leader_lost(&context, responses.boxed()));
         response.extensions_mut().insert(splice);
         Ok(response)
     }
@@ -98,62 +100,65 @@ impl watch_server::Watch for Service {
 /// One stream and its watches.
 struct Multiplexer {
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     is_json: bool,
     /// Whether this is etcd's Go client. If an open watch is canceled for another reason than
     /// compaction, it closes the channel of the watch without an error.
     drops_reasons: bool,
-    /// The client's requests; `None` once it only listens. In a set, because that polls only what
-    /// was woken: each event has the whole stream polled three times.
+    /// The client's requests; `None` once it has closed its side. They are in a set, which polls
+    /// them only when they were woken, because the whole stream is polled three times for each
+    /// event.
     requests: Option<SelectAll<Streaming<WatchRequest>>>,
     /// The watch that is being opened; requests behind it wait.
     opening: Option<BoxFuture<'static, Opened>>,
-    /// Answers that the client has not taken yet.
-    said: VecDeque<Answer>,
-    /// A watch and its next answer, if that is too large to be held in memory.
+    /// Responses that the client has not read yet.
+    outgoing: VecDeque<ResponseResult>,
+    /// A watch and its next response, if that is too large to be held in memory.
     long: Option<(i64, BoxFuture<'static, Result<LongMessages, Failure>>)>,
+    /// Sends such a response while it is being encoded.
     splice: Splice,
     watches: BTreeMap<i64, OpenWatch>,
-    /// Whether a watch was allowed, so that the caller knows of the keyspace.
+    /// Whether a watch was authorized, so that the caller may know that the keyspace exists.
     has_begun: bool,
     /// The error with which the stream ends when it has nothing left to send.
     ending: Option<Status>,
+    /// The watches that may have an item.
     woken: ReadyQueue<i64>,
     /// Items since the last check for requests.
     items_in_a_row: usize,
-    /// Every change of the value asks for the progress of the watches without their own channel.
-    ask: watch::Sender<u64>,
+    /// Each increment requests a progress report from the watches without their own channel.
+    progress_requests: watch::Sender<u64>,
     /// The next id for a watch whose id the server chooses, unless it is taken.
     next_id: i64,
-    /// The request for progress of all watches that is being answered.
+    /// The progress request for all watches that is in flight.
     round: Option<Round>,
-    /// Timer for the notifications to quiet watches that want to know their progress.
-    beat: Interval,
+    /// Timer for the periodic progress notifications of idle watches.
+    progress_timer: Interval,
 }
 
 impl Multiplexer {
-    /// Returns the next answer; `None` once there are neither watches nor further requests.
-    async fn next(&mut self) -> Option<Answer> {
+    /// Returns the next response; `None` once there are neither watches nor further requests.
+    async fn next(&mut self) -> Option<ResponseResult> {
         loop {
-            if let Some(answer) = self.said.pop_front() {
-                return Some(answer);
+            if let Some(response) = self.outgoing.pop_front() {
+                return Some(response);
             }
             if self.requests.is_none() && self.opening.is_none() && self.watches.is_empty() {
                 return self.ending.take().map(Err);
             }
             match self.step().await {
-                Ok(answers) => self.said.extend(answers.into_iter().map(Ok)),
+                Ok(responses) => self.outgoing.extend(responses.into_iter().map(Ok)),
                 Err(status) => {
                     // The last item of the stream.
                     (self.requests, self.opening, self.ending) = (None, None, None);
                     self.watches.clear();
-                    self.said.push_back(Err(status));
+                    self.outgoing.push_back(Err(status));
                 }
             }
         }
     }
 
-    async fn step(&mut self) -> Said {
+    async fn step(&mut self) -> StepResult {
         if let Some((id, long)) = self.long.take() {
             let messages = match long.await {
                 // It exceeds the size of a message. The other watches continue.
@@ -163,17 +168,17 @@ impl Multiplexer {
             self.splice.insert(messages).await;
         }
         if self.items_in_a_row < ITEMS_IN_A_ROW_MAX
-            && let Poll::Ready(Some(given)) = next_ready(&self.woken, &mut self.watches)
+            && let Poll::Ready(Some(tagged)) = next_ready(&self.woken, &mut self.watches)
         {
             self.items_in_a_row += 1;
-            return self.given(given);
+            return self.on_item(tagged);
         }
         self.items_in_a_row = 0;
         tokio::select! {
-            request = asked(&mut self.requests), if self.opening.is_none() => match request {
-                Some(Ok(request)) => Ok(self.asked_for(request)),
+            request = next_request(&mut self.requests), if self.opening.is_none() => match request {
+                Some(Ok(request)) => Ok(self.on_request(request)),
                 Some(Err(status)) => Err(status),
-                // A client that only listens from here on keeps its watches.
+                // A client that has closed its side keeps its watches.
                 None => {
                     self.requests = None;
                     Ok(Vec::new())
@@ -183,20 +188,21 @@ impl Multiplexer {
                 self.opening = None;
                 self.opened(opened)
             }
-            given = next_item(&self.woken, &mut self.watches) => self.given(given),
-            () = self.beat.tick() => {
-                self.ask_the_quiet();
+            tagged = next_item(&self.woken, &mut self.watches) => self.on_item(tagged),
+            () = self.progress_timer.tick() => {
+                self.notify_idle();
                 Ok(Vec::new())
             }
         }
     }
 
-    fn asked_for(&mut self, request: WatchRequest) -> Vec<WatchResponse> {
+    fn on_request(&mut self, request: WatchRequest) -> Vec<WatchResponse> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => match self.requested(create) {
                 Ok(requested) => {
-                    let (service, asked) = (self.service.clone(), self.asked.clone());
-                    self.opening = Some(open(service, asked, requested, self.ask.subscribe()));
+                    let (service, context) = (self.service.clone(), self.context.clone());
+                    self.opening =
+                        Some(open(service, context, requested, self.progress_requests.subscribe()));
                     Vec::new()
                 }
                 Err(reason) => vec![refused(self.header_now(), reason)],
@@ -206,7 +212,7 @@ impl Multiplexer {
                 self.begin_round();
                 Vec::new()
             }
-            // etcd does not answer unknown requests either.
+            // etcd does not respond to unknown requests either.
             None => Vec::new(),
         }
     }
@@ -214,7 +220,7 @@ impl Multiplexer {
     /// Checks a request for a watch and gives it an id.
     ///
     /// # Errors
-    /// The reason for the refusal, in etcd's words if it has any.
+    /// The reason for the rejection, in etcd's words if it has any.
     fn requested(&mut self, create: WatchCreateRequest) -> Result<RequestedWatch, String> {
         let id = create.watch_id;
         let mut requested = RequestedWatch::of(create)?;
@@ -235,8 +241,8 @@ impl Multiplexer {
         Ok(requested)
     }
 
-    /// Returns the answer that a watch was created, or that it could not be.
-    fn opened(&mut self, opened: Opened) -> Said {
+    /// Responds that a watch was created, or that it could not be.
+    fn opened(&mut self, opened: Opened) -> StepResult {
         let Opened { requested, begun } = opened;
         let (header, items) = match begun {
             Ok(begun) => begun,
@@ -245,8 +251,8 @@ impl Multiplexer {
         self.has_begun = true;
         let id = requested.id;
         let observer = self.service.gateway.observer().clone();
-        let answers = self.service.answers(&self.asked);
-        let mut watch = OpenWatch::new(&requested, items, self.woken.waker(id), answers, observer);
+        let builder = self.service.builder(&self.context);
+        let mut watch = OpenWatch::new(&requested, items, self.woken.waker(id), builder, observer);
         watch.sent = requested.begins_after(header.revision);
         let first = watch.next_ready(&self.woken);
         if let Some(Ok(WatchItem::Canceled { error, .. }) | Err(error)) = &first
@@ -255,21 +261,21 @@ impl Multiplexer {
             return self.refuse(&requested, error);
         }
         self.watches.insert(id, watch);
-        let header = Some(answers.header(&header));
+        let header = Some(builder.header(&header));
         let created = WatchResponse { header, watch_id: id, created: true, ..Default::default() };
-        self.said.push_back(Ok(created));
-        first.map_or(Ok(Vec::new()), |item| self.given(Given { id, item }))
+        self.outgoing.push_back(Ok(created));
+        first.map_or(Ok(Vec::new()), |item| self.on_item(TaggedItem { id, item }))
     }
 
-    /// Refuses a watch in its creation response, or ends the stream if another node can serve it.
-    fn refuse(&mut self, requested: &RequestedWatch, error: &ApiError) -> Said {
+    /// Rejects a watch in its creation response, or ends the stream if another node can serve it.
+    fn refuse(&mut self, requested: &RequestedWatch, error: &ApiError) -> StepResult {
         let gateway = &self.service.gateway;
         gateway.finished(Operation::Watch, None, Some(error), gateway.now());
         let status = crate::error_of(error);
         if is_of_this_node(&status) {
             return Err(status);
         }
-        let has_token = self.asked.call.identity.token().is_some();
+        let has_token = self.context.call.identity.token().is_some();
         if has_token && !self.is_json && status.code() == Code::Unauthenticated {
             // jetcd now closes its side and logs in again. If the stream then succeeded, it would
             // tell the application that the watch has completed.
@@ -294,44 +300,44 @@ impl Multiplexer {
         std::iter::once(canceled).chain(rest).collect()
     }
 
-    /// Returns the answers for an item of a watch.
-    fn given(&mut self, given: Given) -> Said {
-        let Given { id, item } = given;
+    /// Returns the responses for an item of a watch.
+    fn on_item(&mut self, tagged: TaggedItem) -> StepResult {
+        let TaggedItem { id, item } = tagged;
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(Vec::new()) };
-        let answers = watch.answers;
+        let builder = watch.builder;
         match item {
             Ok(WatchItem::Created { .. }) => Ok(Vec::new()),
             Ok(WatchItem::Events { header, revisions, .. }) => {
-                watch.is_quiet = false;
-                let sent = answers.header(&header);
+                watch.is_idle = false;
+                let sent = builder.header(&header);
                 watch.sent = sent.revision;
                 let limit = watch.fragment.then(|| self.service.message_bytes_max());
                 if revisions.iter().any(holdfast_kv::RevisionEvents::has_runs) {
-                    let (service, asked) = (self.service.clone(), self.asked.clone());
-                    let empty = happened(sent, id, Vec::new());
+                    let (service, context) = (self.service.clone(), self.context.clone());
+                    let empty = with_events(sent, id, Vec::new());
                     let long =
-                        service.with_runs(asked, header, empty, revisions, watch.previous, limit);
+                        service.with_runs(context, header, empty, revisions, watch.previous, limit);
                     self.long = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
-                let happened = happened(sent, id, revisions);
-                if watch.previous && self.service.lacks_previous(&self.asked, &happened) {
-                    let (service, asked) = (self.service.clone(), self.asked.clone());
-                    let long = service.with_all_previous(asked, header, happened, limit);
+                let with_events = with_events(sent, id, revisions);
+                if watch.previous && self.service.lacks_previous(&self.context, &with_events) {
+                    let (service, context) = (self.service.clone(), self.context.clone());
+                    let long = service.with_all_previous(context, header, with_events, limit);
                     self.long = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
                 let Some(limit) = limit else {
                     // The usual case allocates no list.
-                    self.said.push_back(Ok(happened));
+                    self.outgoing.push_back(Ok(with_events));
                     return Ok(Vec::new());
                 };
-                Ok(fragments(happened, limit))
+                Ok(fragments(with_events, limit))
             }
             Ok(WatchItem::Progress { header, .. }) => {
                 let own = watch.take_progress(header.revision);
                 let has_begun = watch.has_begun_by(header.revision);
-                let header = answers.header(&header);
+                let header = builder.header(&header);
                 if has_begun {
                     watch.reported = header.revision;
                 }
@@ -352,7 +358,7 @@ impl Multiplexer {
 
     /// Ends a watch that cannot continue, or the stream if another node can continue it or the
     /// client would not report the reason.
-    fn failed(&mut self, id: i64, error: &ApiError) -> Said {
+    fn failed(&mut self, id: i64, error: &ApiError) -> StepResult {
         let gateway = &self.service.gateway;
         gateway.finished(Operation::Watch, None, Some(error), gateway.now());
         self.watches.remove(&id);
@@ -364,7 +370,7 @@ impl Multiplexer {
         let header = ResponseHeader { revision: 0, ..self.header_now() };
         let ended = match error {
             ApiError::Compacted { oldest } => ended(header, id, Some(*oldest), String::new()),
-            // The client then requests its watches again, and reports those that are refused.
+            // The client then requests its watches again, and reports those that are rejected.
             _ if self.drops_reasons && (error.is_about_caller() || is_overload(error)) => {
                 return Err(Status::unavailable(status.message()));
             }
@@ -380,21 +386,22 @@ impl Multiplexer {
     }
 
     /// Returns the current header of the keyspace. Callers that must not know of the keyspace get
-    /// that of one which does not exist. The exception is the suspended keyspace of the port: by
-    /// its ID, a cut-over checks where etcd's addresses lead before anyone can use the keyspace.
+    /// that of one which does not exist. The exception is the suspended keyspace of the port:
+    /// during a migration from etcd, its ID shows where etcd's addresses lead before anyone can use
+    /// the keyspace.
     fn header_now(&self) -> ResponseHeader {
         let gateway = &self.service.gateway;
-        let keyspace = &self.asked.keyspace;
+        let keyspace = &self.context.keyspace;
         let plain = gateway.plain_header();
-        if !self.has_begun && gateway.kind_for(&self.asked.call, keyspace).is_none() {
+        if !self.has_begun && gateway.kind_for(&self.context.call, keyspace).is_none() {
             let map = gateway.known_map();
             let shown = map.keyspace(keyspace).ok();
-            let shown = shown.filter(|known| known.suspended && !self.asked.names_keyspace);
+            let shown = shown.filter(|known| known.suspended && !self.context.names_keyspace);
             let id = shown.map_or(KeyspaceId(0), |known| known.id);
-            return Answers::of(plain.cluster, id).header(&plain);
+            return ResponseBuilder::of(plain.cluster, id).header(&plain);
         }
         let header = gateway.keyspace_status(keyspace).header.unwrap_or(plain);
-        self.service.answers(&self.asked).header(&header)
+        self.service.builder(&self.context).header(&header)
     }
 }
 
@@ -421,20 +428,22 @@ fn is_overload(error: &ApiError) -> bool {
 /// Returns the reason why there is no watch. If the error is about the caller, etcd's clients
 /// expect the format in which their transport prints a whole error.
 fn reason_of(error: &ApiError, status: &Status) -> String {
-    match error.is_about_caller() {
-        true => format!("rpc error: code = {:?} desc = {}", status.code(), status.message()),
+    if error.is_about_caller() {
+        format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+    } else if is_overload(error) {
         // etcd's text does not include the limit.
-        false if is_overload(error) => format!("{}: {}", status.message(), error.info().message),
-        false => status.message().to_owned(),
+        format!("{}: {}", status.message(), error.info().message)
+    } else {
+        status.message().to_owned()
     }
 }
 
 /// Returns the next item of any watch. Cancel safe.
-async fn next_item(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatch>) -> Given {
+async fn next_item(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatch>) -> TaggedItem {
     poll_fn(|context| {
         woken.register(context);
         match next_ready(woken, watches) {
-            Poll::Ready(Some(given)) => return Poll::Ready(given),
+            Poll::Ready(Some(tagged)) => return Poll::Ready(tagged),
             Poll::Ready(None) => {}
             Poll::Pending => context.waker().wake_by_ref(),
         }
@@ -447,19 +456,19 @@ async fn next_item(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatc
 fn next_ready(
     woken: &ReadyQueue<i64>,
     watches: &mut BTreeMap<i64, OpenWatch>,
-) -> Poll<Option<Given>> {
+) -> Poll<Option<TaggedItem>> {
     // Once the task has used its budget, each watch would only wake itself again.
     for _ in (0..EMPTY_POLLS_MAX).take_while(|_| has_budget_remaining()) {
         let Some(id) = woken.pop() else { return Poll::Ready(None) };
         if let Some(item) = watches.get_mut(&id).and_then(|watch| watch.next_ready(woken)) {
-            return Poll::Ready(Some(Given { id, item }));
+            return Poll::Ready(Some(TaggedItem { id, item }));
         }
     }
     Poll::Pending
 }
 
-/// Returns the client's next request; waits forever if the client only listens.
-async fn asked(
+/// Returns the client's next request; waits forever if the client has closed its side.
+async fn next_request(
     requests: &mut Option<SelectAll<Streaming<WatchRequest>>>,
 ) -> Option<Result<WatchRequest, Status>> {
     match requests {

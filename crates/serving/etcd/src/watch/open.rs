@@ -1,4 +1,8 @@
-//! One watch of a stream: its request, its opening, its state.
+//! One watch of an etcd watch stream: the conversion of its request, its opening, and its state.
+//!
+//! A *progress report* is an item without events, which says that the watch has delivered
+//! everything up to a revision. The gateway sends one each time a counter channel is incremented. A
+//! watch with `progress_notify` has its own channel; the others share the stream's.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,8 +17,8 @@ use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
 use holdfast_wire::etcd::etcdserverpb::watch_create_request::FilterType;
 use tokio::sync::watch;
 
-use crate::call::{KeyspaceCall, Service};
-use crate::{Answers, EtcdError};
+use crate::call::{RequestContext, Service};
+use crate::{EtcdError, ResponseBuilder};
 
 /// Stands for "every key from here on" as the end of an interval, and for "the first key"
 /// as its start.
@@ -34,7 +38,7 @@ impl RequestedWatch {
     /// Converts a request; the caller chooses the final id.
     ///
     /// # Errors
-    /// The reason for the refusal, in etcd's words.
+    /// The reason for the rejection, in etcd's words.
     pub fn of(create: WatchCreateRequest) -> Result<Self, String> {
         let from = u64::try_from(create.start_revision);
         let from = from.map_err(|_| EtcdError::Compacted.to_string())?;
@@ -56,7 +60,7 @@ impl RequestedWatch {
             previous: create.prev_kv,
             no_puts,
             no_deletes,
-            // Clients of etcd continue by revision.
+            // etcd's clients resume by revision.
             no_tokens: true,
             ..Watch::default()
         };
@@ -78,18 +82,18 @@ pub(super) struct Opened {
     pub begun: Result<(Header, Stream), ApiError>,
 }
 
-/// The items of a watch, and the channel to ask for its progress if it has its own.
+/// The items of a watch, and its own channel for progress requests if it has one.
 pub(super) type Stream = (Items<WatchItem>, Option<watch::Sender<u64>>);
 
-/// Opens a watch. Unless it wants notifications of its own, `progress` asks for its progress.
+/// Opens a watch. It follows the shared channel `progress`, unless it wants its own notifications.
 pub(super) fn open(
     service: Service,
-    asked: KeyspaceCall,
+    context: RequestContext,
     requested: RequestedWatch,
     progress: watch::Receiver<u64>,
 ) -> BoxFuture<'static, Opened> {
     async move {
-        let begun = begin(&service, &asked, &requested, progress).await;
+        let begun = begin(&service, &context, &requested, progress).await;
         Opened { requested, begun }
     }
     .boxed()
@@ -97,14 +101,14 @@ pub(super) fn open(
 
 async fn begin(
     service: &Service,
-    asked: &KeyspaceCall,
+    context: &RequestContext,
     requested: &RequestedWatch,
     progress: watch::Receiver<u64>,
 ) -> Result<(Header, Stream), ApiError> {
-    let mut call = asked.call.clone();
-    call.deadline = service.deadline_of_one();
-    let (ask, own) = requested.notify.then(|| watch::channel(0)).unzip();
-    let keyspace = asked.keyspace.clone();
+    let mut call = context.call.clone();
+    call.deadline = service.default_deadline();
+    let (progress_requests, own) = requested.notify.then(|| watch::channel(0)).unzip();
+    let keyspace = context.keyspace.clone();
     let progress = Some(own.unwrap_or(progress));
     let request = Watch { keyspace, progress, ..requested.watch.clone() };
     let is_from_now = request.from.0 == 0;
@@ -115,18 +119,17 @@ async fn begin(
         Some(Err(error)) => return Err(error),
         other => return Err(ApiError::unexpected("watch", &other)),
     };
-    // A watch from an earlier or later revision is answered with the current one.
-    let header = match is_from_now {
-        true => header,
-        false => {
-            service.header_now(&KeyspaceCall { call, ..asked.clone() }).await.unwrap_or(header)
-        }
+    // For a watch from an earlier or later revision, the response has the current one.
+    let header = if is_from_now {
+        header
+    } else {
+        service.header_now(&RequestContext { call, ..context.clone() }).await.unwrap_or(header)
     };
-    Ok((header, (items, ask)))
+    Ok((header, (items, progress_requests)))
 }
 
 /// An item of a watch, with the watch's id.
-pub(super) struct Given {
+pub(super) struct TaggedItem {
     pub id: i64,
     pub item: Result<WatchItem, ApiError>,
 }
@@ -136,22 +139,22 @@ pub(super) struct OpenWatch {
     items: Items<WatchItem>,
     waker: ReadyWaker<i64>,
     /// Builds the headers of its responses.
-    pub answers: Answers,
+    pub builder: ResponseBuilder,
     observer: Arc<dyn Observer>,
-    /// Every change of the value asks the watch for its progress; `None` unless it wants a
-    /// progress notification now and then.
-    ask: Option<watch::Sender<u64>>,
+    /// Each increment requests a progress report; `None` unless the watch wants periodic
+    /// notifications.
+    progress_requests: Option<watch::Sender<u64>>,
     /// First revision it wants; progress before it is not reported.
     from: Revision,
-    /// Whether it was asked for a progress notification of its own.
-    is_asked: bool,
+    /// Whether a periodic notification is due, and its report was requested.
+    is_notification_due: bool,
     /// The revision of its last events or periodic notification, or else the one it began after.
     pub sent: i64,
     /// The revision of its last progress report since its first revision; 0 before that.
     pub reported: i64,
-    /// Whether it had no events since the last beat.
-    pub is_quiet: bool,
-    /// Whether its answers may be split.
+    /// Whether it had no events since the last tick of the progress timer.
+    pub is_idle: bool,
+    /// Whether its responses may be fragmented.
     pub fragment: bool,
     /// Whether its events carry previous versions.
     pub previous: bool,
@@ -161,23 +164,23 @@ impl OpenWatch {
     /// Creates a watch that has begun. It is woken only after [`OpenWatch::next_ready`].
     pub fn new(
         requested: &RequestedWatch,
-        (items, ask): Stream,
+        (items, progress_requests): Stream,
         waker: ReadyWaker<i64>,
-        answers: Answers,
+        builder: ResponseBuilder,
         observer: Arc<dyn Observer>,
     ) -> Self {
         observer.watch_opened();
         Self {
             items,
             waker,
-            answers,
+            builder,
             observer,
-            ask,
+            progress_requests,
             from: requested.watch.from,
-            is_asked: false,
+            is_notification_due: false,
             sent: 0,
             reported: 0,
-            is_quiet: true,
+            is_idle: true,
             fragment: requested.fragment,
             previous: requested.watch.previous,
         }
@@ -192,20 +195,20 @@ impl OpenWatch {
         Some(item.unwrap_or_else(|| Err(ApiError::NotHere("the watch was interrupted".into()))))
     }
 
-    /// Asks for its progress, if it has its own channel for that.
-    pub fn ask(&self) {
-        if let Some(ask) = &self.ask {
-            ask.send_modify(|count| *count += 1);
+    /// Requests a progress report, if the watch has its own channel for that.
+    pub fn request_progress(&self) {
+        if let Some(progress_requests) = &self.progress_requests {
+            progress_requests.send_modify(|count| *count += 1);
         }
     }
 
-    /// Asks for a notification of its own, if it wants them and had no events since the last beat.
-    pub fn beat(&mut self) {
-        if self.ask.is_some() && self.is_quiet {
-            self.is_asked = true;
-            self.ask();
+    /// Requests a periodic notification, if the watch wants them and was idle since the last tick.
+    pub fn tick(&mut self) {
+        if self.progress_requests.is_some() && self.is_idle {
+            self.is_notification_due = true;
+            self.request_progress();
         }
-        self.is_quiet = true;
+        self.is_idle = true;
     }
 
     /// Whether `revision` can be reported as its progress: not before its first revision.
@@ -215,7 +218,7 @@ impl OpenWatch {
 
     /// Whether progress up to `revision` is to be reported for this watch alone.
     pub fn take_progress(&mut self, revision: Revision) -> bool {
-        std::mem::take(&mut self.is_asked) && self.has_begun_by(revision)
+        std::mem::take(&mut self.is_notification_due) && self.has_begun_by(revision)
     }
 }
 

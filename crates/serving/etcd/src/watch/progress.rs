@@ -1,11 +1,17 @@
 //! Progress notifications for the watches of a stream, on request and at intervals.
 //!
-//! A client that asks for progress gets one revision for all watches: that of the watch which is
-//! furthest behind, once every watch has reported. A watch that reads history reports when it
-//! has caught up.
+//! A progress notification tells the client that a watch has no more events up to a revision. A
+//! client that requests progress gets one revision for all watches of its stream. For that, a
+//! [`Round`] collects a report from every watch, and takes the lowest. A watch that reads history
+//! reports when it has caught up.
 //!
-//! Clients resume after the last revision that they got. If one revision would take a watch back,
-//! or past events that it has yet to get, each watch therefore gets its own notification.
+//! Clients resume after the last revision that they got. If the common revision would move a watch
+//! backwards, or past events that it has yet to get, each watch therefore gets its own
+//! notification.
+//!
+//! Example: watch 1 reports revision 9, and watch 2 reports 12. The client gets one notification
+//! for 9. But if watch 2 has already sent an event of revision 11, watch 1 gets 9 and watch 2 gets
+//! 11.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +19,7 @@ use holdfast_model::Revision;
 use holdfast_wire::etcd::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use super::Multiplexer;
-use super::answer::BROADCAST_ID;
+use super::response::BROADCAST_ID;
 
 /// One request for the progress of all watches.
 #[derive(Debug, Default)]
@@ -48,32 +54,33 @@ impl Round {
 }
 
 impl Multiplexer {
-    /// Asks every watch for its progress, unless an earlier request is still being answered.
+    /// Requests a report from every watch, unless an earlier round is still in progress.
     pub(super) fn begin_round(&mut self) {
         if self.round.is_some() || self.watches.is_empty() {
             return;
         }
         self.round = Some(Round::of(self.watches.keys().copied().collect()));
-        self.ask.send_modify(|count| *count += 1);
+        self.progress_requests.send_modify(|count| *count += 1);
         for watch in self.watches.values() {
-            watch.ask();
+            watch.request_progress();
         }
     }
 
-    /// Asks the quiet watches that want notifications for their progress.
-    pub(super) fn ask_the_quiet(&mut self) {
+    /// Requests a report from the idle watches that want periodic notifications.
+    pub(super) fn notify_idle(&mut self) {
         for watch in self.watches.values_mut() {
-            watch.beat();
+            watch.tick();
         }
     }
 
-    /// Notes that a watch has reached `header`. Returns the answer for all watches once complete.
+    /// Notes that a watch has reached `header`. Returns the notifications if that completes the
+    /// round.
     pub(super) fn reached(&mut self, id: i64, header: ResponseHeader) -> Vec<WatchResponse> {
         let revision = Revision(u64::try_from(header.revision).unwrap_or(0));
         let has_begun = self.watches.get(&id).is_some_and(|watch| watch.has_begun_by(revision));
         let Some(round) = &mut self.round else { return Vec::new() };
         if !has_begun && round.awaited.contains(&id) {
-            // etcd does not answer while a watch waits for a future revision.
+            // etcd does not respond while a watch waits for a future revision.
             self.round = None;
             return Vec::new();
         }
@@ -81,7 +88,7 @@ impl Multiplexer {
         self.end_round(is_over)
     }
 
-    /// Notes that a watch has ended. Returns the answer for the others once complete.
+    /// Notes that a watch has ended. Returns the others' notifications if that completes the round.
     pub(super) fn left_round(&mut self, id: i64) -> Vec<WatchResponse> {
         let is_over = self.round.as_mut().is_some_and(|round| round.left(id));
         self.end_round(is_over)

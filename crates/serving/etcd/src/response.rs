@@ -1,4 +1,7 @@
-//! Conversion of answers into etcd's messages.
+//! Converts the results of the state machine into etcd's response messages.
+//!
+//! A simple put or delete runs as a *native* command, the same as from Holdfast's own API. Other
+//! requests run as an etcd transaction, with a single step unless the client sent a transaction.
 
 use holdfast_gateway::api::Header;
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Mutation};
@@ -10,19 +13,19 @@ use holdfast_wire::etcd::etcdserverpb::{
 };
 use holdfast_wire::etcd::mvccpb::KeyValue;
 
-/// Builds the answers of one keyspace.
+/// Builds the responses of one keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answers {
+pub struct ResponseBuilder {
     cluster_id: u64,
 }
 
-impl Answers {
+impl ResponseBuilder {
     /// Creates the builder for a keyspace, which is an etcd cluster of its own.
     pub fn of(cluster: ClusterId, keyspace: KeyspaceId) -> Self {
         Self { cluster_id: etcd_cluster_id(cluster, keyspace) }
     }
 
-    /// Returns the header of an answer that was formed at the revision of `header`.
+    /// Converts the header of a response.
     pub fn header(self, header: &Header) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
@@ -32,13 +35,13 @@ impl Answers {
         }
     }
 
-    /// Returns the answer to a put that was executed natively.
+    /// Returns the response to a put that was executed natively.
     pub fn put(self, header: &Header, mutation: Mutation) -> PutResponse {
         let prev_kv = mutation.previous.map(key_value);
         PutResponse { header: Some(self.header(header)), prev_kv }
     }
 
-    /// Returns the answer to the removal of one key that was executed natively.
+    /// Returns the response to the deletion of one key that was executed natively.
     pub fn delete(self, header: &Header, mutation: Mutation) -> DeleteRangeResponse {
         DeleteRangeResponse {
             header: Some(self.header(header)),
@@ -47,14 +50,14 @@ impl Answers {
         }
     }
 
-    /// Returns the answer to a transaction. The headers of its parts hold only a revision.
+    /// Returns the response to a transaction. The headers of its steps hold only a revision.
     pub fn txn(self, header: &Header, outcome: EtcdOutcome) -> TxnResponse {
         let EtcdOutcome { succeeded, results, .. } = outcome;
-        let responses = results.into_iter().map(part).collect();
+        let responses = results.into_iter().map(response_op).collect();
         TxnResponse { header: Some(self.header(header)), succeeded, responses }
     }
 
-    /// Returns the answer to a range, which was executed as a transaction of one step; `None` if
+    /// Returns the response to a range, which was executed as a transaction of one step; `None` if
     /// the outcome belongs to another kind of step.
     pub fn range(self, header: &Header, outcome: EtcdOutcome) -> Option<RangeResponse> {
         match only(outcome)? {
@@ -65,7 +68,7 @@ impl Answers {
         }
     }
 
-    /// Returns the answer to a put that was executed as such a transaction.
+    /// Returns the response to a put that was executed as such a transaction.
     pub fn etcd_put(self, header: &Header, outcome: EtcdOutcome) -> Option<PutResponse> {
         match only(outcome)? {
             Response::ResponsePut(put) => {
@@ -75,7 +78,7 @@ impl Answers {
         }
     }
 
-    /// Returns the answer to the removal of an interval that was executed as such a transaction.
+    /// Returns the response to the deletion of an interval that was executed as such a transaction.
     pub fn delete_range(
         self,
         header: &Header,
@@ -106,31 +109,31 @@ pub fn key_value(entry: Entry) -> KeyValue {
 fn only(outcome: EtcdOutcome) -> Option<Response> {
     let mut results = outcome.results.into_iter();
     match (results.next(), results.next()) {
-        (Some(result), None) => part(result).response,
+        (Some(result), None) => response_op(result).response,
         _ => None,
     }
 }
 
-fn part(result: EtcdResult) -> ResponseOp {
+fn response_op(result: EtcdResult) -> ResponseOp {
     let response = match result {
         EtcdResult::Range { entries, more, count, revision } => {
             let kvs = entries.into_iter().map(key_value).collect();
-            let header = at(revision);
+            let header = header_at(revision);
             let count = signed(count);
             Response::ResponseRange(RangeResponse { header, kvs, more, count })
         }
         EtcdResult::Put { previous, revision } => {
             let prev_kv = previous.map(key_value);
-            Response::ResponsePut(PutResponse { header: at(revision), prev_kv })
+            Response::ResponsePut(PutResponse { header: header_at(revision), prev_kv })
         }
         EtcdResult::DeleteRange { count, previous, revision } => {
             let prev_kvs = previous.into_iter().map(key_value).collect();
-            let header = at(revision);
+            let header = header_at(revision);
             let deleted = signed(count);
             Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
         }
         EtcdResult::Txn { succeeded, results } => {
-            let responses = results.into_iter().map(part).collect();
+            let responses = results.into_iter().map(response_op).collect();
             let header = Some(ResponseHeader::default());
             Response::ResponseTxn(TxnResponse { header, succeeded, responses })
         }
@@ -138,7 +141,7 @@ fn part(result: EtcdResult) -> ResponseOp {
     ResponseOp { response: Some(response) }
 }
 
-fn at(revision: Revision) -> Option<ResponseHeader> {
+fn header_at(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: signed(revision.0), ..ResponseHeader::default() })
 }
 
@@ -157,8 +160,8 @@ mod tests {
         Header { node: NodeId(3), revision: Revision(9), term: Term(4), ..Header::default() }
     }
 
-    fn answers() -> Answers {
-        Answers::of(ClusterId(7), KeyspaceId(2))
+    fn builder() -> ResponseBuilder {
+        ResponseBuilder::of(ClusterId(7), KeyspaceId(2))
     }
 
     fn entry() -> Entry {
@@ -179,11 +182,11 @@ mod tests {
 
     #[test]
     fn every_keyspace_is_a_cluster_of_its_own() {
-        let other_keyspace = Answers::of(ClusterId(7), KeyspaceId(3));
-        let other_cluster = Answers::of(ClusterId(8), KeyspaceId(2));
-        assert_ne!(answers(), other_keyspace);
-        assert_ne!(answers(), other_cluster);
-        assert_eq!(answers(), Answers::of(ClusterId(7), KeyspaceId(2)));
+        let other_keyspace = ResponseBuilder::of(ClusterId(7), KeyspaceId(3));
+        let other_cluster = ResponseBuilder::of(ClusterId(8), KeyspaceId(2));
+        assert_ne!(builder(), other_keyspace);
+        assert_ne!(builder(), other_cluster);
+        assert_eq!(builder(), ResponseBuilder::of(ClusterId(7), KeyspaceId(2)));
     }
 
     #[test]
@@ -204,12 +207,12 @@ mod tests {
         let revision = Revision(8);
         let (more, count) = (true, 7);
         let range = EtcdResult::Range { entries: vec![entry()], more, count, revision };
-        let answer = answers().range(&header(), outcome(vec![range.clone()])).unwrap();
+        let answer = builder().range(&header(), outcome(vec![range.clone()])).unwrap();
         let given = answer.header.unwrap();
         assert_eq!((given.member_id, given.revision, given.raft_term), (3, 9, 4));
         assert_eq!((answer.kvs.len(), answer.more, answer.count), (1, true, 7));
-        assert!(answers().etcd_put(&header(), outcome(vec![range.clone()])).is_none());
-        assert!(answers().range(&header(), outcome(vec![range.clone(), range])).is_none());
+        assert!(builder().etcd_put(&header(), outcome(vec![range.clone()])).is_none());
+        assert!(builder().range(&header(), outcome(vec![range.clone(), range])).is_none());
     }
 
     #[test]
@@ -217,11 +220,11 @@ mod tests {
         let revision = Revision(9);
         let put = EtcdResult::Put { previous: Some(entry()), revision };
         let nested = EtcdResult::Txn { succeeded: false, results: vec![put.clone()] };
-        let answer = answers().txn(&header(), outcome(vec![put, nested]));
-        assert_eq!(answer.header, Some(answers().header(&header())));
+        let answer = builder().txn(&header(), outcome(vec![put, nested]));
+        assert_eq!(answer.header, Some(builder().header(&header())));
         let [first, second] = answer.responses.as_slice() else { panic!("two parts") };
         let Some(Response::ResponsePut(put)) = &first.response else { panic!("a put") };
-        assert_eq!(put.header, at(revision));
+        assert_eq!(put.header, header_at(revision));
         let Some(Response::ResponseTxn(nested)) = &second.response else { panic!("nested") };
         assert_eq!(nested.header, Some(ResponseHeader::default()));
         assert!(!nested.succeeded);

@@ -1,4 +1,4 @@
-//! Answers of a watch stream.
+//! Builds the responses of an etcd watch stream: events, their fragments, and cancellations.
 
 use holdfast_kv::{Event as Change, EventKind, Previous, RevisionEvents};
 use holdfast_wire::etcd::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -8,10 +8,10 @@ use prost::Message;
 
 use crate::key_value;
 
-/// The watch id in answers that concern no watch, or all of them.
+/// The watch ID in responses that concern no watch, or all of them.
 pub(super) const BROADCAST_ID: i64 = -1;
 
-/// Returns the answer for a watch that could not be created.
+/// Returns the response for a watch that could not be created.
 pub(super) fn refused(header: ResponseHeader, cancel_reason: String) -> WatchResponse {
     WatchResponse {
         header: Some(header),
@@ -23,7 +23,7 @@ pub(super) fn refused(header: ResponseHeader, cancel_reason: String) -> WatchRes
     }
 }
 
-/// Returns the answer for a watch that cannot continue, because history before `oldest` was
+/// Returns the response for a watch that cannot continue, because history before `oldest` was
 /// compacted or for another reason.
 pub(super) fn ended(
     header: ResponseHeader,
@@ -43,7 +43,7 @@ pub(super) fn ended(
 }
 
 /// Returns the events of whole revisions.
-pub(super) fn happened(
+pub(super) fn with_events(
     header: ResponseHeader,
     watch_id: i64,
     revisions: Vec<RevisionEvents>,
@@ -73,13 +73,13 @@ pub(crate) fn event(change: Change) -> Event {
     }
 }
 
-/// Splits an answer into pieces that are each smaller than `bytes_max`, or hold one event.
-pub(super) fn fragments(answer: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
-    if answer.events.len() < 2 || answer.encoded_len() < bytes_max {
-        return vec![answer];
+/// Splits a response into fragments that are each smaller than `bytes_max`, or hold one event.
+pub(super) fn fragments(response: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
+    if response.events.len() < 2 || response.encoded_len() < bytes_max {
+        return vec![response];
     }
-    let WatchResponse { events, .. } = answer;
-    let frame = WatchResponse { events: Vec::new(), fragment: true, ..answer };
+    let WatchResponse { events, .. } = response;
+    let frame = WatchResponse { events: Vec::new(), fragment: true, ..response };
     let empty = frame.encoded_len();
     let mut pieces = vec![frame.clone()];
     let mut weight = empty;
@@ -119,7 +119,7 @@ mod tests {
         Change { kind, entry, previous: Previous::Loaded(Some(before)), run: None }
     }
 
-    fn answer(values: &[usize]) -> WatchResponse {
+    fn response(values: &[usize]) -> WatchResponse {
         let events = values.iter().map(|bytes| {
             let entry = Entry { value: vec![7; *bytes].into(), ..Entry::default() };
             event(Change { kind: EventKind::Put, entry, previous: Previous::OnDemand, run: None })
@@ -134,14 +134,15 @@ mod tests {
         for (kind, version, told) in
             [(EventKind::Put, 1, false), (EventKind::Put, 2, true), (EventKind::Delete, 0, true)]
         {
-            let answer = happened(ResponseHeader::default(), 1, revision(change(kind, version)));
-            assert_eq!(answer.events[0].prev_kv.is_some(), told, "{kind:?} {version}");
+            let response =
+                with_events(ResponseHeader::default(), 1, revision(change(kind, version)));
+            assert_eq!(response.events[0].prev_kv.is_some(), told, "{kind:?} {version}");
         }
     }
 
     #[test]
     fn pieces_hold_every_event_once_and_all_but_the_last_say_that_more_comes() {
-        let whole = answer(&[40, 40, 500, 10, 10, 10, 60]);
+        let whole = response(&[40, 40, 500, 10, 10, 10, 60]);
         let pieces = fragments(whole.clone(), 120);
         assert!(pieces.len() > 2);
         let (last, before) = pieces.split_last().unwrap();
@@ -156,7 +157,7 @@ mod tests {
 
     #[test]
     fn short_response_and_single_event_stay_whole() {
-        assert_eq!(fragments(answer(&[9; 20]), 4096), [answer(&[9; 20])]);
-        assert_eq!(fragments(answer(&[500]), 100).len(), 1);
+        assert_eq!(fragments(response(&[9; 20]), 4096), [response(&[9; 20])]);
+        assert_eq!(fragments(response(&[500]), 100).len(), 1);
     }
 }
