@@ -220,8 +220,8 @@ impl Budget {
     fn end(&self, [operations, bytes]: [u64; 2]) {
         let mut used = self.used.lock();
         let [all_operations, all_bytes] = used.in_flight;
-        used.in_flight =
-            [all_operations.saturating_sub(operations), all_bytes.saturating_sub(bytes)];
+        assert!(operations <= all_operations, "only admitted operations end");
+        used.in_flight = [all_operations - operations, all_bytes.saturating_sub(bytes)];
     }
 
     /// Returns the number of ranges that this node leads, and of all: its share of the rate.

@@ -217,6 +217,7 @@ impl Measure {
     pub fn encode(self, field: u32, items: &[impl Item]) -> Bytes {
         let mut encoded = Vec::with_capacity(self.bytes);
         message::encode_repeated(field, items, &mut encoded);
+        assert_eq!(encoded.len(), self.bytes, "a part has the length that its message announces");
         encoded.into()
     }
 

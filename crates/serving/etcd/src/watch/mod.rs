@@ -197,6 +197,7 @@ impl Multiplexer {
     }
 
     fn on_request(&mut self, request: WatchRequest) -> Vec<WatchResponse> {
+        assert!(self.opening.is_none(), "watches are created in the order of their requests");
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => match self.requested(create) {
                 Ok(requested) => {
@@ -260,7 +261,8 @@ impl Multiplexer {
         {
             return self.refuse(&requested, error);
         }
-        self.watches.insert(id, watch);
+        let is_new = self.watches.insert(id, watch).is_none();
+        assert!(is_new, "a watch is created once");
         let header = Some(builder.header(&header));
         let created = WatchResponse { header, watch_id: id, created: true, ..Default::default() };
         self.outgoing.push_back(Ok(created));
@@ -302,6 +304,7 @@ impl Multiplexer {
 
     /// Returns the responses for an item of a watch.
     fn on_item(&mut self, tagged: TaggedItem) -> StepResult {
+        assert!(self.long.is_none(), "no response overtakes a long one");
         let TaggedItem { id, item } = tagged;
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(Vec::new()) };
         let builder = watch.builder;

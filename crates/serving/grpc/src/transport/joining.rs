@@ -44,6 +44,7 @@ impl FrameJoiner {
         while read < bytes.len() {
             let is_at_frame = self.rest_bytes == 0 && self.length.0 == 0;
             if is_at_frame && let Some((count, frames)) = joined(&bytes[read..]) {
+                assert!(frames.len() <= count, "joined frames do not overwrite unread bytes");
                 bytes[written..written + frames.len()].copy_from_slice(&frames);
                 (read, written) = (read + count, written + frames.len());
                 continue;

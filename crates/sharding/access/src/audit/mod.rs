@@ -247,7 +247,8 @@ impl Audit {
             return;
         }
         let mut buffer = self.buffer.lock();
-        buffer.reserved = buffer.reserved.saturating_sub(reserved);
+        assert!(reserved <= buffer.reserved, "a reservation is released once");
+        buffer.reserved -= reserved;
         let Some(Records { text, made, mut lost, .. }) = records else { return };
         if reserved > 0 || buffer.fits(text.len()) {
             buffer.text.extend_from_slice(text.as_bytes());
