@@ -43,7 +43,7 @@ option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        transactions disasters lint-docs release-check size
+        transactions disasters lint-docs release-check size test-all test-crates
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -100,8 +100,14 @@ pids: ### print "NODE PID" for each running node
 
 ##@ Tests
 
-test: ## run the tests of all crates, the three APIs on a real cluster, and a short simulation
-	@tests/run short
+test: ## test the binaries of `make cluster` end to end (PROFILE=dev: those of test-crates)
+	@PROFILE=$(CAMPAIGN_PROFILE) tests/run e2e $(BESIDE)
+
+test-all: ## the same, then the tests of all crates and a short simulation
+	@PROFILE=$(CAMPAIGN_PROFILE) tests/run e2e,crates
+
+test-crates: ### run only the tests of the crates and the short simulation
+	@tests/run crates
 
 test-long: ## run the slower tests: faults, long simulations, examples, storage campaigns
 	@tests/run long $(BESIDE)
@@ -128,7 +134,7 @@ fix: ## format the code and apply clippy's suggestions
 	@$(CARGO) clippy $(ALL_TARGETS) --fix --allow-dirty --allow-staged --quiet
 	@$(CARGO) fmt --all
 
-ci: ## run test, test-long, lint-code and test-clients, as CI does
+ci: ## run test-all, test-long, lint-code and test-clients, as CI does
 verify: ### same as ci
 ci verify:
 	@.ci/run

@@ -22,11 +22,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 use holdfast_testkit::{check, history};
 
+use crate::ROOT;
 use crate::figure::Figure;
 use crate::report::Report;
-
-/// The root of the repository.
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Run the test campaigns of Holdfast
 ///

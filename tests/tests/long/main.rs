@@ -74,7 +74,7 @@ mod small_files;
 mod snapshots;
 mod splits;
 mod stale_survivors;
-#[path = "../support/mod.rs"]
+#[path = "../../e2e/tests/support/mod.rs"]
 mod support;
 mod tenant_commands;
 mod tenants;

@@ -18,11 +18,12 @@ use crate::checkout::{Checkout, PATH, read, root};
 use crate::support::is_as_shown;
 
 /// The set-up commands that a page may show. A final space or `=` admits further arguments.
-const SET_UP: [(&str, Coverage); 9] = [
+const SET_UP: [(&str, Coverage); 10] = [
     ("make cluster", Coverage::Run),
     ("make stop", Coverage::Run),
     ("make wipe", Coverage::Run),
     ("make test", Coverage::DryRun),
+    ("make test-all", Coverage::DryRun),
     ("make test-long", Coverage::DryRun),
     ("export PATH=", Coverage::Session),
     ("cargo build ", Coverage::Names),

@@ -26,9 +26,17 @@ pub(super) const PARTS: &[Part] = &[
     part("abuse", "abuse"),
     part("leases", "lifetimes"),
     part("fuzz", "fuzz").seed_offset(None),
-    part("tenants", "trials --only tenants").seed_offset(None),
+    trial("drops", "trials --only drops"),
+    trial("logins", "trials --only logins,strangers"),
+    trial("memory", "trials --only memory"),
+    trial("tenants", "trials --only tenants"),
+    trial("neighbours", "trials --only neighbours --scale 30"),
+    trial("slow-disks", "trials --only slow-disks --scale 50"),
+    trial("backups", "trials --only backups --scale 10"),
+    trial("presplit", "trials --only presplit"),
+    trial("links", "trials --only links,narrow"),
     part("schedules", "leases").limits(&[(FOLLOWER_READS, AtLeast(1.0))]),
-    part("moves", "trials --only turnover --scale 4").seed_offset(None),
+    trial("moves", "trials --only turnover --scale 4"),
     // The torture with all faults may finish before it reaches the two that measure something.
     part("turnover", "torture --seconds 1 --only drain-node,move-replicas").limits(&[
         ("write stall in moves, p99", AtMost(STALL_MAX_MS)),
@@ -40,10 +48,10 @@ pub(super) const PARTS: &[Part] = &[
     sdk("sdk-python-aio", "torture --minutes 3 --sdk python-aio"),
     part("steps", "steps")
         .limits(&[("runs", AtLeast(200.0)), (CASES, AtLeast(KillInMove::CASES as f64))]),
-    part("splits", "trials --only splits").seed_offset(None),
-    part("transfers", "trials --only transfers,claims").seed_offset(None),
-    part("rewrite", "trials --only rewrite --scale 25").seed_offset(None),
-    part("spread", "trials --only spread --scale 40").seed_offset(None),
+    trial("splits", "trials --only splits"),
+    trial("transfers", "trials --only transfers,claims"),
+    trial("rewrite", "trials --only rewrite --scale 25"),
+    trial("spread", "trials --only spread --scale 40"),
     part("split-steps", "splits")
         .limits(&[("runs", AtLeast(200.0)), (CASES, AtLeast(FaultInSplit::CASES as f64))]),
     part(
@@ -104,6 +112,11 @@ const ALL_CHECKERS: &str =
 
 const fn part(name: &'static str, campaign: &'static str) -> Part {
     Part { name, campaign, seed_offset: Some(0), limits: &[], checkers: "" }
+}
+
+/// Returns a part that runs trials, which take no seed.
+const fn trial(name: &'static str, campaign: &'static str) -> Part {
+    part(name, campaign).seed_offset(None)
 }
 
 /// Returns a part that tortures an SDK. `guards` counts the refused writes of superseded holders.
@@ -191,6 +204,16 @@ mod tests {
             let line = format!("campaign {}", part.arguments(1));
             let parsed = Arguments::try_parse_from(line.split(' ')).expect(&line);
             assert!(matches!(parsed.command, Command::Campaign(_)), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_trial_is_in_a_part() {
+        let lists = PARTS.iter().filter_map(|part| part.campaign.strip_prefix("trials --only "));
+        let names: Vec<&str> = lists.flat_map(|list| list.split([',', ' '])).collect();
+        for trial in <crate::trials::Trial as clap::ValueEnum>::value_variants() {
+            let value = clap::ValueEnum::to_possible_value(trial).unwrap();
+            assert!(names.contains(&value.get_name()), "{trial:?}");
         }
     }
 

@@ -18,8 +18,9 @@ fn the_tests_of_one_package_reuse_the_build_of_the_workspace() {
     let all = compiled(&["--workspace"]);
     assert!(all.len() > 100, "packages are found: {}", all.len());
     let mut members = Workspace::load().members;
-    // The examples have no tests, and are built like a user's program.
-    members.retain(|package| package.name != "holdfast-examples");
+    // The examples have no tests, and are built like a user's program. The end-to-end tests reuse
+    // the build of the binaries instead.
+    members.retain(|package| !["holdfast-examples", "holdfast-e2e"].contains(&&*package.name));
     let selections = members.iter().map(|package| format!("--package={}", package.name));
     let mut found = Vec::new();
     // The last one is a plain `cargo build`.
@@ -39,4 +40,18 @@ fn the_binaries_are_built_without_code_for_tests() {
     assert!(found.iter().any(|package| package.starts_with("tokio ")), "{found:?}");
     found.retain(|package| package.contains("/crates/dev/") || package.contains("test-util"));
     none(found.into_iter().collect(), "the binaries depend on:");
+}
+
+#[test]
+fn make_test_reuses_the_build_of_the_binaries() {
+    let binaries = compiled(&["--edges=no-dev", "-p", "holdfast-cli", "-p", "holdfast-server"]);
+    let tests = compiled(&["-p", "holdfast-e2e"]);
+    assert!(tests.intersection(&binaries).count() > 100, "packages are found: {tests:?}");
+    let mut found = Vec::new();
+    for package in tests.difference(&binaries) {
+        let name = package.split('[').next().unwrap_or(package);
+        let wanted = binaries.iter().filter(|other| other.starts_with(name));
+        found.extend(wanted.map(|wanted| format!("{package} instead of {wanted}")));
+    }
+    none(found, "`make test` would compile these again; change tests/e2e/Cargo.toml:");
 }

@@ -61,7 +61,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
         "tonic",
         &[
             "wire", "runtime", "client", "access", "terminal", "gateway", "grpc", "node", "etcd",
-            "console", "admin", "migrate", "bench", "cli", "testkit", "tests", "etcdload",
+            "console", "admin", "migrate", "bench", "cli", "testkit", "tests", "etcdload", "e2e",
         ],
     ),
     ("tonic-prost-build", &["codegen"]),
@@ -84,6 +84,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
             "server",
             "examples",
             "tests",
+            "e2e",
             "testkit",
             "benchpage",
             "etcdload",

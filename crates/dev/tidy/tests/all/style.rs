@@ -13,9 +13,9 @@ const FUNCTION_LINES_MAX: usize = 70;
 const COLUMNS_MAX: usize = 100;
 
 /// Crates that may use the operating system directly.
-const TOUCHES_THE_WORLD: [&str; 13] = [
+const TOUCHES_THE_WORLD: [&str; 14] = [
     "env", "runtime", "server", "transfer", "admin", "local", "bench", "cli", "tidy", "tests",
-    "examples", "stores", "etcdload",
+    "examples", "stores", "etcdload", "e2e",
 ];
 
 /// Modules elsewhere that may lift clippy's bans: the adapter between openraft and the runtime,

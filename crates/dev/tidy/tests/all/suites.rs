@@ -1,4 +1,4 @@
-//! Every test is run by `make test` or `make test-long`, which select test programs by their names.
+//! Every test is run by `make test-all` or `make test-long`, which select test programs by name.
 
 use holdfast_tidy::{SourceFile, Workspace, mask, sources};
 
@@ -41,6 +41,7 @@ fn every_test_is_in_the_sources_of_a_crate_or_in_a_test_program() {
         match parts.as_slice() {
             ["crates", "client" | "server" | "cli", inside @ ..]
             | ["crates", _, _, inside @ ..]
+            | ["tests", "e2e", inside @ ..]
             | ["tests" | "examples", inside @ ..] => {
                 matches!(inside, ["src", ..] | ["tests", "all" | "long", ..])
             }
@@ -50,7 +51,7 @@ fn every_test_is_in_the_sources_of_a_crate_or_in_a_test_program() {
     let mut found = files_with(&["#[test]", "#[tokio::test"]);
     assert!(found.len() > 100, "files with tests are found: {}", found.len());
     found.retain(|path| !is_run(path) && !OTHER_WORKSPACES.iter().any(|d| path.starts_with(d)));
-    none(found, "tests that neither `make test` nor `make test-long` runs:");
+    none(found, "tests that neither `make test-all` nor `make test-long` runs:");
 }
 
 /// Cargo ignores a directory without `main.rs`, and the compiler a file that no module declares.
