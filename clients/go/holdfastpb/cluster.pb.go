@@ -232,6 +232,58 @@ func (Availability) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
+type SuspensionCause int32
+
+const (
+	SuspensionCause_SUSPENSION_CAUSE_UNSPECIFIED SuspensionCause = 0
+	SuspensionCause_SUSPENSION_CAUSE_RECOVERY    SuspensionCause = 1
+	SuspensionCause_SUSPENSION_CAUSE_REPLACEMENT SuspensionCause = 2
+	SuspensionCause_SUSPENSION_CAUSE_EXPORT      SuspensionCause = 3
+)
+
+// Enum value maps for SuspensionCause.
+var (
+	SuspensionCause_name = map[int32]string{
+		0: "SUSPENSION_CAUSE_UNSPECIFIED",
+		1: "SUSPENSION_CAUSE_RECOVERY",
+		2: "SUSPENSION_CAUSE_REPLACEMENT",
+		3: "SUSPENSION_CAUSE_EXPORT",
+	}
+	SuspensionCause_value = map[string]int32{
+		"SUSPENSION_CAUSE_UNSPECIFIED": 0,
+		"SUSPENSION_CAUSE_RECOVERY":    1,
+		"SUSPENSION_CAUSE_REPLACEMENT": 2,
+		"SUSPENSION_CAUSE_EXPORT":      3,
+	}
+)
+
+func (x SuspensionCause) Enum() *SuspensionCause {
+	p := new(SuspensionCause)
+	*p = x
+	return p
+}
+
+func (x SuspensionCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SuspensionCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_cluster_proto_enumTypes[4].Descriptor()
+}
+
+func (SuspensionCause) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_cluster_proto_enumTypes[4]
+}
+
+func (x SuspensionCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SuspensionCause.Descriptor instead.
+func (SuspensionCause) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
 type RecordDifference_Kind int32
 
 const (
@@ -274,11 +326,11 @@ func (x RecordDifference_Kind) String() string {
 }
 
 func (RecordDifference_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_cluster_proto_enumTypes[4].Descriptor()
+	return file_holdfast_v1_cluster_proto_enumTypes[5].Descriptor()
 }
 
 func (RecordDifference_Kind) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_cluster_proto_enumTypes[4]
+	return &file_holdfast_v1_cluster_proto_enumTypes[5]
 }
 
 func (x RecordDifference_Kind) Number() protoreflect.EnumNumber {
@@ -326,11 +378,11 @@ func (x RecordDifference_Change) String() string {
 }
 
 func (RecordDifference_Change) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_cluster_proto_enumTypes[5].Descriptor()
+	return file_holdfast_v1_cluster_proto_enumTypes[6].Descriptor()
 }
 
 func (RecordDifference_Change) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_cluster_proto_enumTypes[5]
+	return &file_holdfast_v1_cluster_proto_enumTypes[6]
 }
 
 func (x RecordDifference_Change) Number() protoreflect.EnumNumber {
@@ -1316,6 +1368,7 @@ type ReplicaStatus struct {
 	Suspension         string                 `protobuf:"bytes,24,opt,name=suspension,proto3" json:"suspension,omitempty"`
 	VoterSets          []*VoterSet            `protobuf:"bytes,25,rep,name=voter_sets,json=voterSets,proto3" json:"voter_sets,omitempty"`
 	WantsZoneTolerance bool                   `protobuf:"varint,26,opt,name=wants_zone_tolerance,json=wantsZoneTolerance,proto3" json:"wants_zone_tolerance,omitempty"`
+	SuspensionCause    SuspensionCause        `protobuf:"varint,27,opt,name=suspension_cause,json=suspensionCause,proto3,enum=holdfast.v1.SuspensionCause" json:"suspension_cause,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1530,6 +1583,13 @@ func (x *ReplicaStatus) GetWantsZoneTolerance() bool {
 		return x.WantsZoneTolerance
 	}
 	return false
+}
+
+func (x *ReplicaStatus) GetSuspensionCause() SuspensionCause {
+	if x != nil {
+		return x.SuspensionCause
+	}
+	return SuspensionCause_SUSPENSION_CAUSE_UNSPECIFIED
 }
 
 type VoterSet struct {
@@ -5426,7 +5486,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"difference\"(\n" +
 	"\rStatusRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\"\x9b\a\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\"\xe4\a\n" +
 	"\rReplicaStatus\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1d\n" +
 	"\n" +
@@ -5461,7 +5521,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"suspension\x124\n" +
 	"\n" +
 	"voter_sets\x18\x19 \x03(\v2\x15.holdfast.v1.VoterSetR\tvoterSets\x120\n" +
-	"\x14wants_zone_tolerance\x18\x1a \x01(\bR\x12wantsZoneTolerance\"%\n" +
+	"\x14wants_zone_tolerance\x18\x1a \x01(\bR\x12wantsZoneTolerance\x12G\n" +
+	"\x10suspension_cause\x18\x1b \x01(\x0e2\x1c.holdfast.v1.SuspensionCauseR\x0fsuspensionCause\"%\n" +
 	"\bVoterSet\x12\x19\n" +
 	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xe9\x06\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
@@ -5809,7 +5870,12 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x12AVAILABILITY_ALARM\x10\x03\x12\x1a\n" +
 	"\x16AVAILABILITY_DISK_FULL\x10\x04\x12\x18\n" +
 	"\x14AVAILABILITY_STALLED\x10\x05\x12\x1a\n" +
-	"\x16AVAILABILITY_NO_QUORUM\x10\x062\xbe\x0e\n" +
+	"\x16AVAILABILITY_NO_QUORUM\x10\x06*\x91\x01\n" +
+	"\x0fSuspensionCause\x12 \n" +
+	"\x1cSUSPENSION_CAUSE_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19SUSPENSION_CAUSE_RECOVERY\x10\x01\x12 \n" +
+	"\x1cSUSPENSION_CAUSE_REPLACEMENT\x10\x02\x12\x1b\n" +
+	"\x17SUSPENSION_CAUSE_EXPORT\x10\x032\xbe\x0e\n" +
 	"\aCluster\x12;\n" +
 	"\x04Init\x12\x18.holdfast.v1.InitRequest\x1a\x19.holdfast.v1.InitResponse\x128\n" +
 	"\x03Map\x12\x17.holdfast.v1.MapRequest\x1a\x18.holdfast.v1.MapResponse\x12?\n" +
@@ -5851,203 +5917,205 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_cluster_proto_rawDescData
 }
 
-var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
 var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Splits)(0),                     // 0: holdfast.v1.Splits
 	(Compaction)(0),                 // 1: holdfast.v1.Compaction
 	(KeyspaceKind)(0),               // 2: holdfast.v1.KeyspaceKind
 	(Availability)(0),               // 3: holdfast.v1.Availability
-	(RecordDifference_Kind)(0),      // 4: holdfast.v1.RecordDifference.Kind
-	(RecordDifference_Change)(0),    // 5: holdfast.v1.RecordDifference.Change
-	(*InitRequest)(nil),             // 6: holdfast.v1.InitRequest
-	(*InitResponse)(nil),            // 7: holdfast.v1.InitResponse
-	(*Node)(nil),                    // 8: holdfast.v1.Node
-	(*Replica)(nil),                 // 9: holdfast.v1.Replica
-	(*Range)(nil),                   // 10: holdfast.v1.Range
-	(*History)(nil),                 // 11: holdfast.v1.History
-	(*Keyspace)(nil),                // 12: holdfast.v1.Keyspace
-	(*KeyspaceLimits)(nil),          // 13: holdfast.v1.KeyspaceLimits
-	(*MapRequest)(nil),              // 14: holdfast.v1.MapRequest
-	(*MapResponse)(nil),             // 15: holdfast.v1.MapResponse
-	(*StatusRequest)(nil),           // 16: holdfast.v1.StatusRequest
-	(*ReplicaStatus)(nil),           // 17: holdfast.v1.ReplicaStatus
-	(*VoterSet)(nil),                // 18: holdfast.v1.VoterSet
-	(*StatusResponse)(nil),          // 19: holdfast.v1.StatusResponse
-	(*NodeLatencies)(nil),           // 20: holdfast.v1.NodeLatencies
-	(*RoundTrip)(nil),               // 21: holdfast.v1.RoundTrip
-	(*NodeLeadership)(nil),          // 22: holdfast.v1.NodeLeadership
-	(*LeaderPreferences)(nil),       // 23: holdfast.v1.LeaderPreferences
-	(*EtcdPort)(nil),                // 24: holdfast.v1.EtcdPort
-	(*NodeFigures)(nil),             // 25: holdfast.v1.NodeFigures
-	(*RangeWait)(nil),               // 26: holdfast.v1.RangeWait
-	(*StateHashRequest)(nil),        // 27: holdfast.v1.StateHashRequest
-	(*StateHashResponse)(nil),       // 28: holdfast.v1.StateHashResponse
-	(*TransferLeaderRequest)(nil),   // 29: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 30: holdfast.v1.TransferLeaderResponse
-	(*PreferLeadersRequest)(nil),    // 31: holdfast.v1.PreferLeadersRequest
-	(*PreferLeadersResponse)(nil),   // 32: holdfast.v1.PreferLeadersResponse
-	(*CreateKeyspaceRequest)(nil),   // 33: holdfast.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceResponse)(nil),  // 34: holdfast.v1.CreateKeyspaceResponse
-	(*AlterKeyspaceRequest)(nil),    // 35: holdfast.v1.AlterKeyspaceRequest
-	(*AlterKeyspaceResponse)(nil),   // 36: holdfast.v1.AlterKeyspaceResponse
-	(*DropKeyspaceRequest)(nil),     // 37: holdfast.v1.DropKeyspaceRequest
-	(*DropKeyspaceResponse)(nil),    // 38: holdfast.v1.DropKeyspaceResponse
-	(*CountKeysRequest)(nil),        // 39: holdfast.v1.CountKeysRequest
-	(*CountKeysResponse)(nil),       // 40: holdfast.v1.CountKeysResponse
-	(*FinalizeUpgradeRequest)(nil),  // 41: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 42: holdfast.v1.FinalizeUpgradeResponse
-	(*MovesRequest)(nil),            // 43: holdfast.v1.MovesRequest
-	(*MovesResponse)(nil),           // 44: holdfast.v1.MovesResponse
-	(*Split)(nil),                   // 45: holdfast.v1.Split
-	(*SplitRangeRequest)(nil),       // 46: holdfast.v1.SplitRangeRequest
-	(*SplitRangeResponse)(nil),      // 47: holdfast.v1.SplitRangeResponse
-	(*CancelledMove)(nil),           // 48: holdfast.v1.CancelledMove
-	(*Move)(nil),                    // 49: holdfast.v1.Move
-	(*SnapshotProgress)(nil),        // 50: holdfast.v1.SnapshotProgress
-	(*NodeStanding)(nil),            // 51: holdfast.v1.NodeStanding
-	(*MoveReplicaRequest)(nil),      // 52: holdfast.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 53: holdfast.v1.MoveReplicaResponse
-	(*DrainNodeRequest)(nil),        // 54: holdfast.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 55: holdfast.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),       // 56: holdfast.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 57: holdfast.v1.RemoveNodeResponse
-	(*MaintainNodeRequest)(nil),     // 58: holdfast.v1.MaintainNodeRequest
-	(*MaintainNodeResponse)(nil),    // 59: holdfast.v1.MaintainNodeResponse
-	(*HotKeysRequest)(nil),          // 60: holdfast.v1.HotKeysRequest
-	(*HotKeysResponse)(nil),         // 61: holdfast.v1.HotKeysResponse
-	(*KeyspaceActivity)(nil),        // 62: holdfast.v1.KeyspaceActivity
-	(*HotKey)(nil),                  // 63: holdfast.v1.HotKey
-	(*RangeCalls)(nil),              // 64: holdfast.v1.RangeCalls
-	(*CallMinute)(nil),              // 65: holdfast.v1.CallMinute
-	(*CheckRequest)(nil),            // 66: holdfast.v1.CheckRequest
-	(*CheckResponse)(nil),           // 67: holdfast.v1.CheckResponse
-	(*CheckResult)(nil),             // 68: holdfast.v1.CheckResult
-	(*Difference)(nil),              // 69: holdfast.v1.Difference
-	(*RecordDifference)(nil),        // 70: holdfast.v1.RecordDifference
-	(*CutRequest)(nil),              // 71: holdfast.v1.CutRequest
-	(*CutResponse)(nil),             // 72: holdfast.v1.CutResponse
-	(*CutSpan)(nil),                 // 73: holdfast.v1.CutSpan
-	(*ReleaseMarksRequest)(nil),     // 74: holdfast.v1.ReleaseMarksRequest
-	(*ReleaseMarksResponse)(nil),    // 75: holdfast.v1.ReleaseMarksResponse
-	(*ReplaceKeyspaceRequest)(nil),  // 76: holdfast.v1.ReplaceKeyspaceRequest
-	(*ReplaceKeyspaceResponse)(nil), // 77: holdfast.v1.ReplaceKeyspaceResponse
-	(*BackupSchedule)(nil),          // 78: holdfast.v1.BackupSchedule
-	(*ReadPoint)(nil),               // 79: holdfast.v1.ReadPoint
+	(SuspensionCause)(0),            // 4: holdfast.v1.SuspensionCause
+	(RecordDifference_Kind)(0),      // 5: holdfast.v1.RecordDifference.Kind
+	(RecordDifference_Change)(0),    // 6: holdfast.v1.RecordDifference.Change
+	(*InitRequest)(nil),             // 7: holdfast.v1.InitRequest
+	(*InitResponse)(nil),            // 8: holdfast.v1.InitResponse
+	(*Node)(nil),                    // 9: holdfast.v1.Node
+	(*Replica)(nil),                 // 10: holdfast.v1.Replica
+	(*Range)(nil),                   // 11: holdfast.v1.Range
+	(*History)(nil),                 // 12: holdfast.v1.History
+	(*Keyspace)(nil),                // 13: holdfast.v1.Keyspace
+	(*KeyspaceLimits)(nil),          // 14: holdfast.v1.KeyspaceLimits
+	(*MapRequest)(nil),              // 15: holdfast.v1.MapRequest
+	(*MapResponse)(nil),             // 16: holdfast.v1.MapResponse
+	(*StatusRequest)(nil),           // 17: holdfast.v1.StatusRequest
+	(*ReplicaStatus)(nil),           // 18: holdfast.v1.ReplicaStatus
+	(*VoterSet)(nil),                // 19: holdfast.v1.VoterSet
+	(*StatusResponse)(nil),          // 20: holdfast.v1.StatusResponse
+	(*NodeLatencies)(nil),           // 21: holdfast.v1.NodeLatencies
+	(*RoundTrip)(nil),               // 22: holdfast.v1.RoundTrip
+	(*NodeLeadership)(nil),          // 23: holdfast.v1.NodeLeadership
+	(*LeaderPreferences)(nil),       // 24: holdfast.v1.LeaderPreferences
+	(*EtcdPort)(nil),                // 25: holdfast.v1.EtcdPort
+	(*NodeFigures)(nil),             // 26: holdfast.v1.NodeFigures
+	(*RangeWait)(nil),               // 27: holdfast.v1.RangeWait
+	(*StateHashRequest)(nil),        // 28: holdfast.v1.StateHashRequest
+	(*StateHashResponse)(nil),       // 29: holdfast.v1.StateHashResponse
+	(*TransferLeaderRequest)(nil),   // 30: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 31: holdfast.v1.TransferLeaderResponse
+	(*PreferLeadersRequest)(nil),    // 32: holdfast.v1.PreferLeadersRequest
+	(*PreferLeadersResponse)(nil),   // 33: holdfast.v1.PreferLeadersResponse
+	(*CreateKeyspaceRequest)(nil),   // 34: holdfast.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceResponse)(nil),  // 35: holdfast.v1.CreateKeyspaceResponse
+	(*AlterKeyspaceRequest)(nil),    // 36: holdfast.v1.AlterKeyspaceRequest
+	(*AlterKeyspaceResponse)(nil),   // 37: holdfast.v1.AlterKeyspaceResponse
+	(*DropKeyspaceRequest)(nil),     // 38: holdfast.v1.DropKeyspaceRequest
+	(*DropKeyspaceResponse)(nil),    // 39: holdfast.v1.DropKeyspaceResponse
+	(*CountKeysRequest)(nil),        // 40: holdfast.v1.CountKeysRequest
+	(*CountKeysResponse)(nil),       // 41: holdfast.v1.CountKeysResponse
+	(*FinalizeUpgradeRequest)(nil),  // 42: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 43: holdfast.v1.FinalizeUpgradeResponse
+	(*MovesRequest)(nil),            // 44: holdfast.v1.MovesRequest
+	(*MovesResponse)(nil),           // 45: holdfast.v1.MovesResponse
+	(*Split)(nil),                   // 46: holdfast.v1.Split
+	(*SplitRangeRequest)(nil),       // 47: holdfast.v1.SplitRangeRequest
+	(*SplitRangeResponse)(nil),      // 48: holdfast.v1.SplitRangeResponse
+	(*CancelledMove)(nil),           // 49: holdfast.v1.CancelledMove
+	(*Move)(nil),                    // 50: holdfast.v1.Move
+	(*SnapshotProgress)(nil),        // 51: holdfast.v1.SnapshotProgress
+	(*NodeStanding)(nil),            // 52: holdfast.v1.NodeStanding
+	(*MoveReplicaRequest)(nil),      // 53: holdfast.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 54: holdfast.v1.MoveReplicaResponse
+	(*DrainNodeRequest)(nil),        // 55: holdfast.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 56: holdfast.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),       // 57: holdfast.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 58: holdfast.v1.RemoveNodeResponse
+	(*MaintainNodeRequest)(nil),     // 59: holdfast.v1.MaintainNodeRequest
+	(*MaintainNodeResponse)(nil),    // 60: holdfast.v1.MaintainNodeResponse
+	(*HotKeysRequest)(nil),          // 61: holdfast.v1.HotKeysRequest
+	(*HotKeysResponse)(nil),         // 62: holdfast.v1.HotKeysResponse
+	(*KeyspaceActivity)(nil),        // 63: holdfast.v1.KeyspaceActivity
+	(*HotKey)(nil),                  // 64: holdfast.v1.HotKey
+	(*RangeCalls)(nil),              // 65: holdfast.v1.RangeCalls
+	(*CallMinute)(nil),              // 66: holdfast.v1.CallMinute
+	(*CheckRequest)(nil),            // 67: holdfast.v1.CheckRequest
+	(*CheckResponse)(nil),           // 68: holdfast.v1.CheckResponse
+	(*CheckResult)(nil),             // 69: holdfast.v1.CheckResult
+	(*Difference)(nil),              // 70: holdfast.v1.Difference
+	(*RecordDifference)(nil),        // 71: holdfast.v1.RecordDifference
+	(*CutRequest)(nil),              // 72: holdfast.v1.CutRequest
+	(*CutResponse)(nil),             // 73: holdfast.v1.CutResponse
+	(*CutSpan)(nil),                 // 74: holdfast.v1.CutSpan
+	(*ReleaseMarksRequest)(nil),     // 75: holdfast.v1.ReleaseMarksRequest
+	(*ReleaseMarksResponse)(nil),    // 76: holdfast.v1.ReleaseMarksResponse
+	(*ReplaceKeyspaceRequest)(nil),  // 77: holdfast.v1.ReplaceKeyspaceRequest
+	(*ReplaceKeyspaceResponse)(nil), // 78: holdfast.v1.ReplaceKeyspaceResponse
+	(*BackupSchedule)(nil),          // 79: holdfast.v1.BackupSchedule
+	(*ReadPoint)(nil),               // 80: holdfast.v1.ReadPoint
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: holdfast.v1.InitRequest.splits:type_name -> holdfast.v1.Splits
-	8,  // 1: holdfast.v1.InitResponse.nodes:type_name -> holdfast.v1.Node
-	9,  // 2: holdfast.v1.Range.replicas:type_name -> holdfast.v1.Replica
-	10, // 3: holdfast.v1.Range.child:type_name -> holdfast.v1.Range
-	11, // 4: holdfast.v1.Keyspace.history:type_name -> holdfast.v1.History
+	9,  // 1: holdfast.v1.InitResponse.nodes:type_name -> holdfast.v1.Node
+	10, // 2: holdfast.v1.Range.replicas:type_name -> holdfast.v1.Replica
+	11, // 3: holdfast.v1.Range.child:type_name -> holdfast.v1.Range
+	12, // 4: holdfast.v1.Keyspace.history:type_name -> holdfast.v1.History
 	1,  // 5: holdfast.v1.Keyspace.compaction:type_name -> holdfast.v1.Compaction
 	2,  // 6: holdfast.v1.Keyspace.kind:type_name -> holdfast.v1.KeyspaceKind
-	13, // 7: holdfast.v1.Keyspace.limits:type_name -> holdfast.v1.KeyspaceLimits
+	14, // 7: holdfast.v1.Keyspace.limits:type_name -> holdfast.v1.KeyspaceLimits
 	0,  // 8: holdfast.v1.Keyspace.splits:type_name -> holdfast.v1.Splits
-	8,  // 9: holdfast.v1.MapResponse.nodes:type_name -> holdfast.v1.Node
-	12, // 10: holdfast.v1.MapResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	10, // 11: holdfast.v1.MapResponse.ranges:type_name -> holdfast.v1.Range
+	9,  // 9: holdfast.v1.MapResponse.nodes:type_name -> holdfast.v1.Node
+	13, // 10: holdfast.v1.MapResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	11, // 11: holdfast.v1.MapResponse.ranges:type_name -> holdfast.v1.Range
 	3,  // 12: holdfast.v1.ReplicaStatus.availability:type_name -> holdfast.v1.Availability
-	18, // 13: holdfast.v1.ReplicaStatus.voter_sets:type_name -> holdfast.v1.VoterSet
-	17, // 14: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
-	26, // 15: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
-	25, // 16: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
-	78, // 17: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
-	24, // 18: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
-	20, // 19: holdfast.v1.StatusResponse.latencies:type_name -> holdfast.v1.NodeLatencies
-	22, // 20: holdfast.v1.StatusResponse.leadership:type_name -> holdfast.v1.NodeLeadership
-	21, // 21: holdfast.v1.NodeLatencies.round_trips:type_name -> holdfast.v1.RoundTrip
-	23, // 22: holdfast.v1.NodeLeadership.preferences:type_name -> holdfast.v1.LeaderPreferences
-	23, // 23: holdfast.v1.PreferLeadersResponse.preferences:type_name -> holdfast.v1.LeaderPreferences
-	11, // 24: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
-	1,  // 25: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
-	2,  // 26: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
-	13, // 27: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 28: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 29: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	11, // 30: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
-	13, // 31: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 32: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 33: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	49, // 34: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
-	51, // 35: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
-	48, // 36: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
-	45, // 37: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
-	45, // 38: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
-	49, // 39: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
-	9,  // 40: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
-	9,  // 41: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
-	50, // 42: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
-	49, // 43: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
-	63, // 44: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	64, // 45: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
-	65, // 46: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
-	62, // 47: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
-	64, // 48: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
-	68, // 49: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
-	69, // 50: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
-	70, // 51: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
-	4,  // 52: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
-	5,  // 53: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
-	12, // 54: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	73, // 55: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	12, // 56: holdfast.v1.CutResponse.unavailable:type_name -> holdfast.v1.Keyspace
-	79, // 57: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	12, // 58: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	6,  // 59: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	14, // 60: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	14, // 61: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	14, // 62: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	16, // 63: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	27, // 64: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	29, // 65: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	31, // 66: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
-	33, // 67: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	35, // 68: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	37, // 69: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	39, // 70: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	41, // 71: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	43, // 72: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	52, // 73: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	46, // 74: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	54, // 75: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	56, // 76: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	58, // 77: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	60, // 78: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	66, // 79: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	71, // 80: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	74, // 81: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	76, // 82: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	7,  // 83: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	15, // 84: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	15, // 85: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	15, // 86: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	19, // 87: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	28, // 88: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	30, // 89: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	32, // 90: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
-	34, // 91: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	36, // 92: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	38, // 93: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	40, // 94: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	42, // 95: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	44, // 96: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	53, // 97: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	47, // 98: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	55, // 99: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	57, // 100: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	59, // 101: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	61, // 102: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	67, // 103: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	72, // 104: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	75, // 105: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	77, // 106: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	83, // [83:107] is the sub-list for method output_type
-	59, // [59:83] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	19, // 13: holdfast.v1.ReplicaStatus.voter_sets:type_name -> holdfast.v1.VoterSet
+	4,  // 14: holdfast.v1.ReplicaStatus.suspension_cause:type_name -> holdfast.v1.SuspensionCause
+	18, // 15: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
+	27, // 16: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
+	26, // 17: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
+	79, // 18: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
+	25, // 19: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
+	21, // 20: holdfast.v1.StatusResponse.latencies:type_name -> holdfast.v1.NodeLatencies
+	23, // 21: holdfast.v1.StatusResponse.leadership:type_name -> holdfast.v1.NodeLeadership
+	22, // 22: holdfast.v1.NodeLatencies.round_trips:type_name -> holdfast.v1.RoundTrip
+	24, // 23: holdfast.v1.NodeLeadership.preferences:type_name -> holdfast.v1.LeaderPreferences
+	24, // 24: holdfast.v1.PreferLeadersResponse.preferences:type_name -> holdfast.v1.LeaderPreferences
+	12, // 25: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
+	1,  // 26: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
+	2,  // 27: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
+	14, // 28: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 29: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	13, // 30: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	12, // 31: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
+	14, // 32: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 33: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	13, // 34: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	50, // 35: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
+	52, // 36: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
+	49, // 37: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
+	46, // 38: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
+	46, // 39: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
+	50, // 40: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
+	10, // 41: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
+	10, // 42: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
+	51, // 43: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
+	50, // 44: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
+	64, // 45: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	65, // 46: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
+	66, // 47: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
+	63, // 48: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
+	65, // 49: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
+	69, // 50: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
+	70, // 51: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
+	71, // 52: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
+	5,  // 53: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
+	6,  // 54: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
+	13, // 55: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	74, // 56: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
+	13, // 57: holdfast.v1.CutResponse.unavailable:type_name -> holdfast.v1.Keyspace
+	80, // 58: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	13, // 59: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	7,  // 60: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	15, // 61: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	15, // 62: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	15, // 63: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	17, // 64: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	28, // 65: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	30, // 66: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	32, // 67: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
+	34, // 68: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	36, // 69: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	38, // 70: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	40, // 71: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	42, // 72: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	44, // 73: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	53, // 74: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	47, // 75: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	55, // 76: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	57, // 77: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	59, // 78: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	61, // 79: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	67, // 80: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	72, // 81: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	75, // 82: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	77, // 83: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	8,  // 84: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	16, // 85: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	16, // 86: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	16, // 87: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	20, // 88: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	29, // 89: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	31, // 90: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	33, // 91: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
+	35, // 92: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	37, // 93: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	39, // 94: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	41, // 95: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	43, // 96: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	45, // 97: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	54, // 98: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	48, // 99: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	56, // 100: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	58, // 101: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	60, // 102: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	62, // 103: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	68, // 104: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	73, // 105: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	76, // 106: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	78, // 107: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	84, // [84:108] is the sub-list for method output_type
+	60, // [60:84] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -6071,7 +6139,7 @@ func file_holdfast_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
-			NumEnums:      6,
+			NumEnums:      7,
 			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -38,7 +38,7 @@ pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
 pub use latencies::slowness;
 pub use margins::RangeMargin;
-pub use ranges::{EXPORTED, RangeHealth, can_commit, voters};
+pub use ranges::{RangeHealth, can_commit, voters};
 pub use readiness::{DISK_HANGS, LOGS_STAND_STILL, growth_warning, is_ready};
 pub use suspensions::{awaits_restore, unfinished_keyspaces};
 pub use view::View;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeId, RangeDescriptor, RangeId, ReplicaRole};
-use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse};
+use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse, SuspensionCause};
 
 use crate::assessment::{NodeHealth, Observations, Presence};
 use crate::margins::RangeMargin;
@@ -38,9 +38,6 @@ impl RangeHealth {
     }
 }
 
-/// The prefix of the suspension reason of an exported range. Nodes of all versions are recognized
-/// by this text, so it must not be reworded.
-pub const EXPORTED: &str = "it was exported";
 /// The reason for a suspension on a node of version 0.2.0, which gives none.
 const UNEXPLAINED: &str = "finish the recovery, replacement or export that has suspended it";
 
@@ -133,24 +130,26 @@ pub(crate) fn judge(
         let lost = voters(range).filter(|node| is(Presence::Down, *node) || has_failed(*node));
         let is_majority_lost = 2 * lost.count() >= voters(range).count();
         let keyspace = map.keyspace_with_id(range.keyspace).filter(|one| !one.suspended);
-        let suspension = suspension(reports).filter(|_| keyspace.is_some());
+        let suspended = suspended_replica(reports).filter(|_| keyspace.is_some());
         let is_exported = keyspace.is_some_and(|one| one.kind == KeyspaceKind::Etcd)
-            && suspension
-                .as_ref()
-                .is_some_and(|why| why.starts_with(EXPORTED) || why == UNEXPLAINED);
+            && suspended.is_some_and(|replica| {
+                use SuspensionCause::{Export, Unspecified};
+                matches!(replica.cause_of_suspension(), Export | Unspecified)
+            });
+        let suspension = suspended.map(|replica| match replica.suspension.as_str() {
+            "" => UNEXPLAINED.to_owned(),
+            reason => reason.to_owned(),
+        });
         (range.id, RangeHealth { is_majority_lost, suspension, is_exported, ..found })
     });
     judged.collect()
 }
 
-/// Returns the reason why a range is suspended, if its most advanced replica is.
-fn suspension(reports: &[Report<'_>]) -> Option<String> {
+/// Returns the most advanced replica of a range, if that is suspended.
+fn suspended_replica<'a>(reports: &[Report<'a>]) -> Option<&'a ReplicaStatus> {
     let replicas = reports.iter().map(|report| report.replica);
     let newest = replicas.max_by_key(|one| (one.applied_index, !one.suspension.is_empty()))?;
-    newest.suspended.then(|| match newest.suspension.as_str() {
-        "" => UNEXPLAINED.to_owned(),
-        reason => reason.to_owned(),
-    })
+    newest.suspended.then_some(newest)
 }
 
 /// Judges a range by the leader that has a quorum, if one has responded.

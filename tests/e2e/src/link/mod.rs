@@ -288,12 +288,7 @@ impl Links {
     }
 
     /// Passes each piece that arrives from `from` at `to` to `observe`.
-    pub fn tap(
-        &self,
-        from: usize,
-        to: usize,
-        observe: impl Fn(&[u8]) + Send + Sync + 'static,
-    ) {
+    pub fn tap(&self, from: usize, to: usize, observe: impl Fn(&[u8]) + Send + Sync + 'static) {
         self.with(|state| state.taps.insert((from, to), Tap(Arc::new(observe))));
     }
 

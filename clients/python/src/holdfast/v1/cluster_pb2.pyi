@@ -36,6 +36,13 @@ class Availability(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     AVAILABILITY_DISK_FULL: _ClassVar[Availability]
     AVAILABILITY_STALLED: _ClassVar[Availability]
     AVAILABILITY_NO_QUORUM: _ClassVar[Availability]
+
+class SuspensionCause(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SUSPENSION_CAUSE_UNSPECIFIED: _ClassVar[SuspensionCause]
+    SUSPENSION_CAUSE_RECOVERY: _ClassVar[SuspensionCause]
+    SUSPENSION_CAUSE_REPLACEMENT: _ClassVar[SuspensionCause]
+    SUSPENSION_CAUSE_EXPORT: _ClassVar[SuspensionCause]
 SPLITS_UNSPECIFIED: Splits
 SPLITS_NEVER: Splits
 SPLITS_MANUAL: Splits
@@ -53,6 +60,10 @@ AVAILABILITY_ALARM: Availability
 AVAILABILITY_DISK_FULL: Availability
 AVAILABILITY_STALLED: Availability
 AVAILABILITY_NO_QUORUM: Availability
+SUSPENSION_CAUSE_UNSPECIFIED: SuspensionCause
+SUSPENSION_CAUSE_RECOVERY: SuspensionCause
+SUSPENSION_CAUSE_REPLACEMENT: SuspensionCause
+SUSPENSION_CAUSE_EXPORT: SuspensionCause
 
 class InitRequest(_message.Message):
     __slots__ = ("peer_addresses", "replication_factor", "splits")
@@ -225,7 +236,7 @@ class StatusRequest(_message.Message):
     def __init__(self, node_id: _Optional[int] = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
-    __slots__ = ("range_id", "replica_id", "role", "term", "leader_node_id", "last_log_index", "committed_index", "applied_index", "durable_index", "revision", "clock_ms", "data_bytes", "fully_replicated", "keyspace", "failure", "behind_node_ids", "is_counted", "live_bytes", "live_keys", "availability", "missing_voters", "suspended", "foreign_bytes", "suspension", "voter_sets", "wants_zone_tolerance")
+    __slots__ = ("range_id", "replica_id", "role", "term", "leader_node_id", "last_log_index", "committed_index", "applied_index", "durable_index", "revision", "clock_ms", "data_bytes", "fully_replicated", "keyspace", "failure", "behind_node_ids", "is_counted", "live_bytes", "live_keys", "availability", "missing_voters", "suspended", "foreign_bytes", "suspension", "voter_sets", "wants_zone_tolerance", "suspension_cause")
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +263,7 @@ class ReplicaStatus(_message.Message):
     SUSPENSION_FIELD_NUMBER: _ClassVar[int]
     VOTER_SETS_FIELD_NUMBER: _ClassVar[int]
     WANTS_ZONE_TOLERANCE_FIELD_NUMBER: _ClassVar[int]
+    SUSPENSION_CAUSE_FIELD_NUMBER: _ClassVar[int]
     range_id: int
     replica_id: int
     role: str
@@ -278,7 +290,8 @@ class ReplicaStatus(_message.Message):
     suspension: str
     voter_sets: _containers.RepeatedCompositeFieldContainer[VoterSet]
     wants_zone_tolerance: bool
-    def __init__(self, range_id: _Optional[int] = ..., replica_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_node_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., data_bytes: _Optional[int] = ..., fully_replicated: bool = ..., keyspace: _Optional[str] = ..., failure: _Optional[str] = ..., behind_node_ids: _Optional[_Iterable[int]] = ..., is_counted: bool = ..., live_bytes: _Optional[int] = ..., live_keys: _Optional[int] = ..., availability: _Optional[_Union[Availability, str]] = ..., missing_voters: _Optional[int] = ..., suspended: bool = ..., foreign_bytes: _Optional[int] = ..., suspension: _Optional[str] = ..., voter_sets: _Optional[_Iterable[_Union[VoterSet, _Mapping]]] = ..., wants_zone_tolerance: bool = ...) -> None: ...
+    suspension_cause: SuspensionCause
+    def __init__(self, range_id: _Optional[int] = ..., replica_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_node_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., data_bytes: _Optional[int] = ..., fully_replicated: bool = ..., keyspace: _Optional[str] = ..., failure: _Optional[str] = ..., behind_node_ids: _Optional[_Iterable[int]] = ..., is_counted: bool = ..., live_bytes: _Optional[int] = ..., live_keys: _Optional[int] = ..., availability: _Optional[_Union[Availability, str]] = ..., missing_voters: _Optional[int] = ..., suspended: bool = ..., foreign_bytes: _Optional[int] = ..., suspension: _Optional[str] = ..., voter_sets: _Optional[_Iterable[_Union[VoterSet, _Mapping]]] = ..., wants_zone_tolerance: bool = ..., suspension_cause: _Optional[_Union[SuspensionCause, str]] = ...) -> None: ...
 
 class VoterSet(_message.Message):
     __slots__ = ("node_ids",)

@@ -3046,6 +3046,9 @@ pub struct ReplicaStatus {
     /// any one zone, because its replication factor and the zones of the nodes allow that.
     #[prost(bool, tag = "26")]
     pub wants_zone_tolerance: bool,
+    /// The code for `suspension`, from version 0.4.0 on.
+    #[prost(enumeration = "SuspensionCause", tag = "27")]
+    pub suspension_cause: i32,
 }
 /// The voters of a range in one configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4097,6 +4100,43 @@ impl Availability {
             "AVAILABILITY_DISK_FULL" => Some(Self::DiskFull),
             "AVAILABILITY_STALLED" => Some(Self::Stalled),
             "AVAILABILITY_NO_QUORUM" => Some(Self::NoQuorum),
+            _ => None,
+        }
+    }
+}
+/// Why a range is suspended although its keyspace is in service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SuspensionCause {
+    /// The range is not suspended, or the node is older than version 0.4.0.
+    Unspecified = 0,
+    /// A recovery is restoring data from a backup.
+    Recovery = 1,
+    /// A replacement of the keyspace is in progress, or was interrupted.
+    Replacement = 2,
+    /// The keyspace was exported to etcd.
+    Export = 3,
+}
+impl SuspensionCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SUSPENSION_CAUSE_UNSPECIFIED",
+            Self::Recovery => "SUSPENSION_CAUSE_RECOVERY",
+            Self::Replacement => "SUSPENSION_CAUSE_REPLACEMENT",
+            Self::Export => "SUSPENSION_CAUSE_EXPORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SUSPENSION_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SUSPENSION_CAUSE_RECOVERY" => Some(Self::Recovery),
+            "SUSPENSION_CAUSE_REPLACEMENT" => Some(Self::Replacement),
+            "SUSPENSION_CAUSE_EXPORT" => Some(Self::Export),
             _ => None,
         }
     }

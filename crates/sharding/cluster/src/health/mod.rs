@@ -131,12 +131,16 @@ impl Health {
         let hosted = self.context.registry.hosted();
         let map = self.context.map.load();
         let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
-        let running = hosted.iter().map(|(range, hosted)| v1::ReplicaStatus {
-            // A replica knows only the name that its keyspace had at first.
-            keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
-            availability: self.availability(&view, hosted).into(),
-            suspension: self.suspension(hosted).map(Suspension::describe).unwrap_or_default(),
-            ..goals.report(hosted, &connected)
+        let running = hosted.iter().map(|(range, hosted)| {
+            let suspension = self.suspension(hosted);
+            v1::ReplicaStatus {
+                // A replica knows only the name that its keyspace had at first.
+                keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
+                availability: self.availability(&view, hosted).into(),
+                suspension_cause: suspension.as_ref().map_or(0, |cause| cause.code().into()),
+                suspension: suspension.map(Suspension::describe).unwrap_or_default(),
+                ..goals.report(hosted, &connected)
+            }
         });
         let stopped = self.context.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {

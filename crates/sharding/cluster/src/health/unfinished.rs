@@ -1,8 +1,9 @@
 //! Work that an operator's command has begun, and that only another command finishes.
 
-use holdfast_health::{EXPORTED, awaits_restore};
+use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
 use holdfast_replica::Hosted;
+use holdfast_wire::v1::SuspensionCause;
 
 use super::Health;
 
@@ -22,13 +23,22 @@ pub(super) enum Suspension {
 }
 
 impl Suspension {
-    /// Describes the cause for operators, with the remedy.
+    pub(super) fn code(&self) -> SuspensionCause {
+        match self {
+            Self::Recovery => SuspensionCause::Recovery,
+            Self::Replacement | Self::Unexplained => SuspensionCause::Replacement,
+            Self::Export { .. } => SuspensionCause::Export,
+        }
+    }
+
+    /// Describes the cause for operators, with the remedy. Programs of version 0.3.0 know no code,
+    /// and look for the words "it was exported" and "cluster recover".
     pub(super) fn describe(self) -> String {
         match self {
             Self::Recovery => FILL_REMEDY.into(),
             Self::Replacement => "a replacement of the keyspace is in progress".into(),
             Self::Export { keyspace } => format!(
-                "{EXPORTED}; only if no etcd is serving its data, run `holdfast --keyspace \
+                "it was exported; only if no etcd is serving its data, run `holdfast --keyspace \
                  {keyspace} etcd resume`"
             ),
             Self::Unexplained => {

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
 use holdfast_wire::v1::{
     BackupPart, BackupReadRequest, ExportUsersResponse, Keyspace, MapResponse, Range,
-    StatusResponse,
+    StatusResponse, SuspensionCause,
 };
 
 use super::claim::until;
@@ -178,7 +178,8 @@ impl Survey {
         for status in &self.statuses {
             let replicas = status.replicas.iter().filter(|replica| replica.range_id == range.id);
             // A range that awaits its backup has a high revision, but not its keys.
-            let replicas = replicas.filter(|one| !one.suspension.contains("cluster recover"));
+            let replicas =
+                replicas.filter(|one| one.cause_of_suspension() != SuspensionCause::Recovery);
             holders.extend(replicas.filter(|replica| replica.applied_index > 0).map(|replica| {
                 (!replica.failure.is_empty(), Reverse(replica.applied_index), status.node_id)
             }));
