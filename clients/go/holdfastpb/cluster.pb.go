@@ -1660,6 +1660,8 @@ type StatusResponse struct {
 	EtcdPorts        []*EtcdPort            `protobuf:"bytes,20,rep,name=etcd_ports,json=etcdPorts,proto3" json:"etcd_ports,omitempty"`
 	Latencies        *NodeLatencies         `protobuf:"bytes,30,opt,name=latencies,proto3" json:"latencies,omitempty"`
 	Leadership       *NodeLeadership        `protobuf:"bytes,31,opt,name=leadership,proto3" json:"leadership,omitempty"`
+	IsStalled        *bool                  `protobuf:"varint,32,opt,name=is_stalled,json=isStalled,proto3,oneof" json:"is_stalled,omitempty"`
+	GrowthWarning    *string                `protobuf:"bytes,33,opt,name=growth_warning,json=growthWarning,proto3,oneof" json:"growth_warning,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1846,6 +1848,20 @@ func (x *StatusResponse) GetLeadership() *NodeLeadership {
 		return x.Leadership
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetIsStalled() bool {
+	if x != nil && x.IsStalled != nil {
+		return *x.IsStalled
+	}
+	return false
+}
+
+func (x *StatusResponse) GetGrowthWarning() string {
+	if x != nil && x.GrowthWarning != nil {
+		return *x.GrowthWarning
+	}
+	return ""
 }
 
 type NodeLatencies struct {
@@ -2212,6 +2228,7 @@ type RangeWait struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	IsSplit       *bool                  `protobuf:"varint,3,opt,name=is_split,json=isSplit,proto3,oneof" json:"is_split,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2258,6 +2275,13 @@ func (x *RangeWait) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *RangeWait) GetIsSplit() bool {
+	if x != nil && x.IsSplit != nil {
+		return *x.IsSplit
+	}
+	return false
 }
 
 type StateHashRequest struct {
@@ -5524,7 +5548,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x14wants_zone_tolerance\x18\x1a \x01(\bR\x12wantsZoneTolerance\x12G\n" +
 	"\x10suspension_cause\x18\x1b \x01(\x0e2\x1c.holdfast.v1.SuspensionCauseR\x0fsuspensionCause\"%\n" +
 	"\bVoterSet\x12\x19\n" +
-	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xe9\x06\n" +
+	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xdb\a\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12\x17\n" +
@@ -5553,7 +5577,12 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\tlatencies\x18\x1e \x01(\v2\x1a.holdfast.v1.NodeLatenciesR\tlatencies\x12;\n" +
 	"\n" +
 	"leadership\x18\x1f \x01(\v2\x1b.holdfast.v1.NodeLeadershipR\n" +
-	"leadership\"a\n" +
+	"leadership\x12\"\n" +
+	"\n" +
+	"is_stalled\x18  \x01(\bH\x00R\tisStalled\x88\x01\x01\x12*\n" +
+	"\x0egrowth_warning\x18! \x01(\tH\x01R\rgrowthWarning\x88\x01\x01B\r\n" +
+	"\v_is_stalledB\x11\n" +
+	"\x0f_growth_warning\"a\n" +
 	"\rNodeLatencies\x12\x17\n" +
 	"\async_us\x18\x01 \x01(\x04R\x06syncUs\x127\n" +
 	"\vround_trips\x18\x02 \x03(\v2\x16.holdfast.v1.RoundTripR\n" +
@@ -5580,10 +5609,12 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x04 \x01(\x04R\tusedBytes\x122\n" +
 	"\x15compaction_debt_bytes\x18\x05 \x01(\x04R\x13compactionDebtBytes\x12\x1b\n" +
-	"\tlag_bytes\x18\x06 \x01(\x04R\blagBytes\">\n" +
+	"\tlag_bytes\x18\x06 \x01(\x04R\blagBytes\"k\n" +
 	"\tRangeWait\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"-\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1e\n" +
+	"\bis_split\x18\x03 \x01(\bH\x00R\aisSplit\x88\x01\x01B\v\n" +
+	"\t_is_split\"-\n" +
 	"\x10StateHashRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\"k\n" +
 	"\x11StateHashResponse\x12\x1d\n" +
@@ -6132,6 +6163,8 @@ func file_holdfast_v1_cluster_proto_init() {
 		(*History_Manual)(nil),
 	}
 	file_holdfast_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[13].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[20].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[29].OneofWrappers = []any{}
 	type x struct{}

@@ -276,6 +276,7 @@ mod tests {
         let wait = |(range_id, reason): &(u64, &str)| RangeWait {
             range_id: *range_id,
             reason: (*reason).to_owned(),
+            is_split: None,
         };
         Ok(StatusResponse {
             replicas: led.iter().map(replica).collect(),

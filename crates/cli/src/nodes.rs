@@ -334,7 +334,11 @@ mod tests {
 
     #[test]
     fn ranges_that_cannot_begin_to_leave_a_node_are_told_as_well() {
-        let wait = |range_id| RangeWait { range_id, reason: format!("{range_id} has no room") };
+        let wait = |range_id| RangeWait {
+            range_id,
+            reason: format!("{range_id} has no room"),
+            is_split: None,
+        };
         let driver = StatusResponse { waits: [7, 8].map(wait).to_vec(), ..<_>::default() };
         let replicas = vec![ReplicaStatus { range_id: 7, ..<_>::default() }];
         let drained = StatusResponse { replicas, ..<_>::default() };

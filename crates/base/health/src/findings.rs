@@ -14,7 +14,6 @@ use crate::backups;
 use crate::links;
 use crate::margins::RangeMargin;
 use crate::ranges::voters;
-use crate::readiness::is_growth_warning;
 use crate::suspensions::{suspended_ranges, unfinished_keyspaces};
 use crate::words::{self, count, of_ranges};
 
@@ -69,8 +68,9 @@ pub(crate) fn of(
     add(Kind::Quota, quotas(map, assessment));
     for (id, observation) in observations {
         add(Kind::Node, of_node(map, assessment, *id, observation));
-        for text in observation.status.iter().flat_map(|status| &status.warnings) {
-            let kind = if is_growth_warning(text) { Kind::Growth } else { Kind::Warning };
+        let Some(status) = observation.status else { continue };
+        for text in &status.warnings {
+            let kind = if status.is_growth_warning(text) { Kind::Growth } else { Kind::Warning };
             add(kind, vec![format!("node {}: {text}", id.0)]);
         }
     }

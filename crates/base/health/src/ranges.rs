@@ -11,7 +11,6 @@ use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse, SuspensionC
 
 use crate::assessment::{NodeHealth, Observations, Presence};
 use crate::margins::RangeMargin;
-use crate::readiness::{DISK_HANGS, LOGS_STAND_STILL};
 use crate::view::View;
 
 /// The health of a range.
@@ -108,10 +107,8 @@ pub(crate) fn judge(
             reports.entry(replica.range_id).or_default().push(report);
         }
     }
-    let has_stall = |status: &StatusResponse| {
-        status.problems.iter().any(|text| [DISK_HANGS, LOGS_STAND_STILL].contains(&text.as_str()))
-    };
-    let stalled = observations.iter().filter(|(_, one)| one.status.is_some_and(has_stall));
+    let stalled =
+        observations.iter().filter(|(_, one)| one.status.is_some_and(StatusResponse::has_stalled));
     let view = View {
         unreachable: nodes.iter().map(|(id, node)| (*id, node.unreachable.clone())).collect(),
         stalled: stalled.map(|(id, _)| *id).collect(),

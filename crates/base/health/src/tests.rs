@@ -268,7 +268,7 @@ fn voter_that_does_not_sync_leaves_the_margin_whatever_the_reason() {
         |cluster| cluster.block(&[3], &[1]),
         |cluster| cluster.block(&[2], &[3]),
         |cluster| cluster.node(3).problems = vec![DISK_HANGS.into()],
-        |cluster| cluster.node(3).problems = vec![LOGS_STAND_STILL.into()],
+        |cluster| cluster.node(3).is_stalled = Some(true),
         |cluster| cluster.node(3).state = "draining".into(),
         |cluster| cluster.replica(3, 1).role = "stopped".into(),
         |cluster| cluster.replica(1, 1).behind_node_ids = vec![3],

@@ -5,10 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_wire::v1::StatusResponse;
 
-/// The prefix of every reason why a split waits; all other reasons concern moves. Nodes of all
-/// versions are recognized by this text, so it must not be reworded.
-pub const SPLIT_WAIT: &str = "cannot split yet: ";
-
 /// Returns why each range waits: the reason for its move, followed by the one for its split.
 ///
 /// If several nodes give a reason for the same thing, that of the range's leader counts, since it
@@ -27,7 +23,7 @@ pub fn waits<'a>(
         let is_deposed = |range| led.get(&range).is_some_and(|term| latest[&range] > *term);
         let mut listed = BTreeSet::new();
         for wait in &status.waits {
-            let subject = (wait.range_id, wait.reason.starts_with(SPLIT_WAIT));
+            let subject = (wait.range_id, wait.concerns_split());
             let counts = if led.contains_key(&wait.range_id) {
                 !is_deposed(wait.range_id)
             } else {

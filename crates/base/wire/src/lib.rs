@@ -16,7 +16,7 @@ mod owners;
 mod secrets;
 #[allow(clippy::disallowed_methods)]
 mod shape;
-mod suspension;
+mod status_codes;
 mod unary;
 
 pub use codec::{Codec, ProtobufDecoder, ProtobufEncoder};

@@ -300,7 +300,7 @@ class VoterSet(_message.Message):
     def __init__(self, node_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "state", "replicas", "uptime_ms", "connected_node_ids", "disk_full", "format_version", "room_bytes", "problems", "cluster_version", "newest_version", "waits", "figures", "unready", "warnings", "map_revision", "backups", "etcd_ports", "latencies", "leadership")
+    __slots__ = ("cluster_id", "node_id", "version", "state", "replicas", "uptime_ms", "connected_node_ids", "disk_full", "format_version", "room_bytes", "problems", "cluster_version", "newest_version", "waits", "figures", "unready", "warnings", "map_revision", "backups", "etcd_ports", "latencies", "leadership", "is_stalled", "growth_warning")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -323,6 +323,8 @@ class StatusResponse(_message.Message):
     ETCD_PORTS_FIELD_NUMBER: _ClassVar[int]
     LATENCIES_FIELD_NUMBER: _ClassVar[int]
     LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    IS_STALLED_FIELD_NUMBER: _ClassVar[int]
+    GROWTH_WARNING_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     node_id: int
     version: str
@@ -345,7 +347,9 @@ class StatusResponse(_message.Message):
     etcd_ports: _containers.RepeatedCompositeFieldContainer[EtcdPort]
     latencies: NodeLatencies
     leadership: NodeLeadership
-    def __init__(self, cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., version: _Optional[str] = ..., state: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., connected_node_ids: _Optional[_Iterable[int]] = ..., disk_full: bool = ..., format_version: _Optional[int] = ..., room_bytes: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., cluster_version: _Optional[int] = ..., newest_version: _Optional[int] = ..., waits: _Optional[_Iterable[_Union[RangeWait, _Mapping]]] = ..., figures: _Optional[_Union[NodeFigures, _Mapping]] = ..., unready: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., map_revision: _Optional[int] = ..., backups: _Optional[_Iterable[_Union[_backup_pb2.BackupSchedule, _Mapping]]] = ..., etcd_ports: _Optional[_Iterable[_Union[EtcdPort, _Mapping]]] = ..., latencies: _Optional[_Union[NodeLatencies, _Mapping]] = ..., leadership: _Optional[_Union[NodeLeadership, _Mapping]] = ...) -> None: ...
+    is_stalled: bool
+    growth_warning: str
+    def __init__(self, cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., version: _Optional[str] = ..., state: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., connected_node_ids: _Optional[_Iterable[int]] = ..., disk_full: bool = ..., format_version: _Optional[int] = ..., room_bytes: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., cluster_version: _Optional[int] = ..., newest_version: _Optional[int] = ..., waits: _Optional[_Iterable[_Union[RangeWait, _Mapping]]] = ..., figures: _Optional[_Union[NodeFigures, _Mapping]] = ..., unready: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., map_revision: _Optional[int] = ..., backups: _Optional[_Iterable[_Union[_backup_pb2.BackupSchedule, _Mapping]]] = ..., etcd_ports: _Optional[_Iterable[_Union[EtcdPort, _Mapping]]] = ..., latencies: _Optional[_Union[NodeLatencies, _Mapping]] = ..., leadership: _Optional[_Union[NodeLeadership, _Mapping]] = ..., is_stalled: bool = ..., growth_warning: _Optional[str] = ...) -> None: ...
 
 class NodeLatencies(_message.Message):
     __slots__ = ("sync_us", "round_trips")
@@ -408,12 +412,14 @@ class NodeFigures(_message.Message):
     def __init__(self, reads: _Optional[_Iterable[int]] = ..., writes: _Optional[_Iterable[int]] = ..., free_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., compaction_debt_bytes: _Optional[int] = ..., lag_bytes: _Optional[int] = ...) -> None: ...
 
 class RangeWait(_message.Message):
-    __slots__ = ("range_id", "reason")
+    __slots__ = ("range_id", "reason", "is_split")
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    IS_SPLIT_FIELD_NUMBER: _ClassVar[int]
     range_id: int
     reason: str
-    def __init__(self, range_id: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    is_split: bool
+    def __init__(self, range_id: _Optional[int] = ..., reason: _Optional[str] = ..., is_split: bool = ...) -> None: ...
 
 class StateHashRequest(_message.Message):
     __slots__ = ("range_id",)

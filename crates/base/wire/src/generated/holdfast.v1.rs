@@ -3124,6 +3124,14 @@ pub struct StatusResponse {
     /// The conditions that decide which ranges the node leads. Unset before version 0.4.0.
     #[prost(message, optional, tag = "31")]
     pub leadership: ::core::option::Option<NodeLeadership>,
+    /// Whether the node cannot append to its Raft logs, because its disk hangs or its journal is full.
+    /// Unset before version 0.4.0.
+    #[prost(bool, optional, tag = "32")]
+    pub is_stalled: ::core::option::Option<bool>,
+    /// The one of `warnings` which says that the node is unready only while ranges gain voters, or
+    /// empty. Unset before version 0.4.0.
+    #[prost(string, optional, tag = "33")]
+    pub growth_warning: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The recent latencies of a node's disk and of its links to other nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3212,6 +3220,9 @@ pub struct RangeWait {
     /// The reason, in one sentence. It includes the remedy if an operator needs to act.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    /// Whether a split waits, and not a move. Unset before version 0.4.0.
+    #[prost(bool, optional, tag = "3")]
+    pub is_split: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashRequest {

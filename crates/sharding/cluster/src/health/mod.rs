@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::BlockedParts;
 use holdfast_gateway::api::ApiError;
-use holdfast_health::{DISK_HANGS, LOGS_STAND_STILL};
+use holdfast_health::DISK_HANGS;
 use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, sleep, timeout};
@@ -41,6 +41,8 @@ pub use ranges::RangeView;
 
 /// The name of the check that waits for ranges to gain voters.
 const GROWTH: &str = "growth";
+/// The problem of a node whose logs cannot advance.
+const LOGS_STAND_STILL: &str = "replication is stalled: the journal is full";
 /// Longest wait for the status of another node.
 const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
 
@@ -87,10 +89,13 @@ impl Health {
         let uptime = self.context.clock.monotonic().saturating_sub(self.started);
         let current = self.context.versions.current();
         let mut warnings = self.warnings();
+        let mut growth_warning = String::new();
         let unready = match self.failed_check() {
             // Growth is no fault, and older clients take any `unready` for one.
             Some((GROWTH, reason)) => {
-                warnings.push(holdfast_health::growth_warning(&reason));
+                // Those of version 0.3.0 recognize this warning by its first words.
+                growth_warning = format!("not ready: {reason}");
+                warnings.push(growth_warning.clone());
                 String::new()
             }
             failed => failed.map(|(_, reason)| reason).unwrap_or_default(),
@@ -119,6 +124,8 @@ impl Health {
             newest_version: self.context.versions.newest(),
             unready,
             warnings,
+            growth_warning: Some(growth_warning),
+            is_stalled: Some(self.stall().is_some()),
             map_revision: self.context.map.peek().revision.0,
             ..v1::StatusResponse::default()
         }

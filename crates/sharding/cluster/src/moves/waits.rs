@@ -72,7 +72,11 @@ impl Waits {
         let mut reasons: BTreeMap<_, _> = planned.into_iter().map(text).collect();
         reasons.extend(moving.map(text));
         reasons.extend(self.failing.lock().clone());
-        let told = |(range, reason): (RangeId, _)| RangeWait { range_id: range.0, reason };
+        let told = |(range, reason): (RangeId, _)| RangeWait {
+            range_id: range.0,
+            reason,
+            is_split: Some(false),
+        };
         reasons.into_iter().map(told).collect()
     }
 }

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
-use holdfast_health::SPLIT_WAIT;
 use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_placement::split::SplitWait;
 use holdfast_replica::Hosted;
@@ -93,7 +92,9 @@ impl SplitStatus {
         reasons.extend(self.failing.lock().clone());
         let told = |(range, reason): (RangeId, String)| v1::RangeWait {
             range_id: range.0,
-            reason: format!("{SPLIT_WAIT}{reason}"),
+            // Programs of version 0.3.0 recognize a split by these words.
+            reason: format!("cannot split yet: {reason}"),
+            is_split: Some(true),
         };
         reasons.into_iter().map(told).collect()
     }
