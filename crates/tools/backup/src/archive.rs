@@ -1,4 +1,7 @@
-//! A store together with the keys of its backups: reads manifests and opens objects.
+//! Read access to the backups in a store (a directory or bucket), with their encryption keys.
+//!
+//! Each backup is a directory `<cluster ID>/<backup ID>` with data objects and a *manifest* that
+//! describes them. The manifest begins with a small *summary*, which is all that a listing needs.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use crate::{Error, Result};
 /// The size of the first request for a summary. It is enough for the whole of most manifests.
 const SUMMARY_BYTES: usize = 64 * 1024;
 
-/// A store and the keys of its backups. Clones are cheap.
+/// A store and the encryption keys of its backups. Clones are cheap.
 #[derive(Clone)]
 pub struct Archive {
     store: Arc<dyn Store>,
@@ -27,7 +30,6 @@ impl Archive {
         Self { store, keys: keys.into() }
     }
 
-    /// Returns the store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store
     }
@@ -116,7 +118,7 @@ impl Archive {
         let object = self.location(&name);
         let content = self.store.get(&name, 0..MANIFEST_BYTES_MAX as u64).await?;
         let manifest = Manifest::decode(&content, &self.keys, &object)?;
-        check_place(&manifest.summary, cluster, id, &object)?;
+        check_identity(&manifest.summary, cluster, id, &object)?;
         Ok(manifest)
     }
 
@@ -140,11 +142,11 @@ impl Archive {
             let opened = Opened::new(&content, &self.keys, &object)?;
             (opened.summary()?.0, opened.key_id)
         };
-        check_place(&summary, cluster, id, &object)?;
+        check_identity(&summary, cluster, id, &object)?;
         Ok((summary, key_id))
     }
 
-    /// Returns the objects of a backup, from which its runs are read.
+    /// Returns a handle for reading the data objects of a backup.
     ///
     /// # Errors
     /// [`Error::WrongKey`]: the manifest was read through an archive with other keys.
@@ -173,8 +175,9 @@ impl Archive {
     }
 }
 
-/// Checks that a manifest was not copied from elsewhere, and that following `previous` ends.
-fn check_place(summary: &Summary, cluster: &str, id: &str, object: &str) -> Result<()> {
+/// Checks that a manifest was not copied from another directory, and that its `previous` link
+/// points to an earlier backup, so that following such links terminates.
+fn check_identity(summary: &Summary, cluster: &str, id: &str, object: &str) -> Result<()> {
     if summary.cluster != cluster || summary.id != id {
         let problem = format!("it belongs in the directory {:?}", summary.directory());
         return Err(Error::corrupt(object, problem));

@@ -1,7 +1,12 @@
-//! The backups of one cluster in a store: their chains, and the times that can be restored.
+//! The index of one cluster's backups in a store: their chains, and the times that can be restored.
 //!
-//! A *chain* is a full backup with all increments that lead back to it. It is usually a line. It
+//! A *chain* is a full backup with all increments that lead back to it. It is usually linear. It
 //! branches if a backup was written but its success was not recorded in the cluster.
+//!
+//! A *cut* is a consistent state of the cluster: one revision for each *span* (the arc of the hash
+//! ring that a range owns). A backup records its own cut, and possibly cuts taken since the
+//! previous backup. A keyspace is restored from *layers*: a *base* with all its keys, then each
+//! increment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +23,10 @@ use crate::format::{
 use crate::store::StoreError;
 use crate::{Archive, Error, Result};
 
-/// The numbers of summaries and of whole manifests that are read at a time.
+/// Maximum numbers of summaries and of whole manifests that are read concurrently.
 const SUMMARIES_IN_FLIGHT: usize = 16;
 const MANIFESTS_IN_FLIGHT: usize = 4;
-/// The encoded size of the manifests that are kept. Decoded, they take about six times as much.
+/// Maximum encoded size of the cached manifests. Decoded, they take about six times as much.
 const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The backups of one cluster, as they were when it was loaded.
@@ -43,30 +48,27 @@ pub struct Catalog {
 pub struct Backup {
     /// The first part of its manifest.
     pub summary: Summary,
-    /// Its key, if it is encrypted.
+    /// The ID of its encryption key, if it is encrypted.
     pub key_id: Option<KeyId>,
-    /// Whether the store records that it was read back, with the backups that it needs, and no
-    /// damage since.
+    /// Whether the store records that this backup and those that it depends on were verified, and
+    /// records no damage since.
     pub is_verified: bool,
 }
 
 /// A backup whose manifest is corrupt, is too new, needs another key or is refused by the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable {
-    /// The ID of the backup.
     pub id: String,
     /// The time in the ID. None of its cuts is later.
     pub wall_ms: u64,
-    /// The reason.
     pub error: Error,
 }
 
-/// A recorded cut.
+/// A point in time that can be restored: a cut, with the backup that records it.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment<'a> {
     /// The first backup at or after the cut, which records it.
     pub backup: &'a Backup,
-    /// The cut.
     pub cut: &'a CutSummary,
 }
 
@@ -76,13 +78,13 @@ pub struct Resolved {
     pub settings: Keyspace,
     /// The time of the cut.
     pub wall_ms: u64,
-    /// The points of the cut, by position. The last layer can have later versions.
+    /// The revision of each span at the cut, in ring order. The last layer can have later versions.
     pub points: Vec<SpanPoint>,
     /// The base, and then each increment up to the backup that records the cut.
     pub layers: Vec<Layer>,
 }
 
-/// The runs of one keyspace in one backup.
+/// The data of one keyspace in one backup.
 pub struct Layer {
     /// The ID of the backup.
     pub backup: String,
@@ -90,7 +92,7 @@ pub struct Layer {
     pub wall_ms: u64,
     /// The spans, by position. They cover the ring, and can differ from those of other layers.
     pub spans: Vec<SpanBackup>,
-    /// The objects that the runs are read from.
+    /// The data objects that hold the records of the spans.
     pub objects: Arc<Objects>,
 }
 
@@ -139,7 +141,8 @@ impl Catalog {
                 }
                 Err(Error::Store(StoreError::Missing { .. })) => catalog.incomplete.push(id),
                 Err(error) => {
-                    // One backup can be archived or another user's. An outage affects them all.
+                    // Access to a single backup can fail because it is archived or another user's.
+                    // Only a failed listing indicates an outage of the whole store.
                     if matches!(error, Error::Store(_)) {
                         archive.store().list(&format!("{cluster}/{MANIFEST}")).await?;
                     }
@@ -167,7 +170,6 @@ impl Catalog {
         self.allows_partial
     }
 
-    /// Returns the archive.
     pub fn archive(&self) -> &Archive {
         &self.archive
     }
@@ -317,8 +319,8 @@ impl Catalog {
     /// Returns `id` and its predecessors back to the first that `is_first` accepts, oldest first.
     fn back_to(&self, id: &str, is_first: impl Fn(&Summary) -> bool) -> Result<Vec<&Backup>> {
         let mut backup = self.backup(id)?;
-        let mut line = vec![backup];
-        // IDs descend, so this ends.
+        let mut ancestors = vec![backup];
+        // Each `previous` has a lower ID, so the loop terminates.
         while !is_first(&backup.summary) {
             let previous = self.backup(&backup.summary.previous)?;
             if previous.key_id != backup.key_id || previous.summary.chain != backup.summary.chain {
@@ -326,10 +328,10 @@ impl Catalog {
                 return Err(Error::corrupt(self.manifest_location(&previous.summary.id), problem));
             }
             backup = previous;
-            line.push(backup);
+            ancestors.push(backup);
         }
-        line.reverse();
-        Ok(line)
+        ancestors.reverse();
+        Ok(ancestors)
     }
 
     fn manifest_location(&self, id: &str) -> String {

@@ -1,4 +1,6 @@
-//! The records of a store on which backups were found sound, and which damaged.
+//! Stores the results of verifications, as `.verified` and `.damaged` objects next to each backup.
+//!
+//! An increment depends on all earlier backups of its chain, so their damage counts as its own.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ use crate::verify::Report;
 use crate::{Error, Result};
 
 impl Catalog {
-    /// Returns the recorded damage of the backup `id`, or of one that it needs.
+    /// Returns the recorded damage of the backup `id`, or of one that it depends on.
     pub fn damage(&self, id: &str) -> Option<Error> {
         let previous = |id: &&str| Some(self.backup(id).ok()?.summary.previous.as_str());
         let mut needed = std::iter::successors(Some(id), previous);
@@ -32,7 +34,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the backup whose object `error` is about.
+    /// Returns the ID of the backup that contains the object which `error` refers to.
     pub(crate) fn culprit(&self, error: &Error) -> Option<&str> {
         let (Error::Corrupt { object, .. }
         | Error::WrongKey { object, .. }
@@ -52,7 +54,7 @@ impl Catalog {
         ids.find(|id| !id.is_empty() && name.contains(id))
     }
 
-    /// Returns `ids`, and the backups that need one of them.
+    /// Returns `ids`, and the backups that depend on one of them.
     pub(crate) fn dependents<'a>(
         &'a self,
         ids: impl IntoIterator<Item = &'a str>,
@@ -88,7 +90,7 @@ impl Catalog {
 }
 
 /// Records the damage in `report`. With the time of a complete verification, it also records the
-/// backups whose digests were computed, and withdraws the damage of those that were repaired.
+/// backups whose digests were computed, and clears the damage record of repaired backups.
 ///
 /// # Errors
 /// The store cannot be written.

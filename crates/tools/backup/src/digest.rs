@@ -1,4 +1,5 @@
-//! The digest of a set of entries: the sum of their hashes.
+//! The digest of a set of key-value entries: the sum of their hashes. It shows whether two backups,
+//! or a backup and a restored range, have the same content.
 //!
 //! A sum depends neither on the order of the entries nor on the ranges that hold them. It detects
 //! accidents, not forgery: objects are protected by their SHA-256 and by encryption.
@@ -12,7 +13,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 /// The number of entries in a set, and the sum of their hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
-    /// The number of entries.
     pub entries: u64,
     /// The sum of their hashes, modulo 2¹²⁸.
     pub sum: u128,

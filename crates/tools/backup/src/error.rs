@@ -16,7 +16,6 @@ pub enum Error {
     /// The object is encrypted with a key that was not given.
     #[error("{object} is encrypted with key {needed}, but {}", given_keys(given))]
     WrongKey {
-        /// The location of the object.
         object: String,
         /// The key that it was written with.
         needed: KeyId,
@@ -25,26 +24,20 @@ pub enum Error {
     },
     /// A later version of Holdfast wrote the object.
     #[error("{object} has format version {version}; upgrade holdfast to read it")]
-    TooNew {
-        /// The location of the object.
-        object: String,
-        /// The version of its format.
-        version: u32,
-    },
+    TooNew { object: String, version: u32 },
 
     // Errors of the environment.
     /// Another process runs the schedule.
     #[error("schedule {schedule} is run by {runner}; stop that process, or choose another --name")]
     Busy {
-        /// The name of the schedule.
         schedule: String,
         /// The description of the other process.
         runner: String,
     },
-    /// The caller asked the operation to stop.
+    /// The caller cancelled the operation.
     #[error("interrupted")]
     Interrupted,
-    /// A change may or may not have been made. The text says how to find out.
+    /// A change may or may not have been made. The message explains how to check.
     #[error("{0}")]
     Unknown(String),
     /// A request to the cluster failed.
@@ -58,7 +51,6 @@ pub enum Error {
     /// An object does not have the content that was written.
     #[error("{object} is corrupt: {problem}")]
     Corrupt {
-        /// The location of the object.
         object: String,
         /// The fault, with its offset if that is known.
         problem: String,

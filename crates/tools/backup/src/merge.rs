@@ -1,7 +1,12 @@
-//! Merges the sorted runs of a chain into the state of one span at one cut.
+//! Merges a base backup and its increments into the state of a keyspace at one point in time.
 //!
-//! Each run is read once, frame by frame. A large value is loaded only when its key is due, so the
-//! memory of a merge depends on the number of runs and not on the size of the values.
+//! Each backup is a *layer*. It has one *run*, a sorted sequence of versions, for each *span* (the
+//! arc of the hash ring that a range owns). A *cut* gives the revision to restore for each span.
+//! For example, if the base has revision 3 of a key and an increment has 7 and 9, a cut at revision
+//! 8 yields the version of revision 7.
+//!
+//! Each run is read once, frame by frame. A large value is loaded only when the merge reaches its
+//! key, so the memory of a merge depends on the number of runs and not on the size of the values.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,13 +22,13 @@ use crate::catalog::Layer;
 use crate::format::{FRAME_BYTES, INCREMENTS_MAX, Run, RunReader, SpanBackup, SpanPoint};
 use crate::{Error, Result};
 
-/// The number of spans that are merged at a time, if [`Memory`] allows it.
+/// Maximum number of concurrent merges, if the [`MemoryBudget`] allows them.
 pub(crate) const MERGES_MAX: usize = 4;
-/// The frames that one merge holds in the longest chain.
+/// The total size of the frames that one merge holds for the longest chain.
 pub(crate) const FRAMES_BYTES_MAX: usize = (INCREMENTS_MAX as usize + 1) * FRAME_BYTES;
 /// The read-ahead of one merge, which its runs share in proportion to their sizes.
 const READ_AHEAD_BYTES: usize = 4 * 1024 * 1024;
-/// The least read-ahead of a run, with which most small ones take one request.
+/// Minimum read-ahead of a run. With it, most small runs take one request.
 const READ_AHEAD_BYTES_MIN: usize = 8 * 1024;
 /// The memory of all merges of a restore.
 pub(crate) const RESTORE_MEMORY_BYTES: usize = 160 * 1024 * 1024;
@@ -31,16 +36,16 @@ pub(crate) const RESTORE_MEMORY_BYTES: usize = 160 * 1024 * 1024;
 pub(crate) const VERIFY_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 /// The number of runs whose first frames are requested at a time.
 const OPENS_IN_FLIGHT: usize = 16;
-/// The number of keys after which a merge lets other work run.
+/// The number of keys after which a merge yields to other tasks.
 const YIELD_KEYS: u64 = 1_024;
 
 /// The memory that concurrent merges share. A merge that needs more than all of it runs alone.
-pub(crate) struct Memory {
+pub(crate) struct MemoryBudget {
     free: Semaphore,
     bytes: usize,
 }
 
-impl Memory {
+impl MemoryBudget {
     pub fn new(bytes: usize) -> Self {
         Self { free: Semaphore::new(bytes), bytes }
     }
@@ -76,7 +81,7 @@ pub(crate) struct Merged {
     /// It shares the memory of a frame.
     pub version: KeyVersion,
     pub position: u64,
-    /// The place of the cut at that position.
+    /// The revision and clock of the cut at that position on the ring.
     pub point: SpanPoint,
 }
 
@@ -155,7 +160,7 @@ impl<'a> Merge<'a> {
             let (_, index) = self.heads.pop().expect("there is a head");
             let input = &mut self.inputs[index];
             let bound = if input.is_last { upto } else { upto.and(Some(u64::MAX)) };
-            // A newer run has decided already.
+            // Older runs are irrelevant once a newer one has supplied the version.
             let bound = bound.filter(|_| newest.is_none());
             let mut previous = None;
             while let Some(head) = input.reader.peek().await? {
@@ -190,9 +195,9 @@ impl Input<'_> {
     }
 }
 
-/// The leases that any of some layers has around a span, by ID.
+/// Merges the leases of several layers by ID, from their runs that overlap one span.
 pub(crate) struct LeaseMerge<'a> {
-    /// For each layer, the runs that are left, the next one last.
+    /// For each layer, the remaining runs in reverse order.
     layers: Vec<(&'a Layer, Vec<RunReader<SavedLease>>)>,
     previous: u64,
 }
@@ -235,7 +240,7 @@ impl<'a> LeaseMerge<'a> {
 
 /// Returns the part of the ring that two spans share.
 pub(crate) fn overlap(a: Span, b: Span) -> Option<Span> {
-    // An end of 0 is the highest.
+    // An end of 0 stands for the top of the ring.
     let end = a.end.wrapping_sub(1).min(b.end.wrapping_sub(1)).wrapping_add(1);
     Span::new(a.start.max(b.start), end)
 }

@@ -1,13 +1,15 @@
-//! Deletes the chains that no time within the retention period needs, and leftover objects.
+//! Deletes expired *chains* (a full backup with its increments), and the objects of failed backups.
 //!
-//! Each schedule and scope is pruned by itself. A chain is deleted only after a newer full backup
-//! has been read back, however often that was verified before, and only if that does not lack one
-//! of its keyspaces. Salvages always stay, as does everything that cannot be read or has an unknown
-//! name.
+//! A chain has expired when no time within the retention period needs it. Each schedule and scope
+//! (keyspaces and prefix) is pruned separately. A chain is deleted only after a newer full backup
+//! has been read back, even if that backup was verified before, and only if it lacks none of the
+//! chain's keyspaces. Salvages (backups taken without a quorum) are never deleted, nor is anything
+//! that cannot be read or has an unknown name.
 //!
-//! If the store has archived that full backup, a later one must be sound instead. The retention
-//! period is counted back from the earlier of the local clock and the last cut, so one clock that
-//! is ahead does not shorten it. A schedule also checks the cluster's clock.
+//! If a lifecycle rule of the store has archived that full backup, a later one must be intact
+//! instead. The retention period is counted back from the earlier of the local clock and the last
+//! *cut* (the last time that can be restored), so one clock that is ahead does not shorten it. A
+//! schedule also checks the cluster's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +36,7 @@ const HELD_BACK: &str = "no sound successor";
 pub struct Plan {
     /// The chains, oldest first.
     pub chains: Vec<Chain>,
-    /// The backups without a manifest whose remains are deleted, with the size of these.
+    /// The backups without a manifest whose objects are deleted, each with the size of those.
     pub leftovers: Vec<(String, u64)>,
     /// The faults of backups that should have replaced older ones.
     pub faults: Vec<Fault>,
@@ -108,14 +110,14 @@ pub async fn plan(
             series.entry(key).or_default().push(backups);
         }
     }
-    let mut checks = Checks { catalog, now_ms, states: BTreeMap::new(), faults: Vec::new() };
+    let mut verifier = Verifier { catalog, now_ms, states: BTreeMap::new(), faults: Vec::new() };
     for chains in series.values_mut() {
         chains.sort_by_key(|backups| backups[0].summary.rank());
         let last_ms = chains.iter().flatten().map(|backup| backup.summary.wall_ms()).max();
         let horizon_ms = now_ms.min(last_ms.unwrap_or(0)).saturating_sub(keep_ms);
-        plan.chains.extend(checks.judge(chains, horizon_ms).await?);
+        plan.chains.extend(verifier.decide(chains, horizon_ms).await?);
     }
-    plan.faults = checks.faults;
+    plan.faults = verifier.faults;
     plan.chains.sort_by(|a, b| a.id.cmp(&b.id));
     let ids = catalog.incomplete().iter().chain(catalog.vanished());
     for id in ids.collect::<BTreeSet<_>>() {
@@ -132,8 +134,8 @@ pub async fn plan(
     Ok(plan)
 }
 
-/// Deletes what `plan` lists. Manifests go first, and the newest of a chain before the others, so
-/// that every backup that is left after an interruption can be restored.
+/// Deletes what `plan` lists. Manifests are deleted first, from the newest of a chain to the
+/// oldest, so that every backup that is left after an interruption can be restored.
 ///
 /// # Errors
 /// A request to the store failed. A new plan deletes the rest.
@@ -165,7 +167,7 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
 }
 
 /// The full backups that one plan has read back.
-struct Checks<'a> {
+struct Verifier<'a> {
     catalog: &'a Catalog,
     now_ms: u64,
     states: BTreeMap<&'a str, State>,
@@ -180,23 +182,23 @@ enum State {
     Archived,
 }
 
-impl<'a> Checks<'a> {
-    /// Judges the chains of one schedule and scope, which are given oldest first.
-    async fn judge(&mut self, chains: &[Vec<&'a Backup>], horizon_ms: u64) -> Result<Vec<Chain>> {
-        let mut judged = Vec::new();
+impl<'a> Verifier<'a> {
+    /// Decides which chains of one schedule and scope to keep. They are given oldest first.
+    async fn decide(&mut self, chains: &[Vec<&'a Backup>], horizon_ms: u64) -> Result<Vec<Chain>> {
+        let mut decided = Vec::new();
         for backups in chains {
             let mut chain = describe(backups);
             let end = backups.iter().map(|backup| backup.summary.rank()).max();
             let mut newer: Vec<&Backup> = chains.iter().rev().map(|backups| backups[0]).collect();
             newer.retain(|one| one.summary.is_full() && Some(one.summary.rank()) > end);
-            // These can serve the start of the retention period in place of the chain.
+            // These full backups can replace the chain at the start of the retention period.
             let mut successors = newer.clone();
             successors.retain(|one| (chain.last_ms..=horizon_ms).contains(&one.summary.wall_ms()));
             let is_due = !successors.is_empty();
             let had = backups.iter().flat_map(|one| &one.summary.keyspaces);
             let (ids, names): (BTreeSet<_>, BTreeSet<_>) = had.map(|it| (it.id, &*it.name)).unzip();
             let has_all = |one: &&Backup| {
-                // A keyspace can have got another name since.
+                // A keyspace may have been renamed since.
                 let lacks_id = one.moment().cut.lacking_ids.iter().any(|id| ids.contains(id));
                 let is_wanted = |name: &str| lacks_id || names.contains(name);
                 verdict::State::of(one.moment()).own_gaps(&is_wanted).gaps.is_empty()
@@ -213,9 +215,9 @@ impl<'a> Checks<'a> {
             } else {
                 (!self.is_replaced(&successors, &newer).await?).then_some(HELD_BACK)
             };
-            judged.push(chain);
+            decided.push(chain);
         }
-        Ok(judged)
+        Ok(decided)
     }
 
     async fn is_replaced(

@@ -1,9 +1,14 @@
-//! The part of a store in a recovery after a lost majority: which ranges and keyspaces it restores.
+//! Plans how backups are used when a cluster recovers from the loss of a majority of its nodes.
 //!
-//! The cluster compares its survivors with the backups that it is offered, and deletes the older
-//! ones. Invariants:
+//! A *survivor* is the remaining replica from which a range is rebuilt. This module *offers* the
+//! cluster the revision that the store has for each *span* (the arc of the hash ring that a range
+//! owns). The cluster compares its survivors with the offer, and deletes the survivors that are
+//! older. Their ranges are then *filled* from the store. Range 0, the system range, holds the users
+//! and the keyspace settings.
+//!
+//! Invariants:
 //! * A backup is offered only after it was read back.
-//! * Newer data that a plan does not restore is a gap in [`Plan::verdict`].
+//! * Newer data that a plan does not restore is reported as a gap in [`Plan::verdict`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +24,7 @@ use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::restore::RangeSource;
-use crate::verdict::{Evidence, Gap, Held, Kind, State, Verdict, judge};
+use crate::verdict::{Evidence, Gap, KeyspaceState, Kind, State, Verdict, judge};
 use crate::{Error, Result, Snapshot};
 
 /// The plan of a recovery, with what the store contributes.
@@ -41,12 +46,12 @@ pub struct Plan {
     pub dropped: Vec<String>,
 }
 
-/// The uses of a store.
+/// How a recovery chooses between the store and the survivors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preference {
-    /// It fills every range of which it has newer data, and restores forgotten keyspaces.
+    /// The store fills every range of which it has newer data, and restores forgotten keyspaces.
     Newest,
-    /// It fills only the ranges that have no survivor.
+    /// The store fills only the ranges that have no survivor.
     Survivors,
 }
 
@@ -173,7 +178,7 @@ impl Plan {
                 _ => {}
             }
         }
-        let held = |settings| Held { settings, prefix: <_>::default(), spans: Vec::new() };
+        let held = |settings| KeyspaceState { settings, prefix: <_>::default(), spans: Vec::new() };
         let mut keyspaces: BTreeMap<_, _> =
             keyspaces.into_iter().map(|(id, it)| (id, held(it))).collect();
         let mut state = State { system_revision: u64::MAX, is_whole: true, ..State::default() };
@@ -186,7 +191,7 @@ impl Plan {
                     source.parts.clone()
                 }
                 None if lacks_data(range) => vec![(range.span, None)],
-                // A survivor that is forced already no longer shows its previous revision.
+                // A survivor that a recovery has already forced no longer reports its old revision.
                 None if range.is_lossless || range.action != RecoveryAction::Force => continue,
                 None if range.range == RangeId(0) => {
                     state.system_revision = kept;
@@ -194,8 +199,9 @@ impl Plan {
                 }
                 // The cluster has found the mark of that backup in the survivor's log.
                 None if range.backup == BackupComparison::NotNewer => {
-                    let place = (id, range.span.start);
-                    let offered = offer.spans.iter().find(|it| (it.keyspace_id, it.start) == place);
+                    let span_key = (id, range.span.start);
+                    let offered =
+                        offer.spans.iter().find(|it| (it.keyspace_id, it.start) == span_key);
                     vec![(range.span, Some(offered.map_or(kept, |it| it.revision.max(kept))))]
                 }
                 None => vec![(range.span, Some(kept))],
@@ -357,7 +363,8 @@ impl Planner<'_> {
             range.action == RecoveryAction::Force && self.preference == Preference::Newest;
         let Some(kept) = range.survivor.filter(|_| may_replace) else { return };
         let is_better = |source: &RangeSource| source.is_newer_than(kept.revision.0);
-        // Manifests show whether the objects matter. If they do not, nor does their damage.
+        // Check the manifests first. If the backup is not newer, damage to its objects is
+        // irrelevant.
         let found = RangeSource::find(self.catalog, keyspace_id, range.span).await;
         if !found.as_ref().is_ok_and(|found| found.as_ref().is_some_and(is_better)) {
             return;
@@ -376,8 +383,8 @@ impl Planner<'_> {
     fn withdraw_unusable(&mut self, plan: &RecoveryPlan) -> bool {
         let offered = self.offer.spans.len();
         for range in plan.ranges.iter().filter(|one| one.backup == BackupComparison::Unusable) {
-            let place = (range.keyspace_id.0, range.span.start);
-            self.offer.spans.retain(|span| (span.keyspace_id, span.start) != place);
+            let span_key = (range.keyspace_id.0, range.span.start);
+            self.offer.spans.retain(|span| (span.keyspace_id, span.start) != span_key);
         }
         self.offer.spans.len() < offered
     }
@@ -397,19 +404,19 @@ impl Planner<'_> {
 /// newest backup.
 fn newest_keyspaces<'a>(backups: &[&'a Backup]) -> Vec<(&'a Backup, &'a KeyspaceSummary)> {
     let mut found: Vec<(&Backup, &KeyspaceSummary)> = Vec::new();
-    // Once a backup of the whole cluster was seen: the keyspaces that it lacks.
-    let mut open: Option<&[u64]> = None;
+    // Set at the newest backup of the whole cluster: the IDs of the keyspaces that it lacks.
+    let mut lacking: Option<&[u64]> = None;
     for &backup in backups.iter().filter(|backup| backup.summary.scope.prefix.is_empty()) {
         let summary = &backup.summary;
         for saved in
-            summary.keyspaces.iter().filter(|it| open.is_none_or(|ids| ids.contains(&it.id)))
+            summary.keyspaces.iter().filter(|it| lacking.is_none_or(|ids| ids.contains(&it.id)))
         {
             if found.iter().all(|(_, newer)| newer.id != saved.id && newer.name != saved.name) {
                 found.push((backup, saved));
             }
         }
         let is_whole = summary.scope.keyspaces.is_empty() && !summary.is_salvage;
-        open = open.or(is_whole.then_some(&backup.moment().cut.lacking_ids));
+        lacking = lacking.or(is_whole.then_some(&backup.moment().cut.lacking_ids));
     }
     found
 }

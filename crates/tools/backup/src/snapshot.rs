@@ -1,4 +1,8 @@
-//! One keyspace as it was at a recorded cut, read from a store without a cluster.
+//! One keyspace as it was at a backed-up point in time, read from a store without a cluster.
+//!
+//! A *cut* is a consistent state with one *point* (revision and clock) for each *span*, the arc of
+//! the hash ring that a range owns. The keys are merged from *layers*: a base backup and its
+//! increments. A *salvage* is a backup taken without a quorum, which can lack spans.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +14,7 @@ use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
 
 use crate::catalog::{Catalog, Layer, Moment, Resolved};
 use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
-use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, Memory, Merge, Merged};
+use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, MemoryBudget, Merge, Merged};
 use crate::splice::splice;
 use crate::store::StoreError;
 use crate::{Digest, Error, Result};
@@ -50,7 +54,7 @@ impl Snapshot {
     /// As for [`Catalog::resolve`].
     pub async fn open(catalog: &Catalog, moment: Moment<'_>, keyspace_id: u64) -> Result<Self> {
         let mut resolved = catalog.resolve(moment, keyspace_id).await?;
-        // The clock of a replica without a leader stands still, but its keys must not live longer.
+        // The clock of a replica without a leader does not advance, which must not prolong TTLs.
         for point in resolved.points.iter_mut().filter(|_| moment.backup.summary.is_salvage) {
             point.clock_ms = point.clock_ms.max(resolved.wall_ms);
         }
@@ -63,7 +67,7 @@ impl Snapshot {
         })
     }
 
-    /// Returns the snapshot that has each of `parts` from the source with its index.
+    /// Combines `sources`: each span of `parts` is taken from the source with the given index.
     pub(crate) fn spliced(sources: Vec<Self>, parts: &[(Span, usize)]) -> Self {
         let widest = parts.iter().map(|part| sources[part.1].width_max).max();
         let sources: Vec<Resolved> = sources.into_iter().map(|source| source.resolved).collect();
@@ -187,7 +191,7 @@ impl Snapshot {
     /// # Errors
     /// An object is corrupt, is missing or cannot be read.
     pub async fn digest(&self, progress: &(dyn Fn(u64) + Sync)) -> Result<Digest> {
-        let memory = Memory::new(merge::VERIFY_MEMORY_BYTES);
+        let memory = MemoryBudget::new(merge::VERIFY_MEMORY_BYTES);
         let mut parts = Vec::new();
         for span in self.sources() {
             parts.push(self.digest_of(span, &memory, progress));
@@ -203,7 +207,7 @@ impl Snapshot {
     async fn digest_of(
         &self,
         span: Span,
-        memory: &Memory,
+        memory: &MemoryBudget,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Digest> {
         let _memory = memory.reserve(self.layers(), span).await;
@@ -263,7 +267,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Returns the place of the cut at `position`.
+    /// Returns the revision and clock of the cut at a position on the ring.
     pub(crate) fn point_at(&self, position: u64) -> SpanPoint {
         let after = self.points().partition_point(|point| point.span.start <= position);
         *self.points().get(after.wrapping_sub(1)).expect("a cut covers the ring")
@@ -297,7 +301,7 @@ impl Snapshot {
     }
 
     /// Returns the highest number of equal ranges that a new keyspace can have such that none of
-    /// the ranges at the cut is divided, which could part a lease from its keys.
+    /// the ranges at the cut is divided, which could separate a lease from its keys.
     pub(crate) fn undivided_ranges(&self) -> u32 {
         let count = Span::ALL.width() / self.width_max;
         1 << count.ilog2().min(RANGES_PER_KEYSPACE_MAX.ilog2())
@@ -353,7 +357,7 @@ impl Entries<'_> {
     }
 }
 
-/// Returns a version that does not keep the frame in memory that it was read from.
+/// Copies a version, so that it does not keep the frame that it was read from in memory.
 pub(crate) fn detached(version: KeyVersion) -> KeyVersion {
     let is_own_frame = version.value.len() > FRAME_BYTES;
     let value = if is_own_frame { version.value } else { Bytes::copy_from_slice(&version.value) };

@@ -1,4 +1,8 @@
-//! Joins parts of several snapshots of one keyspace into layers that are merged like a chain.
+//! Combines several backed-up states of one keyspace, taking each *span* (arc of the hash ring)
+//! from one of them. A restore needs this if a salvage has newer data of some ranges.
+//!
+//! Each state is a list of *layers*: a base backup and its increments. Every layer is narrowed to
+//! the spans chosen from its state, so that all layers can be merged as if they were one chain.
 
 use holdfast_model::Span;
 
@@ -6,8 +10,8 @@ use crate::catalog::{Layer, Resolved};
 use crate::format::{Run, SpanBackup, SpanPoint};
 use crate::merge::{overlap, overlapping};
 
-/// Returns the state that has each of `parts` from the source with its index. The parts cover the
-/// ring in order. The settings are those of the last source.
+/// Returns the combined state. Each span of `parts` is taken from the source with the given index.
+/// The spans cover the ring in order. The settings are those of the last source.
 pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved {
     let wall_ms = parts.iter().map(|part| sources[part.1].wall_ms).max().unwrap_or_default();
     let mut points = Vec::new();
@@ -21,7 +25,8 @@ pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved 
     }
     let mut used: Vec<(usize, &Resolved)> = sources.iter().enumerate().collect();
     used.retain(|(index, _)| parts.iter().any(|part| part.1 == *index));
-    // Only the last layer may have versions after the cut, and only an increment has them.
+    // Only the last layer may have versions later than the restored time, and only an increment has
+    // such versions.
     used.sort_by_key(|(_, source)| source.layers.len());
     let mut layers = Vec::new();
     for (index, source) in used {

@@ -1,4 +1,7 @@
 //! The tenants in a backup, and what a restore does with them.
+//!
+//! A *tenant* is an etcd keyspace with its own CA and server certificate. A backup has the tenants
+//! in its export of the cluster's users, with their private keys only if it is encrypted.
 
 use bytes::{Buf, Bytes};
 use holdfast_wire::v1::{KeyspaceKind, Tenant};
@@ -8,19 +11,19 @@ use crate::format::Manifest;
 
 /// The magic and the version of an export of users that has tenants.
 const EXPORT_WITH_TENANTS: &[u8] = b"HFUS\x02";
-/// The number of tenants that a sentence lists.
+/// Maximum number of tenants that a message lists.
 const NAMES_MAX: usize = 10;
 
 /// The effect of a restore on the tenants of its backup, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenants {
-    /// They are imported.
+    /// The tenants that are imported.
     pub imported: Vec<String>,
-    /// They are imported without the key of their server certificate.
+    /// Those that are imported without the key of their server certificate.
     pub without_key: Vec<String>,
     /// The cluster has tenants of these names, which keep their own certificates.
     pub kept: Vec<String>,
-    /// They are not restored.
+    /// The tenants that are not restored.
     pub left_out: Vec<String>,
 }
 

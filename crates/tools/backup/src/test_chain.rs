@@ -1,4 +1,5 @@
-//! Random chains of backups of one keyspace for tests, with the state that each cut should have.
+//! Test fixture: random chains (a full backup and increments) of one keyspace, with the expected
+//! state at each *cut*, a point in time that can be restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,9 @@
 //! Checks that backups can be restored, without a cluster.
+//!
+//! A *chain* is a full backup with its increments, and a *cut* is a point in time that it can
+//! restore. A schedule ends a chain with an increment and starts the next with a full backup of the
+//! same cut. Such *twins* must have the same digest, which checks the whole chain. A *salvage* is a
+//! backup taken without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +57,6 @@ pub struct Report {
 /// The result for one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// The ID of the backup.
     pub id: String,
     /// Whether no fault was found in it or in a backup that it needs.
     pub is_sound: bool,
@@ -87,7 +91,7 @@ pub async fn verify(
     depth: Depth,
     observer: &dyn Observer,
 ) -> Result<Report> {
-    let mut check = Check {
+    let mut check = Verification {
         catalog,
         observer,
         backups: Vec::new(),
@@ -105,26 +109,27 @@ pub async fn verify(
     }
     for backup in &backups {
         let checked = check.objects(backup, depth).await;
-        check.note(&[&backup.summary.id], checked)?;
+        check.record_result(&[&backup.summary.id], checked)?;
     }
     if depth == Depth::Complete {
         for backup in &backups {
             if check.is_sound(backup) && check.needs_digest(backup) {
                 let checked = check.digest(backup).await;
-                check.note(&[&backup.summary.id], checked)?;
+                check.record_result(&[&backup.summary.id], checked)?;
             }
         }
         for backup in &backups {
             if check.is_sound(backup) {
                 let checked = check.other_runs(backup).await;
-                check.note(&[&backup.summary.id], checked)?;
+                check.record_result(&[&backup.summary.id], checked)?;
             }
         }
     }
     check.conclude()
 }
 
-struct Check<'a> {
+/// The state of one verification.
+struct Verification<'a> {
     catalog: &'a Catalog,
     observer: &'a dyn Observer,
     /// The backups to check, oldest first.
@@ -136,7 +141,7 @@ struct Check<'a> {
     merged: BTreeSet<(String, u64)>,
 }
 
-impl<'a> Check<'a> {
+impl<'a> Verification<'a> {
     fn select(&mut self, ids: &[&str]) {
         let catalog = self.catalog;
         let mut wanted: BTreeSet<String> = ids.iter().map(|id| (*id).to_owned()).collect();
@@ -175,7 +180,7 @@ impl<'a> Check<'a> {
                     continue;
                 }
                 let found = catalog.archive().summary(catalog.cluster(), id).await;
-                self.note(&[id], found.map(drop))?;
+                self.record_result(&[id], found.map(drop))?;
             }
         }
         Ok(())
@@ -192,7 +197,7 @@ impl<'a> Check<'a> {
             if errors.is_empty() && self.catalog.damaged().contains(id) {
                 errors.extend(self.catalog.damage(id));
             }
-            return errors.into_iter().try_for_each(|error| self.note(&[id], Err(error)));
+            return errors.into_iter().try_for_each(|error| self.record_result(&[id], Err(error)));
         }
         let mut checks = Vec::new();
         for index in 0..objects.list().len() {
@@ -202,7 +207,7 @@ impl<'a> Check<'a> {
         for object in objects.list() {
             let checked = checks.next().await.expect("there is a check for each object");
             self.observer.advanced(object.bytes);
-            self.note(&[id], checked)?;
+            self.record_result(&[id], checked)?;
         }
         Ok(())
     }
@@ -261,7 +266,7 @@ impl<'a> Check<'a> {
                     equals.extend([(ids[0], ids[1]), (ids[1], ids[0])]);
                 }
                 // Either of them can be the wrong one.
-                self.note(&ids, compared)?;
+                self.record_result(&ids, compared)?;
             }
         }
         for backup in backups {
@@ -302,8 +307,9 @@ impl<'a> Check<'a> {
         !self.report.faults.iter().any(affects)
     }
 
-    /// Records a fault of the backups `ids`, or returns an error that says nothing about them.
-    fn note(&mut self, ids: &[&String], checked: Result<()>) -> Result<()> {
+    /// Records an error as a fault of the backups `ids`. Returns it instead if it is a failure of
+    /// the store, which is no evidence of damage.
+    fn record_result(&mut self, ids: &[&String], checked: Result<()>) -> Result<()> {
         let Err(error) = checked else { return Ok(()) };
         if matches!(error, Error::Store(_)) && !error.is_damage() {
             return Err(error);

@@ -1,4 +1,4 @@
-//! A point in time as people type it after `--at`.
+//! Parses the point in time that a user gives to `--at`: an absolute time, or an age.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -34,8 +34,8 @@ impl FromStr for When {
     /// Parses RFC 3339, also with spaces, without seconds or with `UTC` as the zone, or an age like
     /// `10m` and `2 hours ago`. It also reads `@SECONDS`, and what `date` and Go print.
     ///
-    /// A time without a zone is refused: a wrong guess would restore a
-    /// state that is hours off, which might go unnoticed.
+    /// A time without a zone is rejected: a wrong guess would restore a state that is hours off,
+    /// which might go unnoticed.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if let Some(seconds) = text.strip_prefix('@') {
@@ -115,7 +115,7 @@ fn age(text: &str) -> Result<When, String> {
     age.map(When::Ago).ok_or_else(|| format!("{text:?} is not a time; {FORMS}"))
 }
 
-/// The rest of a text in lower case.
+/// The unparsed remainder of a lowercase text.
 struct Scanner<'a>(&'a str);
 
 impl Scanner<'_> {

@@ -1,8 +1,9 @@
-//! The right to run a schedule: acquired, renewed while work is in progress, and released.
+//! The claim on a backup schedule: an expiring lock in the cluster that selects the one process
+//! (the *runner*) that creates its backups. It is renewed while work is in progress.
 //!
-//! The claim only keeps two runners from wasting each other's work. If it lapses unnoticed, both
-//! backups are still correct: a range never responds with less than the versions that were asked
-//! for, whichever process has released its marks.
+//! The claim only keeps two runners from wasting each other's work. If it expires unnoticed, both
+//! backups are still correct: a range never returns fewer versions than were requested, even if the
+//! other process has released the marks that made the range retain them.
 
 use std::time::Duration;
 
@@ -26,17 +27,17 @@ pub const POLL_EVERY: Duration = Duration::from_secs(2);
 pub const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// One process's claim on a schedule.
-pub struct Claim<'a> {
+pub struct ScheduleClaim<'a> {
     job: &'a Job,
     runner_id: Bytes,
     interval: Option<Duration>,
     /// The reason why the work under the claim must stop, once there is one.
     halted: watch::Sender<Option<Error>>,
-    /// The last request for a backup that was seen before it had an outcome, or else 0.
+    /// The number of the latest on-demand backup request if it has no outcome yet, or else 0.
     pub request: watch::Sender<u64>,
 }
 
-impl<'a> Claim<'a> {
+impl<'a> ScheduleClaim<'a> {
     pub fn new(job: &'a Job, interval: Option<Duration>) -> Self {
         let runner_id = Bytes::copy_from_slice(&job.entropy.u128().to_le_bytes());
         Self {
@@ -117,9 +118,9 @@ impl<'a> Claim<'a> {
         if !response.granted {
             return Err(self.job.busy(&schedule));
         }
-        let now = condition::of(&schedule);
-        let is_open = now.requested > now.served.max(now.failed);
-        self.request.send_replace(if is_open { now.requested } else { 0 });
+        let current = condition::of(&schedule);
+        let is_pending = current.requested > current.served.max(current.failed);
+        self.request.send_replace(if is_pending { current.requested } else { 0 });
         Ok(schedule)
     }
 
@@ -137,7 +138,7 @@ impl<'a> Claim<'a> {
             success,
         };
         let response = self.job.source.claim_schedule(request).await;
-        // A claim whose outcome is unknown expires, and leaves nothing for a user to find out.
+        // A claim with an unknown outcome simply expires, so the user has nothing to check.
         response.map_err(|error| match error {
             ClientError::Unknown(text) => ClientError::Unavailable(text).into(),
             error => error.into(),

@@ -1,7 +1,9 @@
-//! Reports to the cluster what only a store or a runner knows: damage, verifications and failures.
+//! Updates the *condition* of a backup schedule in the cluster: damage, verifications and failures.
+//! The cluster cannot observe these itself; the *runner*, the process that creates the backups,
+//! can.
 //!
-//! The store's records are the truth, and the cluster has a copy for its status and metrics. A
-//! report that is lost is repeated with the next backup, so it never fails one.
+//! The records in the store are authoritative, and the cluster keeps a copy for its status and
+//! metrics. A lost report is repeated with the next backup, so it never makes a backup fail.
 
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::{
@@ -9,13 +11,13 @@ use holdfast_wire::v1::{
 };
 
 use super::claim::CLEANUP_LIMIT;
-use super::place::{Place, address, is_at};
+use super::destination::{Destination, address, is_at};
 use super::{Created, Job, Source};
 use crate::catalog::{Backup, Catalog};
 use crate::format::{Scope, Summary, cluster_name};
 use crate::{Error, Result};
 
-/// The longest text that the cluster accepts.
+/// Maximum size of a message that the cluster accepts.
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// Reports the damage and the verifications in `catalog` for the schedules that write to its store.
@@ -67,15 +69,15 @@ impl Job {
     /// Reports the outcome of a backup that began when the schedule was `before`.
     pub(super) async fn conclude(
         &self,
-        place: &Place,
+        destination: &Destination,
         before: &BackupSchedule,
         outcome: &Result<Created>,
     ) {
-        let was = of(before);
+        let previous = of(before);
         let mut request = UpdateScheduleRequest::default();
         let failure = match outcome {
             Err(Error::Interrupted | Error::Busy { .. }) => return,
-            // A single command that never succeeded must not leave an alert behind.
+            // A one-off command that has never succeeded must not leave an alert behind.
             Err(_) if before.last.is_none() && before.interval_ms == 0 => return,
             Err(error) => line(&error.to_string()),
             Ok(created) if created.is_recorded => match created.verdict.texts().as_slice() {
@@ -85,15 +87,15 @@ impl Job {
             Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
         };
         if !outcome.as_ref().is_ok_and(|created| created.is_recorded) {
-            request.failed = was.requested;
-        } else if was.failure == failure
-            && was.served == was.requested
-            && was.store == place.address
+            request.failed = previous.requested;
+        } else if previous.failure == failure
+            && previous.served == previous.requested
+            && previous.store == destination.address
         {
             return;
         } else {
-            request.served = was.requested;
-            request.store = Some(place.address.clone());
+            request.served = previous.requested;
+            request.store = Some(destination.address.clone());
         }
         self.report(UpdateScheduleRequest { failure: Some(failure), ..request }).await;
     }
@@ -110,7 +112,7 @@ pub(super) fn of(schedule: &BackupSchedule) -> ScheduleCondition {
     schedule.condition.clone().unwrap_or_default()
 }
 
-/// Returns the report about a schedule that follows from a catalog of all backups.
+/// Builds the report of a schedule's damage and verifications from a catalog of all backups.
 pub(super) fn findings(catalog: &Catalog, schedule: &str) -> UpdateScheduleRequest {
     // Without its manifest, a backup may be of any schedule.
     let is_own =
@@ -130,7 +132,7 @@ pub(super) fn verified_ms(catalog: &Catalog, schedule: &str) -> u64 {
     backups_of(catalog, schedule).rfind(is_sound).map_or(0, |one| one.summary.wall_ms())
 }
 
-/// Returns `text` in a form that the cluster accepts.
+/// Truncates `text` and replaces its control characters, so that the cluster accepts it.
 pub(super) fn line(text: &str) -> String {
     let fitting = text.char_indices().take_while(|(at, one)| at + one.len_utf8() <= TEXT_BYTES_MAX);
     fitting.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()

@@ -1,4 +1,9 @@
-//! Copies spans from the cluster into the runs of one backup.
+//! Copies the data of one backup from the cluster to the store, page by page.
+//!
+//! The unit of work is a *span*, the arc of the hash ring that one range owns. Its key versions,
+//! leases and authentication records are each written as a *run*, a sorted sequence of records. A
+//! *base* copies all current keys, and an *increment* the versions since the previous backup. A
+//! *salvage* reads from one given node without a quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,13 +18,13 @@ use super::{Job, Progress, malformed};
 use crate::format::{KeyspaceBackup, SpanBackup, Writer};
 use crate::{Error, Result};
 
-/// The number of spans that are read at a time.
+/// Maximum number of spans that are read concurrently.
 pub const SPANS_IN_FLIGHT: usize = 4;
-/// The number of times that a page is requested. Each time, the SDK tries all replicas.
+/// Maximum number of requests for one page. For each of them, the SDK tries all replicas.
 const READ_ATTEMPTS_MAX: u32 = 4;
 const READ_PAUSE: Duration = Duration::from_secs(1);
 
-/// The copying of the spans of one backup.
+/// Copies the spans of one backup, and tracks the progress.
 pub struct Copier<'a> {
     pub job: &'a Job,
     pub writer: Writer,
@@ -39,9 +44,9 @@ pub struct Origin {
 
 /// A span, and how far it has been read.
 #[derive(Clone)]
-struct Piece {
+struct SpanRead {
     span: SpanBackup,
-    /// The parts that are left, last first.
+    /// The kinds of records that remain to be read, in reverse order.
     parts: Vec<BackupPart>,
     cursor: Bytes,
 }
@@ -63,8 +68,8 @@ impl<'a> Copier<'a> {
         Self { job, writer: writer.with_object_bytes(job.object_bytes), progress: Mutex::default() }
     }
 
-    /// Fills the runs of `keyspaces`. Returns the IDs of the increments whose history is lost,
-    /// which must be replaced.
+    /// Fills the runs of `keyspaces`. Returns the IDs of the keyspaces whose history since the
+    /// previous backup was compacted. The caller must copy those again as bases.
     pub async fn keyspaces(
         &self,
         mut keyspaces: Vec<&mut KeyspaceBackup>,
@@ -98,27 +103,27 @@ impl<'a> Copier<'a> {
             (BackupPart::Versions, origin.is_base || span.since < span.upto),
         ];
         let parts = parts.into_iter().filter(|part| part.1).map(|part| part.0).collect();
-        let mut pieces = vec![Piece { span, parts, cursor: Bytes::new() }];
+        let mut pending = vec![SpanRead { span, parts, cursor: Bytes::new() }];
         let mut done = Vec::new();
-        while let Some(mut piece) = pieces.pop() {
-            while let Some(&part) = piece.parts.last() {
-                let page = self.next_page(origin, &mut piece, part).await?;
-                pieces.extend(piece.split_at(page.end));
-                self.store(&mut piece, part, page).await?;
+        while let Some(mut reading) = pending.pop() {
+            while let Some(&part) = reading.parts.last() {
+                let page = self.next_page(origin, &mut reading, part).await?;
+                pending.extend(reading.split_at(page.end));
+                self.store(&mut reading, part, page).await?;
             }
-            done.push(piece.span);
+            done.push(reading.span);
         }
         Ok(done)
     }
 
-    /// Returns a page. It outlasts elections, moves and restarts of nodes.
+    /// Reads a page, with retries across elections, replica moves and restarts of nodes.
     pub async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse> {
         // A salvage tries another node instead.
         let mut attempts = if request.salvage_node_id == 0 { READ_ATTEMPTS_MAX } else { 1 };
         loop {
             attempts -= 1;
             match self.job.source.read(request.clone()).await {
-                Err(error) if attempts > 0 && is_of_replica(&error) => {
+                Err(error) if attempts > 0 && is_replica_failure(&error) => {
                     holdfast_runtime::sleep(READ_PAUSE).await;
                 }
                 page => return Ok(page?),
@@ -154,35 +159,35 @@ impl<'a> Copier<'a> {
     async fn next_page(
         &self,
         origin: Origin,
-        piece: &mut Piece,
+        reading: &mut SpanRead,
         part: BackupPart,
     ) -> Result<BackupReadResponse> {
-        let request = self.request(origin, piece, part);
+        let request = self.request(origin, reading, part);
         match self.read(request.clone()).await {
-            // A salvage has no marks, and a range that still has its quorum moves on. The rest of
-            // its keys at a later revision are better than none.
+            // A salvage does not make the range retain versions, so a range that still has its
+            // quorum can compact them. The remaining keys at a later revision are better than none.
             Err(Error::Cluster(ClientError::Compacted { .. })) if origin.salvage_node_id != 0 => {
                 let page =
                     self.read(BackupReadRequest { since: None, upto: None, ..request }).await?;
-                (piece.span.since, piece.span.upto) = (page.upto, page.upto);
+                (reading.span.since, reading.span.upto) = (page.upto, page.upto);
                 Ok(page)
             }
             page => page,
         }
     }
 
-    fn request(&self, origin: Origin, piece: &Piece, part: BackupPart) -> BackupReadRequest {
+    fn request(&self, origin: Origin, reading: &SpanRead, part: BackupPart) -> BackupReadRequest {
         let is_versions = part == BackupPart::Versions;
         BackupReadRequest {
             keyspace_id: origin.keyspace_id,
-            start: piece.span.start,
-            end: piece.span.end,
+            start: reading.span.start,
+            end: reading.span.end,
             part: part.into(),
             prefix: if is_versions { self.job.scope.prefix.clone() } else { Bytes::new() },
-            since: Some(if is_versions { piece.span.since } else { piece.span.upto }),
-            upto: Some(piece.span.upto),
+            since: Some(if is_versions { reading.span.since } else { reading.span.upto }),
+            upto: Some(reading.span.upto),
             with_base: is_versions && origin.is_base,
-            cursor: piece.cursor.clone(),
+            cursor: reading.cursor.clone(),
             bytes_max: self.job.page_bytes,
             since_age_ms: 0,
             salvage_node_id: origin.salvage_node_id,
@@ -191,20 +196,20 @@ impl<'a> Copier<'a> {
 
     async fn store(
         &self,
-        piece: &mut Piece,
+        reading: &mut SpanRead,
         part: BackupPart,
         page: BackupReadResponse,
     ) -> Result<()> {
-        if !page.next.is_empty() && page.next == piece.cursor {
+        if !page.next.is_empty() && page.next == reading.cursor {
             return Err(malformed("the cursor of a backup's page does not advance"));
         }
         // A copy, because the cursor would keep the memory of the whole page.
-        piece.cursor = Bytes::copy_from_slice(&page.next);
-        if piece.cursor.is_empty() {
-            piece.parts.pop();
+        reading.cursor = Bytes::copy_from_slice(&page.next);
+        if reading.cursor.is_empty() {
+            reading.parts.pop();
         }
         let BackupReadResponse { versions, leases, auth, .. } = page;
-        let span = &mut piece.span;
+        let span = &mut reading.span;
         match part {
             BackupPart::Leases => self.writer.append(&mut span.leases, leases).await,
             BackupPart::Auth => self.writer.append(&mut span.auth, auth).await,
@@ -222,8 +227,8 @@ impl<'a> Copier<'a> {
     }
 }
 
-impl Piece {
-    /// Ends the piece at `end`, and returns the rest, if `end` lies inside it.
+impl SpanRead {
+    /// Truncates the span at `end` and returns the remainder, if `end` lies inside the span.
     fn split_at(&mut self, end: u64) -> Option<Self> {
         if end == self.span.start || !self.span.span().contains(end) {
             return None;
@@ -238,6 +243,6 @@ impl Piece {
 }
 
 /// Returns whether another replica, or the same one later, may be able to respond.
-fn is_of_replica(error: &ClientError) -> bool {
+fn is_replica_failure(error: &ClientError) -> bool {
     error.is_retryable() || matches!(error, ClientError::Internal(_))
 }

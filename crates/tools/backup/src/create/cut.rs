@@ -1,4 +1,8 @@
-//! A cut as a backup uses it, and the cuts that a schedule records between backups.
+//! Consistent cuts as the backup process holds them in memory.
+//!
+//! A *cut* is a consistent state of the cluster. It has one *point* (a revision and a clock
+//! reading) for each *span*, the arc of the hash ring that a range owns. A schedule also takes cuts
+//! between backups and stores them with the next one, so that those times can be restored too.
 
 use std::sync::Arc;
 
@@ -10,16 +14,16 @@ use super::malformed;
 use super::steps::CLOCK_STEP_MS_MAX;
 use crate::catalog::Catalog;
 use crate::format::{SpanPoint, cluster_name};
-use crate::verdict::{Held, Memory, State};
+use crate::verdict::{ClusterHistory, KeyspaceState, State};
 use crate::{Error, Result};
 
-/// The numbers of cuts, and of points in them, that are kept between two backups.
+/// Maximum numbers of cuts, and of points in them, that are buffered between two backups.
 const CUTS_MAX: usize = 2_000;
 const POINTS_MAX: usize = 500_000;
 /// The number of points that take as much memory as the settings of a keyspace.
 const POINTS_PER_KEYSPACE: usize = 8;
 
-/// A consistent cut, without the system range.
+/// A consistent cut, without the system range, which holds the cluster's metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Cut {
     pub cluster: String,
@@ -32,21 +36,21 @@ pub struct Cut {
     pub is_announced: bool,
     /// The keyspaces that were left out.
     pub unavailable: Vec<Keyspace>,
-    /// By name.
+    /// Sorted by name.
     pub keyspaces: Vec<CutKeyspace>,
 }
 
 #[derive(Clone, Debug)]
 pub struct CutKeyspace {
     pub settings: Keyspace,
-    /// They cover the ring in order.
+    /// One for each span, in ring order. The spans cover the whole ring.
     pub points: Vec<SpanPoint>,
 }
 
-/// The cuts that no recorded backup has yet, oldest first. Locked because they are added while a
-/// backup is in progress.
+/// The cuts that are not yet stored in a successful backup, oldest first. Locked because cuts are
+/// added while a backup is in progress.
 #[derive(Default)]
-pub struct Recorded(Mutex<Vec<Arc<Cut>>>);
+pub struct PendingCuts(Mutex<Vec<Arc<Cut>>>);
 
 impl Cut {
     /// Converts a response, and checks that it is from `cluster`.
@@ -96,14 +100,14 @@ impl Cut {
         let Self { recoveries, system_revision, .. } = *self;
         let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
             let spans = points.iter().map(|point| (point.span, Some(point.revision))).collect();
-            Held { settings: settings.clone(), prefix: <_>::default(), spans }
+            KeyspaceState { settings: settings.clone(), prefix: <_>::default(), spans }
         });
         State {
             lineage: catalog.lineage_of(recoveries),
             system_revision: u64::MAX,
             is_whole: true,
             keyspaces: keyspaces.collect(),
-            memory: Some(Memory { recoveries, system_revision, schedules }),
+            history: Some(ClusterHistory { recoveries, system_revision, schedules }),
             ..State::default()
         }
     }
@@ -122,16 +126,16 @@ impl Cut {
     }
 }
 
-impl Recorded {
+impl PendingCuts {
     /// Adds the newest cut. Beyond the limits, every other cut is dropped, so that a long outage of
     /// the store lowers the resolution instead of leaving a gap.
     pub fn add(&self, cut: Cut) {
         let mut cuts = self.0.lock();
         if cuts.last().is_some_and(|last| !cut.follows(last)) {
-            // The cluster was set back, and the earlier cuts may be of a history that is lost.
+            // The cluster was rolled back, and the earlier cuts may belong to the lost history.
             cuts.clear();
         }
-        // A cut under a clock that was far ahead would keep all later ones out.
+        // A cut taken while a clock was far ahead would cause all later cuts to be rejected.
         cuts.retain(|earlier| earlier.wall_ms <= cut.wall_ms.saturating_add(CLOCK_STEP_MS_MAX));
         if cuts.last().is_some_and(|last| cut.wall_ms <= last.wall_ms) {
             return;
@@ -197,19 +201,19 @@ mod tests {
 
     #[test]
     fn recorded_cuts_are_thinned_out_at_their_limits() {
-        let recorded = Recorded::default();
+        let recorded = PendingCuts::default();
         (1..=2_500).for_each(|time| recorded.add(cut(time, 1, time)));
         let cuts = recorded.list();
         assert_eq!((cuts.len(), cuts[0].wall_ms, cuts[1_499].wall_ms), (1_500, 2, 2_500));
 
-        let recorded = Recorded::default();
+        let recorded = PendingCuts::default();
         (1..=130).for_each(|time| recorded.add(cut(time, 4_096, time)));
         assert!((60..=70).contains(&recorded.list().len()));
     }
 
     #[test]
     fn cut_with_a_time_in_the_future_does_not_end_the_recording() {
-        let recorded = Recorded::default();
+        let recorded = PendingCuts::default();
         [1_000, 1 << 40, 2_000].into_iter().for_each(|wall_ms| recorded.add(cut(wall_ms, 1, 7)));
         let times: Vec<u64> = recorded.list().iter().map(|cut| cut.wall_ms).collect();
         assert_eq!(times, [1_000, 2_000]);
@@ -217,7 +221,7 @@ mod tests {
 
     #[test]
     fn cuts_of_a_lost_history_are_dropped() {
-        let recorded = Recorded::default();
+        let recorded = PendingCuts::default();
         for (wall_ms, spans, revision) in [(1, 1, 5), (2, 2, 9), (3, 4, 8), (3, 4, 8), (4, 4, 8)] {
             recorded.add(cut(wall_ms, spans, revision));
         }

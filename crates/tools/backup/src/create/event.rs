@@ -1,4 +1,7 @@
-//! The events, the progress and the result of a job.
+//! The events, progress and result that a backup job reports to its caller.
+//!
+//! A *schedule* is the cluster's record of a series of backups. One process, the *runner*, creates
+//! them. A *chain* is a full backup with its increments, and a *span* is the data of one range.
 
 use std::time::Duration;
 
@@ -10,7 +13,6 @@ use crate::verify::Report;
 
 /// Receives the events and the progress of a job. Its methods must not block.
 pub trait Observer: Send + Sync {
-    /// Reports an event.
     fn event(&self, _event: Event) {}
     /// Reports how far the current backup is, after each page.
     fn progress(&self, _progress: Progress) {}
@@ -21,9 +23,9 @@ impl Observer for () {}
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The schedule of the store has this name.
+    /// The job has determined the name of the schedule that belongs to its store.
     Named(String),
-    /// Another process runs the schedule, and was asked for the backup.
+    /// Another process runs the schedule, and this one has requested the backup from it.
     Asked {
         /// The description of that process.
         runner: String,
@@ -44,7 +46,7 @@ pub enum Event {
     },
     /// A scheduled backup is complete.
     Created(Box<Created>),
-    /// A new chain was read back, with the increment of the same cut if there is one.
+    /// A new full backup was verified, and compared with the increment of the same time if any.
     Verified(Report),
     /// Expired chains or leftover objects were deleted.
     Pruned(Plan),
@@ -52,7 +54,6 @@ pub enum Event {
     Failed {
         /// The step, such as "back up".
         action: &'static str,
-        /// The reason.
         error: Error,
         /// The time until the next attempt.
         retry_after: Duration,
@@ -79,7 +80,7 @@ pub struct Progress {
 pub struct Created {
     /// The first part of its manifest.
     pub summary: Summary,
-    /// Its key, if it is encrypted.
+    /// The ID of its encryption key, if it is encrypted.
     pub key_id: Option<KeyId>,
     /// Whether the cluster has confirmed it as the last success of the schedule.
     pub is_recorded: bool,
@@ -87,9 +88,9 @@ pub struct Created {
     pub elapsed: Duration,
     /// The names of its tenants.
     pub tenants: Vec<String>,
-    /// Those for whose server certificate it has no key.
+    /// The tenants for whose server certificate the backup has no private key.
     pub tenants_without_key: Vec<String>,
-    /// The data of its scope that it lacks.
+    /// The requested data that the backup lacks.
     pub verdict: Verdict,
 }
 

@@ -1,19 +1,30 @@
-//! Creates backups: once, on a schedule, or as a salvage.
+//! Creates backups: once, on a schedule, or as a salvage (a backup without a quorum).
+//!
+//! Terms:
+//! * A *schedule* is the cluster's record of a series of backups. The process that holds its
+//!   *claim*, an expiring lock, is its *runner*.
+//! * A *cut* is one revision of each range, which together form a consistent state.
+//! * A *mark* makes a range retain its versions from a cut on, so that a backup can read them.
+//! * The *parent* is the backup that an increment builds on. A *chain* is a full backup with its
+//!   increments.
 //!
 //! The steps of a backup, in `steps.rs`, are ordered so that after a crash at any of them the last
-//! recorded backup and its marks still stand:
+//! recorded backup and its marks are still valid:
 //! 1. Claim the schedule. The cluster responds with the last success, which becomes the parent.
 //! 2. Take a cut that keeps its marks, and retains those of the parent.
 //! 3. Write the objects, and then the manifest.
 //! 4. Record the success, and then release the marks of the parent.
+//!
+//! For example, the parent has revision 40 of a range, and the new cut has 55. The range has marks
+//! at both while versions 41 to 55 are copied. Only step 4 releases the mark at 40.
 
 mod claim;
 mod condition;
 mod copy;
 mod cut;
+mod destination;
 mod event;
 mod parent;
-mod place;
 mod plan;
 mod request;
 mod salvage;
@@ -35,14 +46,14 @@ pub use event::{Created, Event, Observer, Progress};
 pub use schedule::Timetable;
 pub use source::{Requested, Source};
 
-use self::claim::Claim;
-use self::place::Place;
+use self::claim::ScheduleClaim;
+use self::destination::Destination;
 use crate::format::{OBJECT_BYTES, Scope, cluster_name};
 use crate::{Archive, Error, Result};
 
-/// The size of the pages that are read. A node's reactor serves no other request while it encodes
-/// one. A value of 10 MiB extends a page, and each of four readers holds it up to three times:
-/// received, decoded and compressed.
+/// The size of the pages that are read. A node's reactor thread serves no other request while it
+/// encodes a page. A value of 10 MiB extends a page, and each of four readers holds it up to three
+/// times: received, decoded and compressed.
 const PAGE_BYTES: u32 = 256 * 1024;
 const SCHEDULE_NAME_BYTES_MAX: usize = 64;
 
@@ -51,7 +62,7 @@ const SCHEDULE_NAME_BYTES_MAX: usize = 64;
 pub struct Job {
     /// The cluster.
     pub source: Arc<dyn Source>,
-    /// The store and the key.
+    /// The store and the encryption key.
     pub archive: Archive,
     /// The keys to back up.
     pub scope: Scope,
@@ -59,7 +70,6 @@ pub struct Job {
     pub schedule: String,
     /// The description of this process for operators, up to 255 bytes.
     pub runner: String,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// The source of salts and IDs. It must be unpredictable if backups are encrypted.
     pub entropy: Arc<dyn Entropy>,
@@ -116,7 +126,7 @@ impl Job {
 
     /// Creates one backup, which is an increment if it can be. When `stop` completes, the backup is
     /// abandoned and its objects are deleted, unless it is almost done. If another process runs the
-    /// schedule, it is asked for the backup, which `stop` does not cancel.
+    /// schedule, the backup is requested from that process, and `stop` does not cancel the request.
     ///
     /// # Errors
     /// After [`Error::Unknown`] the backup may exist. After any other error it does not. Earlier
@@ -127,39 +137,40 @@ impl Job {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Created> {
         let mut stop = std::pin::pin!(stop);
-        let (job, place) = claim::until(&mut stop, self.locate(None)).await?;
-        let created = job.create_at(&place, options, &mut stop).await;
+        let (job, destination) = claim::until(&mut stop, self.locate(None)).await?;
+        let created = job.create_at(&destination, options, &mut stop).await;
         if !matches!(created, Err(Error::Busy { .. })) {
             return created;
         }
         // A copy of a store is recognized only once the original has received another backup.
-        let (own, place) = self.locate(None).await?;
+        let (own, destination) = self.locate(None).await?;
         if own.schedule == job.schedule {
             created
         } else {
-            own.create_at(&place, options, stop).await
+            own.create_at(&destination, options, stop).await
         }
     }
 
     async fn create_at(
         &self,
-        place: &Place,
+        destination: &Destination,
         options: Options,
         mut stop: impl Future<Output = ()> + Send + Unpin,
     ) -> Result<Created> {
-        let claim = Claim::new(self, options.interval);
-        let asked = claim::until(&mut stop, self.acquire_or_ask(&claim, place, options.full));
-        if let Some(created) = asked.await? {
+        let claim = ScheduleClaim::new(self, options.interval);
+        let requested =
+            claim::until(&mut stop, self.acquire_or_request(&claim, destination, options.full));
+        if let Some(created) = requested.await? {
             return Ok(created);
         }
         let work = async {
             let schedule = claim.guard(claim.renew()).await?;
-            self.warn_of_siblings(place, &schedule).await;
+            self.warn_of_siblings(destination, &schedule).await;
             let options =
                 Options { full: options.full || request::wants_full(&schedule), ..options };
-            let done = self.back_up(&claim, place, &schedule, options, None).await;
+            let done = self.back_up(&claim, destination, &schedule, options, None).await;
             let created = done.map(|done| done.created);
-            self.conclude(place, &schedule, &created).await;
+            self.conclude(destination, &schedule, &created).await;
             created
         };
         let created = claim.hold(stop, Box::pin(work)).await;
@@ -167,9 +178,10 @@ impl Job {
         created
     }
 
-    /// Warns if a job seems to leave a schedule that expects backups in each directory.
-    async fn warn_of_siblings(&self, place: &Place, own: &BackupSchedule) {
-        if own.last.is_some() || own.interval_ms == 0 || self.schedule != place.address {
+    /// Warns if the job seems to use a new location for each run. Every location would leave a
+    /// schedule behind that expects further backups.
+    async fn warn_of_siblings(&self, destination: &Destination, own: &BackupSchedule) {
+        if own.last.is_some() || own.interval_ms == 0 || self.schedule != destination.address {
             return;
         }
         let all = self.source.list_schedules().await.unwrap_or_default().schedules;
@@ -184,7 +196,7 @@ impl Job {
         }
     }
 
-    /// Checks the job against the cluster, before a schedule is created, and returns its ID.
+    /// Validates the job against the cluster before a schedule is created. Returns the cluster ID.
     async fn cluster(&self) -> Result<String> {
         check_schedule_name(&self.schedule)?;
         self.check_scope(&self.source.current_map().await?)
@@ -241,7 +253,8 @@ fn check_schedule_name(name: &str) -> Result<()> {
     )))
 }
 
-/// Returns the last part of `location`, for people, and a hash of it all and of `scope`.
+/// Returns a name made of the last component of `location`, for readability, and a hash of the
+/// whole location and `scope`.
 fn default_schedule(location: &str, scope: &Scope) -> String {
     let location = location.trim_end_matches('/');
     let last = location.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();

@@ -1,54 +1,55 @@
-//! Finds the backup that the next one can follow, and checks that its chain is intact.
+//! Finds the *parent*, the backup that the next increment builds on, and checks that its chain (the
+//! full backup and the increments up to it) is intact.
 //!
 //! Only the last success that the cluster has recorded can be the parent. No other backup is
-//! certain to be of the cluster's own past, and to have kept marks. If it or its chain cannot be
-//! read, for whatever reason, the next backup is a full one, which needs no other.
+//! certain to belong to the cluster's own history, and only for this one do the ranges retain all
+//! later versions. If the parent or its chain cannot be read, the next backup is a full one.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
 
-use super::place::{Place, is_at};
+use super::destination::{Destination, is_at};
 use super::{Job, condition};
 use crate::catalog::Catalog;
 use crate::format::{DAMAGED_SUFFIX, Manifest, Summary, backup_time_ms, is_object_name};
 use crate::store::Listing;
 use crate::{Error, Result};
 
-/// The number of backups whose directories are listed at a time.
+/// Maximum number of backup directories that are listed concurrently.
 const LISTINGS_IN_FLIGHT: usize = 16;
 
 /// The state of the store before a backup.
-pub struct Past {
+pub struct StoreState {
     /// The last success, or the reason why no increment can follow it.
     pub parent: Result<Manifest, String>,
-    /// At least the backups from the chain of the parent on.
+    /// Includes at least the parent's chain and all later backups.
     pub catalog: Catalog,
 }
 
 impl Job {
     /// Examines the store. Damage is recorded there, and reported to the cluster.
-    pub(super) async fn past(
+    pub(super) async fn examine_store(
         &self,
-        place: &Place,
+        destination: &Destination,
         schedule: &BackupSchedule,
         listing: &Listing,
-    ) -> Result<Past> {
+    ) -> Result<StoreState> {
         let last = schedule.last.as_ref().map(|last| &last.backup);
         let mut damage = None;
         let reason = match last.filter(|last| backup_time_ms(last).is_some()) {
             None => format!("it is the first backup of schedule {}", self.schedule),
             Some(last) if !listing.directories.contains(last) => {
                 // The caller deals with a store that is known to have been emptied.
-                let is_here = is_at(schedule, &place.address);
+                let is_here = is_at(schedule, &destination.address);
                 if is_here.is_none_or(|is_here| is_here && *listing != Listing::default()) {
                     self.warn(format!("the last backup, {last}, is missing from the store"));
                 }
                 format!("the last chain cannot be continued: this store lacks backup {last}")
             }
-            Some(last) => match self.intact_chain(&place.cluster, last).await {
-                Ok(past) => {
-                    self.report_changes(schedule, listing, &past.catalog).await?;
-                    return Ok(past);
+            Some(last) => match self.intact_chain(&destination.cluster, last).await {
+                Ok(state) => {
+                    self.report_changes(schedule, listing, &state.catalog).await?;
+                    return Ok(state);
                 }
                 Err(error) => {
                     damage = Some(error.clone()).filter(Error::is_damage);
@@ -56,7 +57,7 @@ impl Job {
                 }
             },
         };
-        let catalog = Catalog::load(&self.archive, &place.cluster).await?;
+        let catalog = Catalog::load(&self.archive, &destination.cluster).await?;
         let mut findings = condition::findings(&catalog, &self.schedule);
         if let Some(damage) = damage {
             self.warn(format!("the last chain is damaged: {damage}"));
@@ -66,20 +67,21 @@ impl Job {
             findings.damage = Some(condition::line(&damage.to_string()));
         }
         self.report(findings).await;
-        Ok(Past { parent: Err(reason), catalog })
+        Ok(StoreState { parent: Err(reason), catalog })
     }
 
     /// Fails unless `last` and all backups that it needs have their objects, and no known damage.
-    async fn intact_chain(&self, cluster: &str, last: &str) -> Result<Past> {
+    async fn intact_chain(&self, cluster: &str, last: &str) -> Result<StoreState> {
         let manifest = self.archive.manifest(cluster, last).await?;
-        // Version 0.2.0 recorded no lineage, which must be derived from all earlier backups.
+        // Version 0.2.0 recorded no counts of recoveries and rollbacks (the lineage). They must be
+        // derived from all earlier backups.
         let first = if manifest.summary.has_lineage { manifest.summary.chain.as_str() } else { "" };
         let catalog = Catalog::load_from(&self.archive, cluster, first).await?;
         catalog.damage(last).map_or(Ok(()), Err)?;
         let needed = catalog.lineage(last)?;
         let checks: Vec<_> = needed.iter().map(|one| self.check_objects(&one.summary)).collect();
         stream::iter(checks).buffered(LISTINGS_IN_FLIGHT).try_collect::<()>().await?;
-        Ok(Past { parent: Ok(manifest), catalog })
+        Ok(StoreState { parent: Ok(manifest), catalog })
     }
 
     /// Checks the sizes of a backup's objects. Its manifest is read only if their sum is wrong.
@@ -97,7 +99,8 @@ impl Job {
         damaged.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Fails if a full backup would silently be the first one without encryption.
+    /// Turns `error` into the reason for a full backup. Fails instead if that backup would silently
+    /// be the first one without encryption.
     fn reason_for_full(&self, error: Error) -> Result<String> {
         match error {
             Error::WrongKey { needed, .. } if self.archive.key().is_none() => {
@@ -113,8 +116,9 @@ impl Job {
         }
     }
 
-    /// Reports what commands without a cluster have recorded or pruned. Earlier chains than `chain`
-    /// are read only if the store and the cluster disagree about damage.
+    /// Reports changes that offline commands, such as a verification or pruning, have made in the
+    /// store. Chains before `chain` are read only if the store and the cluster disagree about
+    /// damage.
     async fn report_changes(
         &self,
         schedule: &BackupSchedule,

@@ -1,5 +1,9 @@
-//! The decisions of a backup: whether it can be an increment, which revisions it reads, and which
-//! recorded cuts it can restore.
+//! The pure decisions of a backup: whether it can be an increment of its *parent* (the previous
+//! backup), which revisions it reads, and which times can be restored from it.
+//!
+//! A *cut* is a consistent state with one revision for each *span*, the arc of the hash ring that a
+//! range owns. For each keyspace, a backup has either a *base* (all keys at the cut) or an
+//! *increment* (all versions since the parent). A *salvage* is a backup taken without a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +44,7 @@ pub fn is_old(parent: &Summary, cut: &Cut, full_every: Duration) -> bool {
     since(backup_time_ms(&parent.chain).unwrap_or_default()) + tolerance >= full_every
 }
 
-/// Returns the empty runs of a base.
+/// Plans a base of `keyspace`. The result has its spans and revisions, but no data yet.
 pub fn base(keyspace: &CutKeyspace) -> KeyspaceBackup {
     let spans = keyspace.points.iter().map(|point| SpanBackup {
         start: point.span.start,
@@ -53,7 +57,7 @@ pub fn base(keyspace: &CutKeyspace) -> KeyspaceBackup {
     KeyspaceBackup { settings, is_base: true, spans: spans.collect(), cuts: Vec::new() }
 }
 
-/// Returns the empty runs of an increment, unless `parent` is no ancestor of the keyspace.
+/// Plans an increment, or returns `None` if `parent` lacks the keyspace or has a later revision.
 pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBackup> {
     let previous = points(&parent.keyspace(keyspace.settings.id)?.spans, |span| span.upto);
     let spans = overlaps(&previous, &keyspace.points).into_iter().map(|(span, since, upto)| {
@@ -66,8 +70,8 @@ pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBa
 }
 
 /// Stores in `keyspaces` the cuts that they can be restored to, and returns their summaries. These
-/// are `cut`, and those of `recorded` after `after_ms` that lie within the increments
-/// which they have.
+/// are `cut` itself, and each cut of `recorded` after `after_ms` whose revisions lie within those
+/// that the increments cover.
 pub fn attach_cuts(
     keyspaces: &mut [KeyspaceBackup],
     cut: &Cut,

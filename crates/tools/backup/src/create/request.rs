@@ -1,15 +1,17 @@
-//! A single backup of a schedule that has a runner: the runner is asked for it, and is waited for.
+//! On-demand backups of a schedule that another process, the *runner*, holds the claim (lock) on.
+//! The request is stored in the cluster, and this process polls for its outcome.
 //!
-//! Requests are numbered. A runner notes the last number before it takes its cut, and reports it
-//! with the outcome. So the backup has every write that was acknowledged before the request.
+//! Requests are numbered. The runner reads the latest number before it takes its cut (the
+//! consistent state to back up), and reports that number with the outcome. So the backup has every
+//! write that was acknowledged before the request.
 
 use std::time::Duration;
 
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
 
-use super::claim::{Claim, HOLD, POLL_EVERY};
-use super::place::Place;
+use super::claim::{HOLD, POLL_EVERY, ScheduleClaim};
+use super::destination::Destination;
 use super::{Created, Event, Job, condition};
 use crate::format::Key;
 use crate::store::StoreError;
@@ -21,15 +23,15 @@ const WAIT_MAX: Duration = Duration::from_secs(86_400);
 impl Job {
     /// Acquires the claim and returns `None`, or returns the backup that its holder has created on
     /// request. It waits long enough for the claim of a killed process to expire.
-    pub(super) async fn acquire_or_ask(
+    pub(super) async fn acquire_or_request(
         &self,
-        claim: &Claim<'_>,
-        place: &Place,
+        claim: &ScheduleClaim<'_>,
+        destination: &Destination,
         is_full: bool,
     ) -> Result<Option<Created>> {
         let started = self.clock.monotonic();
         let Some(busy) = claim.try_acquire().await? else { return Ok(None) };
-        let number = self.ask(&busy, is_full).await?;
+        let number = self.request_backup(&busy, is_full).await?;
         let runner = busy.runner.escape_debug().to_string();
         self.observer.event(match number {
             Some(_) => Event::Asked { runner },
@@ -41,45 +43,51 @@ impl Job {
         loop {
             sleep(POLL_EVERY).await;
             let Some(busy) = claim.try_acquire().await? else { return Ok(None) };
-            let now = condition::of(&busy);
-            if is_reached(now.served) {
-                return self.served(place, &busy, is_full, started).await.map(Some);
+            let current = condition::of(&busy);
+            if is_reached(current.served) {
+                return self.served(destination, &busy, is_full, started).await.map(Some);
             }
-            if is_reached(now.failed) {
+            if is_reached(current.failed) {
                 let object = self.archive.store().location();
-                let reason = format!("{} has failed, and will retry: {}", busy.runner, now.failure);
+                let reason =
+                    format!("{} has failed, and will retry: {}", busy.runner, current.failure);
                 return Err(StoreError::Failed { action: "write", object, reason }.into());
             }
-            let deadline = if is_reached(now.accepted) { served_by } else { accepted_by };
+            let deadline = if is_reached(current.accepted) { served_by } else { accepted_by };
             if deadline.has_passed() {
                 return Err(self.busy(&busy));
             }
         }
     }
 
-    /// Returns the number of the request, if the schedule can take one.
-    async fn ask(&self, schedule: &BackupSchedule, request_full: bool) -> Result<Option<u64>> {
-        // Without an interval, the runner is another single backup.
+    /// Requests a backup. Returns the number of the request, if the schedule accepts requests.
+    async fn request_backup(
+        &self,
+        schedule: &BackupSchedule,
+        request_full: bool,
+    ) -> Result<Option<u64>> {
+        // Without an interval, the runner is a one-off command, which serves no requests.
         if schedule.interval_ms == 0 {
             return Ok(None);
         }
         let name = self.schedule.clone();
         let request =
             UpdateScheduleRequest { name, request: true, request_full, ..Default::default() };
-        let asked = self.source.update_schedule(request).await?.schedule;
-        Ok(asked.map(|schedule| condition::of(&schedule).requested))
+        let updated = self.source.update_schedule(request).await?.schedule;
+        Ok(updated.map(|schedule| condition::of(&schedule).requested))
     }
 
     /// Returns the runner's backup, if it is in this job's store, and has its scope and key.
     async fn served(
         &self,
-        place: &Place,
+        destination: &Destination,
         schedule: &BackupSchedule,
         is_full: bool,
         started: Duration,
     ) -> Result<Created> {
         let last = schedule.last.as_ref().ok_or_else(|| self.busy(schedule))?;
-        let (summary, key_id) = match self.archive.summary(&place.cluster, &last.backup).await {
+        let (summary, key_id) = match self.archive.summary(&destination.cluster, &last.backup).await
+        {
             Err(Error::Store(StoreError::Missing { .. })) => return Err(self.busy(schedule)),
             found => found?,
         };
@@ -88,7 +96,7 @@ impl Job {
         }
         // An increment can have followed since.
         let id = if is_full && !summary.is_full() { &summary.chain } else { &summary.id };
-        let manifest = self.archive.manifest(&place.cluster, id).await?;
+        let manifest = self.archive.manifest(&destination.cluster, id).await?;
         Ok(Created::of(&manifest, true, self.clock.monotonic() - started))
     }
 

@@ -1,6 +1,8 @@
-//! A backup without a quorum: each span is read from the replica that has applied the most.
+//! A *salvage*: a backup without a quorum. Each *span* (the arc of the hash ring that a range owns)
+//! is read from the replica with the highest applied index.
 //!
-//! It changes nothing in the cluster. There is no cut, so the spans can be of different times.
+//! A salvage changes nothing in the cluster. It takes no consistent cut, so its spans can reflect
+//! different times.
 
 use std::cmp::Reverse;
 
@@ -25,7 +27,7 @@ use crate::{Error, Result};
 struct Survey {
     map: MapResponse,
     statuses: Vec<StatusResponse>,
-    /// The time and the cluster. It has no points.
+    /// Holds only the time and the identity of the cluster, and no revisions of spans.
     cut: Cut,
 }
 
@@ -87,7 +89,7 @@ impl Job {
         if statuses.is_empty() {
             return Err(failure);
         }
-        // Range 0 may have changed while the nodes were asked.
+        // The cluster map may have changed while the statuses were requested.
         if statuses.iter().any(|status| status.map_revision > map.revision) {
             map = self.source.map().await?;
         }
@@ -125,7 +127,7 @@ impl Job {
         }
         let mut summary = self.summary(id, &survey.cut);
         summary.is_salvage = true;
-        // A salvage is often behind the store, which is no setback.
+        // A salvage is often older than the backups in the store. That counts as no rollback.
         let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
         summary.recoveries = survey.map.recoveries;
         summary.setbacks = catalog.lineage_of(summary.recoveries).setbacks;
@@ -153,7 +155,7 @@ impl Survey {
         ranges
     }
 
-    /// Returns the nodes to ask for the keys of `range` from the position `start` on, best first.
+    /// Returns the nodes to try for the keys of `range` from the position `start` on, best first.
     fn sources(&self, range: &Range, start: u64) -> Vec<u64> {
         let child = range.child.as_deref().filter(|_| start != range.start);
         // A node that lacks the split has the keys in the parent, or in an earlier ancestor.
@@ -232,7 +234,7 @@ async fn salvage_range(
     loop {
         let rest = SpanBackup { start, end: range.end, ..SpanBackup::default() };
         let (spans, clock_ms) = salvage_first(copier, survey, keyspace, range, rest).await?;
-        // The clock of a range without a leader stands still, which must not prolong TTLs.
+        // The clock of a range without a leader does not advance, which must not prolong TTLs.
         let clock_ms = clock_ms.max(survey.cut.wall_ms);
         start = spans.iter().max_by_key(|span| span.start).map_or(range.end, |span| span.end);
         for span in spans {

@@ -1,4 +1,9 @@
-//! A schedule as a service: waits for the claim, and then creates backups and records cuts.
+//! Runs a backup schedule as a long-lived service.
+//!
+//! The process that holds the schedule's *claim*, an expiring lock in the cluster, is the *runner*.
+//! Other processes wait as standbys. The runner creates backups, and between them records *cuts*
+//! (consistent states that can be restored). It also verifies and prunes *chains*, each of which is
+//! a full backup with its increments.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,9 +15,9 @@ use holdfast_wire::v1::{BackupSchedule, CutRequest, UpdateScheduleRequest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::claim::{Claim, POLL_EVERY, until};
-use super::cut::{Cut, Recorded};
-use super::place::Place;
+use super::claim::{POLL_EVERY, ScheduleClaim, until};
+use super::cut::{Cut, PendingCuts};
+use super::destination::Destination;
 use super::{Created, Event, Job, Options, condition, request};
 use crate::format::{INCREMENTS_MAX, backup_time_ms};
 use crate::store::StoreError;
@@ -21,7 +26,7 @@ use crate::{Error, Result};
 /// The bounds of the pause after a failure. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The number of backups that fail in a row before a standby gets its turn.
+/// The number of consecutive failed backups after which the claim is released for a standby.
 const FAILURES_MAX: u32 = 8;
 /// The time between a standby's checks that its store is that of the runner, and no copy of it.
 const LOCATE_EVERY: Duration = Duration::from_secs(30);
@@ -29,10 +34,10 @@ const LOCATE_EVERY: Duration = Duration::from_secs(30);
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(366 * 86_400);
 
-/// A signal that can be awaited again after it has come.
+/// A signal that can be awaited again after it has fired.
 type Signal<'a> = Shared<BoxFuture<'a, ()>>;
 
-/// The times of a schedule.
+/// The intervals and the retention period of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timetable {
     /// The time between backups.
@@ -45,7 +50,7 @@ pub struct Timetable {
     pub points: Option<Duration>,
 }
 
-/// A schedule that runs.
+/// The state of the process that runs a schedule, or waits to run it.
 pub(super) struct Runner<'a> {
     pub job: &'a Job,
     pub timetable: Timetable,
@@ -55,9 +60,9 @@ pub(super) struct Runner<'a> {
     pub new_chain: Notify,
     /// The last success of the schedule. Locked because the upkeep reads it.
     pub last: Mutex<Option<LastSuccess>>,
-    place: &'a Place,
-    claim: Claim<'a>,
-    recorded: Recorded,
+    destination: &'a Destination,
+    claim: ScheduleClaim<'a>,
+    recorded: PendingCuts,
 }
 
 /// A recorded backup, and a reading of the cluster's clock.
@@ -92,7 +97,7 @@ impl Timetable {
 
 impl Job {
     /// Runs the schedule until `stop` completes, or waits as a standby while another process does.
-    /// It outlasts outages of the cluster and the store, and reports them to the observer.
+    /// It retries during outages of the cluster and the store, and reports them to the observer.
     ///
     /// # Errors
     /// The job or the timetable is invalid, or the cluster rejects the first request. The store has
@@ -105,8 +110,10 @@ impl Job {
         timetable.check()?;
         let stop = stop.boxed().shared();
         loop {
-            let ended = match until(stop.clone(), self.locate_patiently(timetable.every)).await {
-                Ok((job, place)) => Runner::new(&job, &place, timetable).run(self, &stop).await,
+            let ended = match until(stop.clone(), self.locate_with_retries(timetable.every)).await {
+                Ok((job, destination)) => {
+                    Runner::new(&job, &destination, timetable).run(self, &stop).await
+                }
                 Err(error) => error,
             };
             match ended {
@@ -117,7 +124,7 @@ impl Job {
         }
     }
 
-    async fn locate_patiently(&self, interval: Duration) -> Result<(Self, Place)> {
+    async fn locate_with_retries(&self, interval: Duration) -> Result<(Self, Destination)> {
         let mut failures = 0;
         loop {
             match self.locate(Some(interval)).await {
@@ -145,21 +152,22 @@ impl Job {
 }
 
 impl<'a> Runner<'a> {
-    fn new(job: &'a Job, place: &'a Place, timetable: Timetable) -> Self {
+    fn new(job: &'a Job, destination: &'a Destination, timetable: Timetable) -> Self {
         Self {
             job,
-            place,
+            destination,
             timetable,
             needs_full: AtomicBool::new(false),
             new_chain: Notify::new(),
             last: Mutex::default(),
-            claim: Claim::new(job, Some(timetable.every)),
-            recorded: Recorded::default(),
+            claim: ScheduleClaim::new(job, Some(timetable.every)),
+            recorded: PendingCuts::default(),
         }
     }
 
-    /// Takes turns with other runners, and returns the reason why it has stopped. That is
-    /// [`Error::Busy`] if the store of the `given` job turns out to have another schedule.
+    /// Runs the schedule whenever the claim is available, and returns the reason why it has
+    /// stopped. That is [`Error::Busy`] if the store of the `given` job turns out to have another
+    /// schedule.
     async fn run(&self, given: &Job, stop: &Signal<'_>) -> Error {
         let mut is_first = true;
         loop {
@@ -225,8 +233,8 @@ impl<'a> Runner<'a> {
             biased;
             ended = self.create_backups(schedule, stop) => ended,
             never = self.accept_requests() => never,
-            never = self.record_cuts(&self.place.cluster) => never,
-            never = self.maintain(&self.place.cluster) => never,
+            never = self.record_cuts(&self.destination.cluster) => never,
+            never = self.maintain(&self.destination.cluster) => never,
         };
         if ended == Error::Interrupted && !self.job.last_backup_limit.is_zero() {
             self.create_last_backup().await;
@@ -236,10 +244,10 @@ impl<'a> Runner<'a> {
 
     async fn create_backups(&self, schedule: &BackupSchedule, stop: &Signal<'_>) -> Error {
         let every = self.timetable.every;
-        // A problem must not wait for the next backup to be reported, or to be reported as solved.
+        // Back up at once if there is a problem, so that it is promptly reported or cleared.
         let can_wait = schedule.last.is_some()
             && condition::of(schedule).failure.is_empty()
-            && self.claim.guard(self.job.list(self.place, schedule)).await.is_ok();
+            && self.claim.guard(self.job.list(self.destination, schedule)).await.is_ok();
         let age = if can_wait { Duration::from_millis(schedule.age_ms) } else { every };
         let mut due = Deadline::after(every.saturating_sub(age));
         let mut failures = 0;
@@ -257,7 +265,7 @@ impl<'a> Runner<'a> {
             }
             due = Deadline::after(every);
             let created = self.create_backup(false).await;
-            // The next renewal shows whether a request is still open.
+            // The next renewal shows whether a request is still pending.
             self.claim.request.send_replace(0);
             match created {
                 Ok(()) => failures = 0,
@@ -304,7 +312,7 @@ impl<'a> Runner<'a> {
     async fn create_backup(&self, is_last: bool) -> Result<()> {
         let schedule = self.claim.guard(self.claim.renew()).await?;
         let created = self.continue_chain(&schedule, is_last).await;
-        self.job.conclude(self.place, &schedule, &created).await;
+        self.job.conclude(self.destination, &schedule, &created).await;
         created.map(drop)
     }
 
@@ -312,8 +320,13 @@ impl<'a> Runner<'a> {
     async fn continue_chain(&self, schedule: &BackupSchedule, is_last: bool) -> Result<Created> {
         let options =
             Options { full: self.needs_full.load(Ordering::Relaxed), ..Options::default() };
-        let done =
-            self.job.back_up(&self.claim, self.place, schedule, options, Some(&self.recorded));
+        let done = self.job.back_up(
+            &self.claim,
+            self.destination,
+            schedule,
+            options,
+            Some(&self.recorded),
+        );
         let done = done.await?;
         let mut created = done.created.clone();
         self.job.observer.event(Event::Created(Box::new(created.clone())));
@@ -348,7 +361,7 @@ impl<'a> Runner<'a> {
         let mut is_failing = false;
         loop {
             sleep(period).await;
-            // The marks of the last backup retain the versions of this cut too.
+            // The ranges retain all versions since the last backup, so this cut needs no marks.
             let keyspaces = self.job.scope.keyspaces.clone();
             let request = CutRequest { keyspaces, all_available: true, ..Default::default() };
             let response = self.job.source.cut(request).await;

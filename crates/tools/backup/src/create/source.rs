@@ -1,4 +1,9 @@
 //! The requests that a backup sends to a cluster, as an interface that tests can replace.
+//!
+//! A *span* is the arc of the hash ring that one range owns. A *cut* is a consistent state with one
+//! revision for each span, and its *marks* make the ranges retain the versions of that state. A
+//! *schedule* is the cluster's record of a series of backups, which one process, the *runner*,
+//! creates.
 
 use futures_util::future::BoxFuture;
 use holdfast_client::{Backups, Error};
@@ -28,7 +33,7 @@ pub trait Source: Send + Sync + 'static {
         request: v1::ClaimScheduleRequest,
     ) -> Requested<'_, v1::ClaimScheduleResponse>;
 
-    /// Reports the condition of a schedule, or asks its runner for a backup.
+    /// Reports a schedule's damage or failure, or requests a backup from its runner.
     fn update_schedule(
         &self,
         request: v1::UpdateScheduleRequest,

@@ -1,4 +1,9 @@
-//! The steps of one backup, from its cut to the release of the parent's marks.
+//! The steps of one backup: take a cut, copy the data, write the manifest, record the success.
+//!
+//! A *cut* is a consistent state with one revision for each range. Its *marks* make the ranges
+//! retain the versions from that cut on. The *parent* is the previous backup, which an increment
+//! builds on; its marks are released last. The steps run under the schedule's *claim*, an expiring
+//! lock, and are abandoned if that is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +16,11 @@ use holdfast_wire::v1::{
     ReleaseMarksRequest, UpdateScheduleRequest,
 };
 
-use super::claim::{CLEANUP_LIMIT, Claim};
+use super::claim::{CLEANUP_LIMIT, ScheduleClaim};
 use super::copy::Copier;
-use super::cut::{Cut, Recorded};
-use super::parent::Past;
-use super::place::Place;
+use super::cut::{Cut, PendingCuts};
+use super::destination::Destination;
+use super::parent::StoreState;
 use super::{Created, Event, Job, Options, condition, plan};
 use crate::catalog::{Backup, Catalog};
 use crate::format::{
@@ -28,13 +33,13 @@ use crate::{Error, Result};
 
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
 const CUTS_MAX: u32 = 3;
-/// The highest amount by which the time of a cut is raised so that it follows the last backup.
+/// Maximum amount by which the time of a cut is raised to be later than the last backup.
 pub(super) const CLOCK_STEP_MS_MAX: u64 = 60_000;
 /// The time limit for deleting the objects of a failed backup.
 const DISCARD_LIMIT: Duration = Duration::from_secs(20);
 
 /// A complete backup, and its cut.
-pub struct Done {
+pub struct FinishedBackup {
     pub created: Created,
     pub cut: Cut,
 }
@@ -53,15 +58,15 @@ impl Job {
     /// Takes a cut and backs it up, together with the `recorded` cuts before it.
     pub(super) async fn back_up(
         &self,
-        claim: &Claim<'_>,
-        place: &Place,
+        claim: &ScheduleClaim<'_>,
+        destination: &Destination,
         schedule: &BackupSchedule,
         options: Options,
-        recorded: Option<&Recorded>,
-    ) -> Result<Done> {
-        let cluster = &place.cluster;
+        recorded: Option<&PendingCuts>,
+    ) -> Result<FinishedBackup> {
+        let cluster = &destination.cluster;
         let last = schedule.last.as_ref().map(|last| last.backup.clone());
-        let (listing, loss) = match claim.guard(self.list(place, schedule)).await {
+        let (listing, loss) = match claim.guard(self.list(destination, schedule)).await {
             // A job without an interval may empty a staging directory after each backup.
             Err(error @ Error::Store(StoreError::Emptied { .. }))
                 if options.new_store || schedule.interval_ms == 0 =>
@@ -70,7 +75,8 @@ impl Job {
             }
             listing => (listing?, None),
         };
-        let Past { parent, catalog } = claim.guard(self.past(place, schedule, &listing)).await?;
+        let StoreState { parent, catalog } =
+            claim.guard(self.examine_store(destination, schedule, &listing)).await?;
         if let Some(loss) = loss {
             let damage = Some(condition::line(&loss));
             self.warn(loss);
@@ -89,15 +95,15 @@ impl Job {
                     id: self.new_id(cut.wall_ms),
                     cut: &cut,
                     parent: parent.and_then(|parent| self.continued(parent, &cut, options)),
-                    recorded: recorded.map(Recorded::list).unwrap_or_default(),
+                    recorded: recorded.map(PendingCuts::list).unwrap_or_default(),
                     interval_ms: schedule.interval_ms,
                 };
                 self.write(claim, draft).await
             };
             match written.await {
                 Ok(created) => {
-                    self.store_id(place, &listing).await;
-                    return Ok(Done { created, cut });
+                    self.store_id(destination, &listing).await;
+                    return Ok(FinishedBackup { created, cut });
                 }
                 Err(error) if is_outdated(&error) && cuts_left > 0 => self.warn(format!(
                     "a keyspace was dropped or replaced, or lost its history, while it was read \
@@ -111,8 +117,8 @@ impl Job {
         }
     }
 
-    /// Refuses a cut that lacks changes which the store has, unless the operator accepts that.
-    /// Then has the cluster note the cut, so that it can later tell the same of this backup.
+    /// Rejects a cut that lacks changes which the store has, unless the operator accepts the loss.
+    /// Then records the cut's time in the cluster, so that a later loss of its changes is detected.
     async fn admit(&self, catalog: &Catalog, cut: &mut Cut, options: Options) -> Result<()> {
         catalog.admit(cut.recoveries, cut.system_revision)?;
         let state = cut.state(catalog, self.source.list_schedules().await?);
@@ -120,7 +126,7 @@ impl Job {
         let evidence =
             Evidence { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
         let mut verdict = judge(&state, &evidence).await;
-        // A backup that cannot be read is a reason for another one.
+        // An unreadable backup must not block this one: it is a reason to create another.
         verdict.gaps.retain(|gap| gap.backup.is_some());
         let ahead = verdict.gaps.iter().filter_map(|gap| catalog.backup(gap.backup.as_ref()?).ok());
         // An accepted loss supersedes all backups in the store, whatever their scope.
@@ -134,9 +140,9 @@ impl Job {
             forgotten_cut_wall_ms: ahead.map(|backup| backup.summary.wall_ms()),
             ..Default::default()
         };
-        let noted = self.source.update_schedule(request).await.unwrap_or_default().schedule;
+        let updated = self.source.update_schedule(request).await.unwrap_or_default().schedule;
         cut.is_announced =
-            noted.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
+            updated.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
         cut.setbacks =
             state.lineage.setbacks + u64::from(ahead.is_some() || is_set_back(catalog, cut));
         let whole = if may_accept { "" } else { " for the whole cluster" };
@@ -151,7 +157,11 @@ impl Job {
     }
 
     /// Writes a full backup of the cut of the increment that was just recorded.
-    pub(super) async fn back_up_again(&self, claim: &Claim<'_>, done: &Done) -> Result<Created> {
+    pub(super) async fn back_up_again(
+        &self,
+        claim: &ScheduleClaim<'_>,
+        done: &FinishedBackup,
+    ) -> Result<Created> {
         let cut = &done.cut;
         let interval_ms = done.created.summary.interval_ms;
         // The ID must sort after that of the increment.
@@ -203,7 +213,7 @@ impl Job {
         Ok(cut)
     }
 
-    async fn write(&self, claim: &Claim<'_>, draft: Draft<'_>) -> Result<Created> {
+    async fn write(&self, claim: &ScheduleClaim<'_>, draft: Draft<'_>) -> Result<Created> {
         let started = self.clock.monotonic();
         let full_because = draft.parent.as_ref().err().cloned();
         self.observer.event(Event::Started { id: draft.id.clone(), full_because });
@@ -306,7 +316,8 @@ impl Job {
         damaged.into_iter().next().map_or(Ok(manifest), Err)
     }
 
-    /// Writes the manifest if there is one. Deletes the objects if it is certain not to exist.
+    /// Writes the manifest if there is one. Deletes the objects if the manifest was certainly not
+    /// written.
     pub(super) async fn commit(
         &self,
         copier: &Copier<'_>,
@@ -329,7 +340,7 @@ impl Job {
         let name = format!("{}/{MANIFEST}", manifest.summary.directory());
         let store = self.archive.store();
         let Err(error) = store.put(&name, content).await else { return Ok(()) };
-        // A store that is full has responded, so no request is left that could arrive later.
+        // "Full" is a definite response, so no request is in flight that could still succeed.
         if matches!(error, StoreError::Full { .. }) && store.delete(&name).await.is_ok() {
             return Err(error.into());
         }
@@ -340,7 +351,7 @@ impl Job {
     }
 
     /// Records the success, and then releases all other marks. Returns whether it was recorded.
-    async fn record(&self, claim: &Claim<'_>, summary: &Summary) -> bool {
+    async fn record(&self, claim: &ScheduleClaim<'_>, summary: &Summary) -> bool {
         let success = BackupSuccess {
             backup: summary.id.clone(),
             cut_wall_ms: summary.wall_ms(),
@@ -368,8 +379,13 @@ impl Job {
         true
     }
 
-    /// Releases the marks of a failed backup, unless the marks are another runner's by now.
-    async fn abandon(&self, claim: &Claim<'_>, last: Option<String>, retain: u64) -> Result<()> {
+    /// Releases the marks of a failed backup, unless another runner has recorded a backup since.
+    async fn abandon(
+        &self,
+        claim: &ScheduleClaim<'_>,
+        last: Option<String>,
+        retain: u64,
+    ) -> Result<()> {
         if claim.renew().await?.last.map(|last| last.backup) == last {
             self.release_marks(self.scope.keyspaces.clone(), retain).await?;
         }

@@ -1,6 +1,8 @@
-//! The upkeep of a schedule: verifies each new chain, and prunes expired ones.
+//! Background maintenance of a schedule: verifies each new *chain* (a full backup with its
+//! increments), and prunes the chains that have expired.
 //!
-//! All decisions follow from the store, so a new runner continues where another one has stopped.
+//! All decisions are derived from the store. So if another process takes over the schedule, it
+//! continues where the previous one has stopped.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,7 +35,7 @@ impl Runner<'_> {
         }
     }
 
-    /// `checked` is the last chain that was verified here. A faulty one is not read again.
+    /// `checked` is the last chain that this process verified, so a damaged one is not read again.
     async fn verify_and_prune(&self, cluster: &str, checked: &mut String) -> Result<()> {
         let job = self.job;
         let mut catalog = Catalog::load(&job.archive, cluster).await?;
@@ -78,13 +80,13 @@ impl Runner<'_> {
     }
 
     async fn report(&self, catalog: &Catalog) {
-        // A store that is not mounted says nothing about its backups.
+        // An empty store may just be unmounted, so it is no evidence about the backups.
         if !catalog.backups().is_empty() {
             self.job.report(condition::findings(catalog, &self.job.schedule)).await;
         }
     }
 
-    /// Reads a full backup back, and compares it with the chain that ends at the same cut.
+    /// Verifies a full backup, and compares it with the chain that ends at the same point in time.
     async fn verify(&self, catalog: &Catalog, full: &Backup) -> Result<()> {
         let same_cut = catalog.backups().iter().map(|one| &one.summary);
         let same_cut = same_cut.filter(|one| one.cut_id == full.summary.cut_id);

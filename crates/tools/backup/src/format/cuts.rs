@@ -1,10 +1,12 @@
-//! The compact encoding of the cuts of a keyspace.
+//! The compact encoding of a keyspace's cuts in a manifest.
 //!
-//! A cut is stored as its difference from the previous one, which takes two to four bytes per span.
+//! A *cut* is a consistent state that can be restored. It consists of a revision and a clock
+//! reading for each *span*, the arc of the hash ring that a range owns. A cut is stored as its
+//! difference from the previous one, which takes two to four bytes per span.
 
 use holdfast_model::Span;
 
-/// The place of a cut in one span.
+/// The revision and clock of one span at a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanPoint {
     /// The span that a range had at the cut.

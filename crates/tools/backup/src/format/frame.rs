@@ -1,4 +1,5 @@
-//! Headers and frames, of which data objects and manifests consist.
+//! The binary layout of a backup's files. A data object or a manifest is one header followed by
+//! *frames*, each of which is compressed, encrypted and checksummed separately.
 //!
 //! ```text
 //! header  magic 8 | version 4 | key ID 8, or zeros | salt 32 | xxh3 of these 8
@@ -9,7 +10,8 @@
 //! smaller, and then sealed with AES-256-GCM if there is a key. The key of an object is derived
 //! from its salt, the nonce is the offset of the frame, and the first ten bytes of the frame are
 //! authenticated too. The checksum is the xxh3 of the stored bytes, seeded with that of the salt,
-//! the offset and those ten bytes. A frame is thus valid only in its place, even without a key.
+//! the offset and those ten bytes. So even without a key, a frame is valid only at its own offset
+//! in its own object.
 
 use bytes::{Buf, Bytes};
 use ring::aead::{Aad, LessSafeKey, Nonce};
@@ -44,20 +46,20 @@ pub enum Kind {
     Contents = 5,
 }
 
-/// The start of an object.
+/// The header of an object.
 pub struct Header {
     pub key_id: Option<KeyId>,
     pub salt: [u8; SALT_BYTES],
 }
 
-/// A compressed frame that has no place yet.
+/// A compressed frame that has not been appended to an object yet.
 pub struct Packed {
     kind: Kind,
     plain_bytes: usize,
     content: Bytes,
 }
 
-/// The start of a frame. Nothing in it is trustworthy before [`Seal::open`] has succeeded.
+/// The header of a frame. Nothing in it is trustworthy before [`Seal::open`] has succeeded.
 #[derive(Clone, Copy)]
 pub struct FrameHeader {
     pub kind: Kind,
@@ -67,7 +69,7 @@ pub struct FrameHeader {
     checksum: u64,
 }
 
-/// Binds frames to one object.
+/// Encrypts and checksums the frames of one object, which binds them to that object.
 pub struct Seal {
     salt: Bytes,
     cipher: Option<LessSafeKey>,
@@ -204,8 +206,8 @@ impl Seal {
     }
 
     fn checksum(&self, offset: u64, fields: &[u8], stored: &[u8]) -> u64 {
-        let place = [self.salt.as_ref(), &offset.to_le_bytes(), fields].concat();
-        xxh3_64_with_seed(stored, xxh3_64(&place))
+        let context = [self.salt.as_ref(), &offset.to_le_bytes(), fields].concat();
+        xxh3_64_with_seed(stored, xxh3_64(&context))
     }
 }
 

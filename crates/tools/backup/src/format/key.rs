@@ -1,4 +1,4 @@
-//! The keys that encrypt backups, and their files.
+//! The keys that encrypt backups: parsing of key files, key IDs, and derivation of per-object keys.
 
 use std::fmt;
 
@@ -23,7 +23,6 @@ pub struct Key {
 pub struct KeyId(pub [u8; 8]);
 
 impl Key {
-    /// Returns the key with these bytes.
     pub fn new(secret: [u8; KEY_BYTES]) -> Self {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), b"holdfast backup key");
         let id = tag.as_ref().first_chunk().expect("a tag has 32 bytes");
@@ -52,7 +51,6 @@ impl Key {
         })
     }
 
-    /// Returns the identifier of the key.
     pub fn id(&self) -> KeyId {
         self.id
     }

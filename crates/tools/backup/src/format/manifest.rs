@@ -1,7 +1,16 @@
-//! The manifest of a backup: a header and two frames, the [`Summary`] and the [`Contents`].
+//! The manifest, the file that describes a backup: a header and two frames, the [`Summary`] and the
+//! [`Contents`].
 //!
-//! The summary comes first and is small, so that thousands of backups can be listed quickly. Tags
-//! are never reused. Times are in milliseconds since the Unix epoch.
+//! The summary comes first and is small, so that thousands of backups can be listed quickly.
+//! Protobuf tags are never reused. Times are in milliseconds since the Unix epoch.
+//!
+//! Terms:
+//! * A *span* is the arc of the hash ring that one range owns.
+//! * A *cut* is a consistent state that can be restored: one revision for each span.
+//! * A *chain* is a full backup with the increments that build on it.
+//! * A *run* is a sorted sequence of records of one span, stored in data objects.
+//! * A *salvage* is a backup that was read from single replicas without a quorum.
+//! * The *system range* holds the cluster's metadata.
 
 use bytes::Bytes;
 use holdfast_env::Entropy;
@@ -16,7 +25,7 @@ use super::frame::{
 use super::{Key, KeyId, PackedCut, SpanPoint, cuts};
 use crate::{Error, Result};
 
-/// The highest size of a manifest, and of each of its parts before compression.
+/// Maximum size of a manifest, and of each of its parts before compression.
 pub const MANIFEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The description of one backup.
@@ -26,11 +35,11 @@ pub struct Manifest {
     pub summary: Summary,
     /// The part that restores need.
     pub contents: Contents,
-    /// The key of the manifest and the objects, if they are encrypted.
+    /// The ID of the key that encrypts the manifest and the objects, if they are encrypted.
     pub key_id: Option<KeyId>,
 }
 
-/// The identity of a backup, its place in its chain, and what can be restored from it.
+/// The identity of a backup, its position in its chain, and what can be restored from it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Summary {
     /// The ID of the cluster, which is the name of its directory.
@@ -51,7 +60,7 @@ pub struct Summary {
     /// The name of the schedule. It is empty for a salvage.
     #[prost(string, tag = "6")]
     pub schedule: String,
-    /// The keys that were asked for.
+    /// The keyspaces and the prefix that were requested.
     #[prost(message, required, tag = "7")]
     pub scope: Scope,
     /// The ID of the backup's own cut, or 0 for a salvage.
@@ -61,7 +70,8 @@ pub struct Summary {
     #[prost(uint64, tag = "9")]
     pub system_revision: u64,
     /// The cuts since the previous backup, by strictly ascending time. The last one is the backup's
-    /// own, and has all its keyspaces. The others have the increments that they do not lack.
+    /// own, and has all its keyspaces. Earlier ones have only the keyspaces that are stored as
+    /// increments and are not listed in [`CutSummary::lacking_ids`].
     #[prost(message, repeated, tag = "10")]
     pub cuts: Vec<CutSummary>,
     /// The keyspaces, by name.
@@ -83,14 +93,14 @@ pub struct Summary {
     /// The cluster's count of recoveries at the cut.
     #[prost(uint64, tag = "16")]
     pub recoveries: u64,
-    /// The number of times that the operator has accepted that the cluster is behind the store.
-    /// Version 0.3.0 counted without asking.
+    /// The number of times that the operator has accepted a rollback of the cluster to a state
+    /// older than the store. Version 0.3.0 counted rollbacks without the operator's consent.
     #[prost(uint64, tag = "17")]
     pub setbacks: u64,
     /// The time after which the cluster expected the next backup, or 0.
     #[prost(uint64, tag = "18")]
     pub interval_ms: u64,
-    /// Whether the two counts were recorded. Version 0.2.0 does not know them.
+    /// Whether `recoveries` and `setbacks` were recorded. Version 0.2.0 does not record them.
     #[prost(bool, tag = "19")]
     pub has_lineage: bool,
     /// Whether the cluster had recorded the time of the cut before this manifest was written.
@@ -128,7 +138,6 @@ pub struct CutSummary {
 /// A keyspace in a [`Summary`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct KeyspaceSummary {
-    /// The ID of the keyspace.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Its name at the backup's own cut.
@@ -137,12 +146,12 @@ pub struct KeyspaceSummary {
     /// As in [`KeyspaceBackup`].
     #[prost(bool, tag = "3")]
     pub is_base: bool,
-    /// Whether it was suspended at that cut, as a keyspace is that has been replaced.
+    /// Whether it was suspended (rejecting clients) at that cut, as a replaced keyspace is.
     #[prost(bool, tag = "4")]
     pub is_suspended: bool,
 }
 
-/// The places of the data of a backup.
+/// The locations of a backup's data within its objects.
 #[derive(Clone, PartialEq, Message)]
 pub struct Contents {
     /// The keyspaces, by name.
@@ -204,7 +213,7 @@ pub struct SpanBackup {
     pub is_missing: bool,
 }
 
-/// The place of a sorted sequence of records.
+/// The location and size of a sorted sequence of records.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Run {
     /// The parts of objects that hold its frames, in order.
@@ -239,13 +248,12 @@ pub struct Extent {
 /// A data object.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Object {
-    /// Its size.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
     /// The hash of all its bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub sha256: Bytes,
-    /// The salt in its header. Readers use this copy, so that no other object can take its place.
+    /// The salt in its header. Readers use this copy, so that no other object can be substituted.
     #[prost(bytes = "bytes", tag = "3")]
     pub salt: Bytes,
 }
@@ -370,7 +378,6 @@ impl KeyspaceBackup {
 }
 
 impl SpanBackup {
-    /// Returns the span.
     pub fn span(&self) -> Span {
         Span { start: self.start, end: self.end }
     }

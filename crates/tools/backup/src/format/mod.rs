@@ -7,9 +7,10 @@
 //! <cluster ID>/<backup ID>.damaged         a check found the damage that this text describes
 //! ```
 //!
-//! A *run* is a sorted sequence of records of one span: versions of keys, leases, or the
-//! authentication records of an etcd keyspace. Its frames lie in *extents* of the objects, which
-//! all runs of a backup share. `frame.rs` draws the layout of an object.
+//! A *run* is a sorted sequence of records of one span (the arc of the hash ring that a range
+//! owns): versions of keys, leases, or the authentication records of an etcd keyspace. A run is
+//! stored as compressed *frames*. They lie in *extents*, contiguous parts of the data objects,
+//! which all runs of a backup share. `frame.rs` draws the layout of an object.
 
 mod cuts;
 mod frame;
@@ -36,9 +37,9 @@ pub use writer::Writer;
 
 pub(crate) use manifest::{MANIFEST_BYTES_MAX, Opened};
 
-/// The highest number of increments that follow a full backup.
+/// Maximum number of increments that follow a full backup.
 pub const INCREMENTS_MAX: u32 = 500;
 /// The size of the records in a frame. A larger value has a frame of its own.
 pub const FRAME_BYTES: usize = 256 * 1024;
-/// The highest size of an object that is written.
+/// Maximum size of an object that is written.
 pub const OBJECT_BYTES: usize = 16 * 1024 * 1024;

@@ -1,4 +1,8 @@
-//! Reads the runs of one backup frame by frame, and checks whole objects.
+//! Reads the data of one backup, and checks its objects against the manifest.
+//!
+//! A *run* is a sorted sequence of records of one *span*, the arc of the hash ring that a range
+//! owns. It is stored as compressed *frames* in *extents*, contiguous parts of the backup's data
+//! objects. A reader fetches and decodes one frame at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -253,7 +257,8 @@ impl Frames {
         Ok(Some((header.kind, plain)))
     }
 
-    /// Skips a frame unchecked. If its length is wrong, the next frame or the count of records is.
+    /// Skips a frame without verifying it. A wrong length is still detected, because it invalidates
+    /// the next frame or the count of records.
     async fn skip_value(&mut self) -> Result<()> {
         match self.header().await? {
             Some((_, header)) if header.kind == Kind::Value => {
@@ -293,7 +298,7 @@ impl Frames {
     fn advance(&mut self, bytes: usize) {
         self.buffer.advance(bytes.min(self.buffer.len()));
         if self.buffer.len() < bytes {
-            // A small rest must not keep the memory of a large frame.
+            // A small remainder must not keep the buffer of a large frame alive.
             self.buffer = Bytes::copy_from_slice(&self.buffer);
         }
         let Some(extent) = self.extents.front_mut() else { return };

@@ -1,4 +1,5 @@
-//! The kinds of records in runs, and how they are packed into frames.
+//! The kinds of records that a backup stores (key versions, leases, authentication records), and
+//! how a *run*, a sorted sequence of them, is packed into compressed *frames*.
 
 use bytes::Bytes;
 use holdfast_model::{LeaseId, Span, position};
@@ -15,7 +16,7 @@ pub trait Record: Message + Default + 'static {
         None
     }
 
-    /// Returns whether the record belongs to `span`.
+    /// Returns whether the record hashes into `span`, an arc of the hash ring.
     fn is_in(&self, _span: Span) -> bool {
         true
     }

@@ -1,4 +1,8 @@
-//! Writes the runs of one backup into objects, and uploads them in the background.
+//! Writes the data objects of one backup, and uploads them in the background.
+//!
+//! A *run* is a sorted sequence of records from one range. Its records are packed into compressed
+//! *frames*. The frames of all runs are interleaved in the same objects, and each [`Run`] records
+//! the *extents* (byte ranges) that belong to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use super::{Extent, Key, OBJECT_BYTES, Object, Record, Run, object_name};
 use crate::store::Store;
 use crate::{Archive, Error, Result};
 
-/// The number of objects that are uploaded at a time.
+/// Maximum number of concurrent uploads.
 const UPLOADS_MAX: u32 = 2;
 
 /// The writer of the objects of one backup. Several runs can be written at a time.
@@ -83,7 +87,7 @@ impl Writer {
     pub async fn append<R: Record>(&self, run: &mut Run, records: Vec<R>) -> Result<()> {
         run.records += records.len() as u64;
         run.bytes += records.iter().map(|record| record.encoded_len() as u64).sum::<u64>();
-        for object in self.place(run, pack(records)) {
+        for object in self.append_frames(run, pack(records)) {
             self.upload(object).await?;
         }
         self.check()
@@ -118,7 +122,7 @@ impl Writer {
     }
 
     /// Adds `frames` to the open object, and returns the objects that have become full.
-    fn place(&self, run: &mut Run, frames: Vec<Packed>) -> Vec<OpenObject> {
+    fn append_frames(&self, run: &mut Run, frames: Vec<Packed>) -> Vec<OpenObject> {
         let mut full = Vec::new();
         let filling = &mut *self.filling.lock();
         for frame in frames {

@@ -1,11 +1,13 @@
 //! Decides which data in a store is the newest, for restores, recoveries, undeletes and pruning.
 //!
-//! Backups are ordered by their [`Lineage`], and then by the revision of the system range, which
-//! rises with every backup. A salvage has no place in that order, since each of its spans is as old
-//! as the replica that it was read from. It competes span by span, by revision.
+//! Backups are ordered by their [`Lineage`], which counts the cluster's recoveries and rollbacks.
+//! Within a lineage they are ordered by the revision of the system range (the cluster's metadata),
+//! which rises with every backup. A *salvage*, a backup without a quorum, is outside that order,
+//! since each of its spans (the data of one range) is as old as the replica that it was read from.
+//! Salvages are compared span by span, by revision.
 //!
-//! Wall time only translates a time that the user asks for, dates a manifest that cannot be read,
-//! and orders concurrent cuts that have the same revision.
+//! Wall time is only used to translate a time that the user requests, to date a manifest that
+//! cannot be read, and to order concurrent *cuts* (consistent states) that have the same revision.
 //!
 //! A manifest of version 0.2.0 has no lineage, and inherits that of an earlier one whose revision
 //! it reaches. A recovery that was not counted still shows in the jump of the revision. If the
@@ -28,7 +30,7 @@ use crate::{Error, Result};
 const FLOOR_MIN: u64 = 1_000_000_000_000_000;
 const FLOOR_STEP_MIN: u64 = 10_000_000;
 
-/// One history of a cluster. A higher one has replaced the end of a lower one.
+/// One branch of a cluster's history. A higher lineage has replaced the end of a lower one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lineage {
     /// As in [`Summary::recoveries`].
@@ -74,7 +76,9 @@ impl Catalog {
         let summaries = self.backups().iter().map(|backup| &backup.summary);
         let salvages = summaries.filter(|one| one.is_salvage && is_later(one));
         let readable = newest.into_iter().chain(salvages).map(|one| one.id.as_str());
-        readable.chain(self.undated(newest.map_or(0, Summary::wall_ms), u64::MAX)).collect()
+        readable
+            .chain(self.unreadable_between(newest.map_or(0, Summary::wall_ms), u64::MAX))
+            .collect()
     }
 
     /// Returns the highest number of recoveries that a backup has recorded.
@@ -91,7 +95,7 @@ impl Catalog {
     /// Checks a cut that was taken after this catalog was loaded.
     ///
     /// # Errors
-    /// [`Error::Invalid`]: the cut is of nodes that a recovery has left behind.
+    /// [`Error::Invalid`]: the cut was taken on nodes that have missed a recovery.
     pub(crate) fn admit(&self, recoveries: u64, system_revision: u64) -> Result<()> {
         let newest = self.newest_first().first().map(|backup| &backup.summary);
         let newest = newest.filter(|one| one.recoveries == recoveries);
@@ -108,10 +112,11 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the reason why another backup may have a newer cut than `found`.
-    pub(crate) fn hidden(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
-        let unreadable =
-            |after_ms, until_ms| self.backup(self.undated(after_ms, until_ms).max()?).err();
+    /// Returns an error if an unreadable or ambiguous backup may have a newer cut than `found`.
+    pub(crate) fn uncertainty(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
+        let unreadable = |after_ms, until_ms| {
+            self.backup(self.unreadable_between(after_ms, until_ms).max()?).err()
+        };
         // If nothing was found, the cut may be in a later backup.
         let Some(found) = found else { return unreadable(0, u64::MAX) };
         let own = &found.backup.summary;
@@ -146,8 +151,8 @@ impl Catalog {
         unreadable(found.cut.wall_ms, until_ms).or(doubt)
     }
 
-    /// Returns the backups in a period of which only the time in the ID is known.
-    fn undated(&self, after_ms: u64, until_ms: u64) -> impl Iterator<Item = &str> {
+    /// Returns the unreadable or vanished backups whose ID has a time in the given period.
+    fn unreadable_between(&self, after_ms: u64, until_ms: u64) -> impl Iterator<Item = &str> {
         let ids = self.unreadable().iter().map(|one| &one.id).chain(self.vanished());
         ids.map(String::as_str).filter(move |id| {
             backup_time_ms(id).is_some_and(|time_ms| after_ms < time_ms && time_ms <= until_ms)
@@ -160,14 +165,14 @@ impl Catalog {
         at_ms: u64,
         is_suitable: impl Fn(&Moment<'_>) -> bool,
     ) -> Option<Moment<'_>> {
-        let place = |moment: &Moment<'_>| (moment.backup.summary.lineage(), moment.cut.wall_ms);
+        let order = |moment: &Moment<'_>| (moment.backup.summary.lineage(), moment.cut.wall_ms);
         let mut best: Option<Moment<'_>> = None;
         for backup in self.newest_first() {
             let mut moments = backup.summary.cuts.iter().map(|cut| Moment { backup, cut });
             let found = moments.rfind(|one| one.cut.wall_ms <= at_ms && is_suitable(one));
             let Some(found) = found else { continue };
             // A cut between two backups of one schedule can precede a backup of another one.
-            if best.is_none_or(|best| place(&best) < place(&found)) {
+            if best.is_none_or(|best| order(&best) < order(&found)) {
                 best = Some(found);
             }
             if found.is_backup() {

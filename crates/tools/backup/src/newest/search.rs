@@ -1,4 +1,7 @@
-//! Searches a store for the newest sound data of some keys, and notes what it has to pass over.
+//! Searches a store for the newest undamaged data of some keys, and records which backups it skips.
+//!
+//! The result is a *cut* (a consistent state that a backup has recorded), possibly combined with
+//! newer *salvages* (backups taken without a quorum). A *span* is an arc of the hash ring.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,7 @@ use crate::{Error, Result, Snapshot};
 /// The condition that a cut has to meet.
 pub(crate) type Suitable<'s> = &'s (dyn Fn(&Moment<'_>) -> bool + Sync);
 
-/// One search.
+/// The criteria of one search, and the errors that it has skipped.
 pub(crate) struct Search<'a, 's> {
     pub catalog: &'a Catalog,
     /// The keyspaces, and the part of each, that are needed.
@@ -23,14 +26,14 @@ pub(crate) struct Search<'a, 's> {
     pub wants_system_range: bool,
     /// The latest time of a cut.
     pub at_ms: u64,
-    /// Whether an older backup may take the place of one that cannot be read.
+    /// Whether to fall back to an older backup if one cannot be read.
     pub may_skip: bool,
     /// The reasons why backups were skipped.
     pub skipped: Vec<Error>,
 }
 
 impl<'a> Search<'a, '_> {
-    /// Notes why a backup is skipped, or returns that as the error if none may be.
+    /// Records why a backup is skipped, or returns the error if skipping is not allowed.
     pub fn skip(&mut self, error: Error) -> Result<()> {
         if !self.may_skip {
             return Err(error);
@@ -45,14 +48,15 @@ impl<'a> Search<'a, '_> {
         let mut skipped: BTreeSet<&str> = BTreeSet::new();
         let mut failed: Option<(Moment<'_>, Error)> = None;
         loop {
-            let is_left =
+            let is_candidate =
                 |one: &Moment<'_>| !skipped.contains(&*one.backup.summary.id) && is_suitable(one);
-            let salvage = self.salvages().filter(is_left).max_by_key(|s| s.backup.summary.rank());
-            let found = catalog.newest_readable(self.at_ms, is_left).or(salvage);
+            let salvage =
+                self.salvages().filter(is_candidate).max_by_key(|s| s.backup.summary.rank());
+            let found = catalog.newest_readable(self.at_ms, is_candidate).or(salvage);
             if defect!(SALVAGE_WINS_BY_TIME) && salvage.is_some() {
                 return Ok(found.into_iter().chain(salvage).max_by_key(|one| one.cut.wall_ms));
             }
-            // Another backup of the same cut loses nothing.
+            // Falling back to another backup of the same cut loses no data.
             if let Some((moment, error)) = failed.take()
                 && found.is_none_or(|found| !found.is_same_cut(&moment))
             {
@@ -87,8 +91,9 @@ impl<'a> Search<'a, '_> {
         }
     }
 
-    /// Checks that the wanted objects of `moment` exist. It reads them if an older backup would do
-    /// in their place, or if damage is recorded, which may be repaired or affect other keys.
+    /// Checks that the wanted objects of `moment` exist. It also reads them if a fallback to an
+    /// older backup is allowed, or if damage is recorded, which may be repaired or affect other
+    /// keys.
     pub async fn check(&self, moment: Moment<'_>) -> Result<()> {
         let reads = self.may_skip || self.catalog.damage(&moment.backup.summary.id).is_some();
         let mut checked = BTreeSet::new();

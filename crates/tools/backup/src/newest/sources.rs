@@ -1,4 +1,8 @@
-//! A cut together with salvages, and the choice among them for each span.
+//! The set of backups that a restore reads from, and the choice among them for each span.
+//!
+//! The base is usually a *cut*, a consistent state that a backup has recorded. *Salvages*, backups
+//! taken without a quorum, can have newer data of some *spans* (arcs of the hash ring). Each span
+//! is read from the source that has its highest revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +14,9 @@ use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, Snapshot};
 
-/// The number of latest salvages among which [`Sources::find`] looks.
+/// The number of latest salvages that [`Sources::find`] considers.
 const SALVAGES_MAX: usize = 16;
-/// The number of low bits of a hash that the earlier backups affect.
+/// The number of low bits of [`Sources::hash`] that depend on the backups in `earlier`.
 const EARLIER_BITS: u32 = 16;
 
 /// The backups that some keys are read from.
@@ -41,7 +45,7 @@ impl<'a> Sources<'a> {
         Self { base, salvages, earlier: earlier.collect() }
     }
 
-    /// Returns the sources with this [`Sources::hash`], whatever the store has gained since.
+    /// Returns the sources with this [`Sources::hash`], even if the store has newer backups by now.
     pub fn find(catalog: &'a Catalog, hash: u64) -> Option<Self> {
         let moments = catalog.moments();
         let all = moments.iter().rev().filter(|moment| moment.backup.summary.is_salvage);
@@ -138,10 +142,10 @@ impl<'a> Sources<'a> {
                 opened.push((moment, Snapshot::open(catalog, moment, id).await?));
             }
         }
-        match opened.is_empty() {
-            true => Err(Error::Invalid(format!("the backup does not have keyspace {id}"))),
-            false => Ok(opened),
+        if opened.is_empty() {
+            return Err(Error::Invalid(format!("the backup does not have keyspace {id}")));
         }
+        Ok(opened)
     }
 }
 
@@ -173,7 +177,7 @@ fn cut_hash(moment: &Moment<'_>) -> u64 {
     xxh3_64_with_seed(moment.backup.summary.id.as_bytes(), moment.cut.wall_ms)
 }
 
-/// The rotation tells a salvage that is the base from one that is not.
+/// The rotation distinguishes a salvage that is the base from one that is not.
 fn salvages_hash(salvages: &[Moment<'_>]) -> u64 {
     salvages.iter().fold(0, |hash, salvage| hash ^ cut_hash(salvage).rotate_left(1))
 }

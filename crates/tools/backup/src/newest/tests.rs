@@ -133,7 +133,7 @@ async fn backups_without_a_lineage_inherit_one_or_leave_the_choice_open() {
     full(&mut chain, at(5_000)).await;
     full(&mut chain, at(1_000)).await;
     let catalog = chain.catalog().await;
-    let doubt = catalog.hidden(catalog.newest_readable(u64::MAX, |_| true), u64::MAX);
+    let doubt = catalog.uncertainty(catalog.newest_readable(u64::MAX, |_| true), u64::MAX);
     assert!(doubt.unwrap().to_string().contains("set back"));
 
     // A recovery that was not counted, and a backup of the lost nodes.
@@ -159,7 +159,7 @@ async fn unreadable_backup_hides_the_cuts_before_its_own() {
     let catalog = chain.catalog().await;
     let is_hidden = [2, 3, 4].map(|cut| {
         let at_ms = chain.cuts[cut].wall_ms;
-        catalog.hidden(catalog.newest_readable(at_ms, |_| true), at_ms).is_some()
+        catalog.uncertainty(catalog.newest_readable(at_ms, |_| true), at_ms).is_some()
     });
     assert_eq!(is_hidden, [false, false, true]);
 }

@@ -1,4 +1,7 @@
-//! The part of a plan that decides who has access afterwards: users, tenants and owners.
+//! The part of a restore plan that decides who has access afterwards: users, tenants and owners.
+//!
+//! A *tenant* is an etcd keyspace with its own CA, and gets access to the keyspace of its name. A
+//! keyspace records which tenant is its *owner*, because a name can be reused by another tenant.
 //!
 //! Invariant: a tenant gets the data of another owner only if the operator names its keyspace as
 //! the new name of another one.
@@ -14,23 +17,23 @@ use holdfast_wire::v1::{
 use super::{KeyspacePlan, Plan, Users};
 use crate::format::{Manifest, cluster_name};
 use crate::tenants::{self, Tenants, listed};
-use crate::verdict::Memory;
+use crate::verdict::ClusterHistory;
 use crate::{Error, Result};
 
 /// The cluster version that has tenants.
 const TENANTS_VERSION: u32 = 6;
 /// The cluster version that records owners, and imports users into a cluster that has some.
 const OWNERS_VERSION: u32 = 7;
-/// The number of conflicts that a sentence lists.
+/// Maximum number of conflicts that a message lists.
 const CONFLICTS_MAX: usize = 10;
 
 /// The cluster that a backup is restored into.
-pub(super) struct Receiver<'a> {
+pub(super) struct TargetCluster<'a> {
     pub backups: &'a Backups,
     pub map: &'a MapResponse,
     pub version: u32,
-    /// Its past, if the backups are its own and show that it has lost changes.
-    pub loss: Option<&'a Memory>,
+    /// Its recorded history, if the backups are its own and show that it has lost changes.
+    pub loss: Option<&'a ClusterHistory>,
 }
 
 /// The import of the users of a backup.
@@ -42,9 +45,9 @@ pub(super) struct Import {
     pub left_out: Option<String>,
 }
 
-impl Receiver<'_> {
-    /// Decides how the users of `manifest` are imported. A cluster keeps its own in the place of
-    /// those from its past, so that a rollback of data revives no credentials.
+impl TargetCluster<'_> {
+    /// Decides how the users of `manifest` are imported. A cluster keeps its current users instead
+    /// of those from its own older backups, so that a rollback of data revives no credentials.
     pub async fn import(&self, manifest: &Manifest) -> Result<Import> {
         let mut import = Import { users: Users::None, expected: <_>::default(), left_out: None };
         let saved = manifest.contents.users.as_ref().filter(|saved| !saved.content.is_empty());
@@ -117,7 +120,7 @@ impl Receiver<'_> {
                 self.version
             )));
         }
-        self.check_bystanders(plan)?;
+        self.check_other_keyspaces(plan)?;
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
         let saved = manifest.saved_tenants();
         for mut keyspace in std::mem::take(&mut plan.keyspaces) {
@@ -151,7 +154,7 @@ impl Receiver<'_> {
     }
 
     /// Checks the effect of the imported users on the keyspaces that are not restored.
-    fn check_bystanders(&self, plan: &mut Plan) -> Result<()> {
+    fn check_other_keyspaces(&self, plan: &mut Plan) -> Result<()> {
         let mut others = self.map.keyspaces.iter().filter(|one| {
             one.owner.is_empty() && plan.keyspaces.iter().all(|it| it.name != one.name)
         });

@@ -1,5 +1,8 @@
-//! The state of a restore in the cluster, with which any process can continue it: the name of each
-//! temporary keyspace, and the cursor of each range.
+//! The progress of a restore as it is stored in the cluster, so that any process can continue it.
+//!
+//! A restore fills each keyspace under a temporary name, and then swaps names with the keyspace
+//! that it replaces. The temporary name identifies the restore. Each range stores a *cursor*, the
+//! position of the last record that it has imported. `cut` identifies the backed-up state.
 //!
 //! ```text
 //! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>
@@ -10,11 +13,12 @@
 //! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings. The
 //! highest bit of `entries` says whether `left out` is present.
 //!
-//! The two hashes let the same command find its keyspaces again, and keep their cut if a newer
-//! backup appears. `base` is the highest keyspace ID from before the restore, which tells a filled
-//! keyspace from the replaced one that gets its name. The cursor of that one finally records that
-//! the restore is complete, so that the same command then starts a new one. In service, a restore
-//! recognizes its own keyspaces by the name that they were created with.
+//! The hashes `command` and `cut` let a repeated command find its keyspaces again, and continue
+//! with the same state even if a newer backup appears. `base` is the highest keyspace ID from
+//! before the restore. It distinguishes a filled keyspace from the replaced one, which gets the
+//! temporary name in the swap. The cursor of the replaced keyspace finally records that the restore
+//! is complete, so that the same command then starts a new restore. Once keyspaces are in service,
+//! a restore recognizes its own by the name that they were created with.
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::NAME_BYTES_MAX;
@@ -25,7 +29,7 @@ use crate::digest::Digest;
 const NAME_INFIX: &str = ".restore-";
 /// Maximum length of the final name within a temporary one.
 const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - NAME_INFIX.len() - 8 - 1 - 16 - 1 - 20;
-/// The bit of `entries` that announces a number of keys that were left out.
+/// The bit of `entries` which indicates that the field `left out` follows.
 const HAS_LEFT_OUT: u64 = 1 << 63;
 
 /// Identifies one restore, however many processes work on it.
@@ -43,9 +47,10 @@ impl RestoreId {
     /// Returns the name under which the keyspace `name` is filled.
     pub fn temporary_name(self, name: &str) -> String {
         let Self { command, cut, base } = self;
-        let stem = match name.len() > STEM_BYTES_MAX {
-            true => format!("{name:.0$}{1:016x}", STEM_BYTES_MAX - 16, xxh3_64(name.as_bytes())),
-            false => name.to_owned(),
+        let stem = if name.len() > STEM_BYTES_MAX {
+            format!("{name:.0$}{1:016x}", STEM_BYTES_MAX - 16, xxh3_64(name.as_bytes()))
+        } else {
+            name.to_owned()
         };
         format!("{stem}{NAME_INFIX}{command:08x}-{cut:016x}-{base}")
     }
@@ -88,7 +93,7 @@ pub(super) enum Stage {
 pub(super) struct Cursor {
     pub restore: RestoreId,
     pub stage: Stage,
-    /// For keys, the start of the span of the backup that is being merged.
+    /// For keys, the first ring position of the backup's span (arc) that is being merged.
     pub source: u64,
     /// The number of records so far.
     pub records: u64,

@@ -1,9 +1,10 @@
-//! Fills suspended ranges from a snapshot, and verifies them.
+//! Imports a backed-up keyspace into suspended ranges, which reject clients, and verifies them.
 //!
-//! The spans of the backup and the ranges need not match. A *group* is a run of neighboring spans
-//! with the ranges that they overlap. Its spans are merged in order, and each key goes to the range
-//! that owns it. So every run is read once, and every range receives its records in the order of
-//! its cursor. Groups share nothing, and are filled concurrently.
+//! A *span* is an arc of the hash ring. The spans of the backup need not match those of the target
+//! ranges. A *group* is a sequence of adjacent backup spans with the ranges that they overlap. Its
+//! spans are merged in order, and each key goes to the range that owns it. So all data is read
+//! once, and every range receives its records in the order of its *cursor*, the import position
+//! that it stores. Groups share nothing, and are filled concurrently.
 
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -15,19 +16,19 @@ use super::cursor::{Cursor, RestoreId, Stage};
 use super::import::{BatchLimits, Packer, QUEUED_BYTES_MAX, TtlOrigin, pipeline};
 use super::target::{Ranges, Target};
 use super::{Observer, Step};
-use crate::merge::{self, MERGES_MAX, Memory, overlap};
+use crate::merge::{self, MERGES_MAX, MemoryBudget, overlap};
 use crate::snapshot::detached;
 use crate::{Error, Result, Snapshot};
 
-/// The size of a batch, which keeps the entries of the log small.
+/// The size of a batch, which keeps the entries of the Raft log small.
 pub(super) const BATCH: BatchLimits = BatchLimits { records: 5_000, bytes: 1024 * 1024 };
 /// The size of the batches that one group packs at a time.
 const PACKING_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The numbers of ranges that are asked for their cursor, and that are read back, at a time.
+/// Maximum numbers of concurrent requests for a range's cursor, and of concurrent verifications.
 const PROBES_IN_FLIGHT: usize = 16;
 const READS_IN_FLIGHT: usize = 4;
 
-/// The filling of ranges of one keyspace.
+/// The inputs for filling the ranges of one keyspace.
 pub(super) struct Fill<'a> {
     pub ranges: &'a dyn Ranges,
     pub snapshot: &'a Snapshot,
@@ -49,7 +50,7 @@ pub(super) struct Filled {
 
 /// The memory that all groups share.
 struct Budget {
-    merges: Memory,
+    merges: MemoryBudget,
     queues: Semaphore,
 }
 
@@ -66,7 +67,7 @@ impl Fill<'_> {
         let sources = groups.iter().flat_map(|group| &group.sources);
         let versions = sources.map(|span| merge::versions(self.snapshot.layers(), *span)).sum();
         self.observer.step(self.name, Step::Import(versions));
-        let merges = Memory::new(merge::RESTORE_MEMORY_BYTES);
+        let merges = MemoryBudget::new(merge::RESTORE_MEMORY_BYTES);
         let budget = Budget { merges, queues: Semaphore::new(QUEUED_BYTES_MAX) };
         let mut imports = Vec::new();
         for group in &groups {
@@ -94,9 +95,10 @@ impl Fill<'_> {
         let states: Vec<_> = stream::iter(probes).buffered(PROBES_IN_FLIGHT).try_collect().await?;
         let bytes = self.batch.bytes.min(PACKING_BYTES_MAX / group.targets.len());
         let limits = BatchLimits { bytes, ..self.batch };
-        let origin = match self.shift_ttls {
-            true => TtlOrigin::Import,
-            false => TtlOrigin::Cut(self.snapshot.wall_ms()),
+        let origin = if self.shift_ttls {
+            TtlOrigin::Import
+        } else {
+            TtlOrigin::Cut(self.snapshot.wall_ms())
         };
         let mut packers = Vec::new();
         let mut senders = Vec::new();
@@ -114,7 +116,7 @@ impl Fill<'_> {
         &self,
         sources: &[Span],
         mut packers: Vec<Packer<'_>>,
-        memory: &Memory,
+        memory: &MemoryBudget,
     ) -> Result<Vec<(Target, Cursor)>> {
         let mut leases = Vec::new();
         if packers.iter().any(|packer| packer.cursor.stage <= Stage::Keys) {
@@ -191,7 +193,7 @@ impl Fill<'_> {
                 continue;
             }
             if lease != 0 && !packer.target.span.contains(LeaseId(lease).position()) {
-                return Err(self.parted(&merged.version));
+                return Err(self.separated_from_lease(&merged.version));
             }
             let version = KeyVersion { expires_at_ms: left_ms.unwrap_or(0), ..merged.version };
             packer.key(source.start, detached(version)).await;
@@ -202,7 +204,7 @@ impl Fill<'_> {
         Ok(reported)
     }
 
-    fn parted(&self, version: &KeyVersion) -> Error {
+    fn separated_from_lease(&self, version: &KeyVersion) -> Error {
         Error::Invalid(format!(
             "key \"{}\" of keyspace {:?} would be in another range than its lease {}; restore \
              with --ranges {} or fewer",

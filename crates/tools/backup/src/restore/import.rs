@@ -1,4 +1,9 @@
-//! The imports into one range: packs records into batches, and sends them one after another.
+//! The import pipeline of one range during a restore: a [`Packer`] collects records into batches,
+//! and a [`Sender`] sends them one after another.
+//!
+//! The range stores a *cursor*, the position of the last imported record, and accepts only a batch
+//! that continues from it. Records are imported in *stages*: leases, keys, then etcd users. The
+//! *cut* is the point in time that is restored.
 
 use bytes::Bytes;
 use holdfast_wire::v1::{FillResponse, ImportRequest, KeyVersion, SavedAuthRecord, SavedLease};
@@ -36,7 +41,7 @@ pub(super) struct Packer<'a> {
     /// The cursor after the last record that was added, or else that of the range.
     pub cursor: Cursor,
     /// The number of keys after the cursor that were left out. A process that continues at the
-    /// cursor meets them again, so they enter it only with the next record.
+    /// cursor counts them again, so they are added to the cursor only with the next record.
     pub left_out: u64,
     request: ImportRequest,
     records: u64,
@@ -123,7 +128,7 @@ impl Packer<'_> {
         }
     }
 
-    /// Queues the mark that the range has all records, and returns its cursor then.
+    /// Queues the final cursor, which states that the range has all records, and returns it.
     pub async fn finish(mut self) -> Cursor {
         assert_eq!(self.records, 0, "the last stage was not flushed");
         if self.cursor.stage < Stage::Imported {
@@ -196,8 +201,8 @@ impl Sender<'_> {
             TtlOrigin::Import => 0,
         };
         for version in versions.iter_mut().filter(|version| version.expires_at_ms != 0) {
-            // A key whose time is up is imported too, so that the digest does not depend on when
-            // the restore runs. No client can read it.
+            // An expired key is imported too, so that the digest does not depend on when the
+            // restore runs. No client can read it.
             let end_ms = clock_ms.saturating_add(version.expires_at_ms).saturating_sub(passed_ms);
             version.expires_at_ms = end_ms.max(1);
         }

@@ -1,7 +1,11 @@
 //! Restores keyspaces from a store into a cluster: first a [`plan`], and then its [`run`].
 //!
-//! Each keyspace is created under a temporary name, suspended. It is filled, and read back. Only
-//! when all keyspaces have the digest of the backup are they put into service.
+//! Each keyspace is created under a temporary name and is *suspended*, so it rejects clients. Its
+//! ranges are filled from the backup, and read back. Only when all keyspaces match the digest of
+//! the backup do they get their final names and accept clients.
+//!
+//! A *cut* is a consistent state that a backup has recorded. A *salvage* is a backup taken without
+//! a quorum. A *span* is the data of one range, and a range's *cursor* is its import position.
 //!
 //! Invariants:
 //! * All progress is stored in the cluster, so any process can continue a restore, and several can
@@ -50,7 +54,7 @@ pub struct Options {
     pub shift_ttls: bool,
     /// Whether a span is taken from a salvage if that is newer than the backup.
     pub salvage: bool,
-    /// Whether the gaps in [`Plan::verdict`] are accepted.
+    /// Whether the missing or outdated data that [`Plan::verdict`] lists is accepted.
     pub allow_partial: bool,
 }
 
@@ -61,7 +65,7 @@ pub struct Selection {
     pub keyspace: String,
     /// The prefix of the keys, which may be empty.
     pub prefix: Bytes,
-    /// The name that it gets.
+    /// Its name after the restore.
     pub name: String,
 }
 

@@ -1,4 +1,9 @@
 //! The plan of a restore, and all checks that are possible before anything is created.
+//!
+//! The plan selects a *cut* (a consistent state that a backup has recorded), possibly combined with
+//! *salvages* (backups taken without a quorum) for some *spans* (arcs of the hash ring). It lists
+//! the keyspaces to create, and what happens to the *occupants*, the keyspaces that have their
+//! names now. Data that the result would lack is a *gap*, which the operator must accept.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +14,7 @@ use holdfast_model::limits::{NAME_BYTES_MAX, RANGES_PER_KEYSPACE_MAX};
 use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span, Splits};
 use holdfast_wire::v1::{ImportMode, Keyspace, KeyspaceKind, MapResponse};
 
-use super::access::Receiver;
+use super::access::TargetCluster;
 use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary, restorer};
 use super::{Options, Point, select};
@@ -18,10 +23,10 @@ use crate::format::{KeyspaceSummary, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
 use crate::newest::Sources;
 use crate::tenants::Tenants;
-use crate::verdict::{Evidence, Held, Memory, State, Verdict, judge};
+use crate::verdict::{ClusterHistory, Evidence, KeyspaceState, State, Verdict, judge};
 use crate::{Error, Result, Snapshot};
 
-/// The cluster version that can fill ranges.
+/// The first cluster version that supports restores.
 const CLUSTER_VERSION: u32 = 5;
 /// The cluster version that ends the leases whose keys a restore changes.
 const STALE_LEASES_VERSION: u32 = 6;
@@ -64,7 +69,7 @@ pub struct KeyspacePlan {
     pub source: Keyspace,
     /// The prefix of the keys that are restored.
     pub prefix: Bytes,
-    /// The name that it gets.
+    /// Its name after the restore.
     pub name: String,
     /// Its name until then. A keyspace that it replaces gets this name.
     pub temporary: String,
@@ -81,7 +86,7 @@ pub struct KeyspacePlan {
     /// The keyspace that has its name now.
     pub occupant: Occupant,
     pub(super) occupant_id: Option<u64>,
-    /// Whether a tenant of its name gets it, whoever has owned it.
+    /// Whether the tenant with its name gets access, regardless of the previous owner.
     pub(super) is_granted: bool,
     /// The ID of the keyspace that is filled, once it is known.
     pub(super) id: Option<u64>,
@@ -126,7 +131,7 @@ pub enum Users {
 /// they would select newer data by now, that is a gap.
 ///
 /// # Errors
-/// [`Error::Invalid`] if the restore cannot succeed as it is asked for. Otherwise a manifest or an
+/// [`Error::Invalid`] if the restore cannot succeed as requested. Otherwise a manifest or an
 /// object is missing or damaged, or a request failed.
 pub async fn plan(
     client: &Client,
@@ -140,19 +145,19 @@ pub async fn plan(
     let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
     check_version(version)?;
     let map = &survey.map;
-    let mut memory = Memory {
+    let mut history = ClusterHistory {
         recoveries: map.recoveries,
         system_revision: map.revision,
         schedules: <_>::default(),
     };
     let is_own = cluster_name(&map.cluster_id) == catalog.cluster();
     if is_own {
-        memory.schedules = backups.list_schedules().await?;
+        history.schedules = backups.list_schedules().await?;
     }
-    let loss = (is_own && !memory.forgotten(catalog).is_empty()).then_some(&memory);
-    let receiver = Receiver { backups: &backups, map, version, loss };
+    let loss = (is_own && !history.forgotten(catalog).is_empty()).then_some(&history);
+    let cluster = TargetCluster { backups: &backups, map, version, loss };
     let at_ms = select::latest_ms(catalog, &options.point, clock.wall())?;
-    let unfinished = unfinished(&receiver, catalog, options, &survey).await?;
+    let unfinished = unfinished(&cluster, catalog, options, &survey).await?;
     let (sources, skipped) = match unfinished {
         None => select::choose(catalog, options, at_ms).await?,
         Some(restore) => {
@@ -175,18 +180,18 @@ pub async fn plan(
     let mut state = State { skipped, ..state(catalog, &sources, options, at_ms) };
     plan.add_keyspaces(catalog, &sources, map.nodes.len(), &mut state).await?;
     let manifest = catalog.manifest(&plan.backup).await?;
-    state.left_out = receiver.plan(&mut plan, &manifest).await?;
+    state.left_out = cluster.plan(&mut plan, &manifest).await?;
     let users = manifest.contents.users.clone().unwrap_or_default().content;
     state.users = options.selection.is_none().then_some(users);
     let selection = options.selection.as_ref();
     // The operator has chosen this store.
-    memory.schedules.schedules.retain(|schedule| catalog.has_schedule(&schedule.name));
+    history.schedules.schedules.retain(|schedule| catalog.has_schedule(&schedule.name));
     let evidence = Evidence {
         catalog,
         at_ms: at_ms.filter(|_| !plan.is_continued || !defect!(RESTORE_CONTINUES_OUTDATED)),
         is_wanted: &|name| selection.is_none_or(|selection| selection.keyspace == name),
         prefix: selection.map_or(b"", |selection| &selection.prefix),
-        schedules: &memory.schedules.schedules,
+        schedules: &history.schedules.schedules,
     };
     plan.verdict = judge(&state, &evidence).await;
     plan.require(catalog, &sources, map)?;
@@ -274,7 +279,7 @@ impl Plan {
             };
             let mut keyspace = self.keyspace(&snapshot, sources.base, nodes)?;
             keyspace.above = highest_revision(catalog, &snapshot, source).await?;
-            state.keyspaces.push(Held::of(&snapshot, keyspace.prefix.clone()));
+            state.keyspaces.push(KeyspaceState::of(&snapshot, keyspace.prefix.clone()));
             self.keyspaces.push(keyspace);
             if !sources.salvages.is_empty() {
                 self.warnings.extend(sources.unsalvaged(catalog, source).await?);
@@ -453,7 +458,8 @@ async fn highest_revision(
                 let spans = manifest.keyspace(id).into_iter().flat_map(|found| &found.spans);
                 highest = highest.max(spans.map(|span| span.upto).max());
             }
-            // An earlier cut is often restored for this reason. The wall time is the main floor.
+            // Such damage is often why an earlier cut is restored. The wall time is the main lower
+            // bound of the new revisions.
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
@@ -463,7 +469,7 @@ async fn highest_revision(
 
 /// Returns the unfinished restore with these options, perhaps begun without `allow_partial`.
 async fn unfinished(
-    receiver: &Receiver<'_>,
+    cluster: &TargetCluster<'_>,
     catalog: &Catalog,
     options: &Options,
     survey: &Survey<'_>,
@@ -485,7 +491,7 @@ async fn unfinished(
         let manifest =
             catalog.manifest(&with_users(catalog, &sources).await?.backup.summary.id).await?;
         if sources.keyspaces().iter().all(is_done)
-            && matches!(receiver.import(&manifest).await?.users, Users::Imported { .. })
+            && matches!(cluster.import(&manifest).await?.users, Users::Imported { .. })
         {
             return Ok(own);
         }

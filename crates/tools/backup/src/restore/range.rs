@@ -1,4 +1,8 @@
-//! Refills one range from the newest data that the store has of its span.
+//! Refills one range after a recovery, from the newest data that the store has of its *span* (the
+//! arc of the hash ring that it owns).
+//!
+//! The data comes from a *cut*, a consistent state that a backup has recorded, and possibly from
+//! newer *salvages*, backups taken without a quorum. The range is suspended until it is verified.
 
 use holdfast_client::Client;
 use holdfast_model::Span;
@@ -11,7 +15,7 @@ use super::target::Target;
 use crate::catalog::{Catalog, Moment};
 use crate::merge::overlap;
 use crate::newest::{Search, Sources};
-use crate::verdict::Held;
+use crate::verdict::KeyspaceState;
 use crate::{Error, Result, Snapshot};
 
 /// The backup that a range is refilled from.
@@ -69,15 +73,15 @@ impl RangeSource {
 }
 
 /// The data of a span.
-struct Found {
+struct SpanData {
     source: RangeSource,
     snapshot: Snapshot,
 }
 
-impl Found {
+impl SpanData {
     async fn open(catalog: &Catalog, sources: &Sources<'_>, id: u64, span: Span) -> Result<Self> {
         let snapshot = sources.open(catalog, id).await?;
-        let parts = Held::of(&snapshot, <_>::default()).spans.into_iter();
+        let parts = KeyspaceState::of(&snapshot, <_>::default()).spans.into_iter();
         let parts: Vec<_> = parts.filter_map(|(all, at)| Some((overlap(all, span)?, at))).collect();
         let revisions = parts.iter().map(|(_, revision)| revision.unwrap_or(0));
         let last = sources.salvages.iter().max_by_key(|salvage| salvage.cut.wall_ms);
@@ -135,10 +139,12 @@ pub async fn fill_range(
         None => newest(catalog, target.keyspace_id, span).await?,
         Some(hash) => match Sources::find(catalog, hash) {
             None => None,
-            Some(sources) => Some(Found::open(catalog, &sources, target.keyspace_id, span).await?),
+            Some(sources) => {
+                Some(SpanData::open(catalog, &sources, target.keyspace_id, span).await?)
+            }
         },
     };
-    let Some(Found { source, snapshot }) = found else {
+    let Some(SpanData { source, snapshot }) = found else {
         let store = catalog.archive().store().location();
         return Err(Error::Invalid(format!("{store} has no backup to fill range {range_id} from")));
     };
@@ -169,14 +175,14 @@ pub async fn fill_range(
 /// Returns whether the sources with `hash` are sound, and not older than `chosen`.
 async fn is_as_good(catalog: &Catalog, hash: u64, target: Target, chosen: &RangeSource) -> bool {
     let Some(sources) = Sources::find(catalog, hash) else { return false };
-    let opened = Found::open(catalog, &sources, target.keyspace_id, target.span).await;
-    let Ok(Found { source, snapshot }) = opened else { return false };
+    let opened = SpanData::open(catalog, &sources, target.keyspace_id, target.span).await;
+    let Ok(SpanData { source, snapshot }) = opened else { return false };
     source.revision >= chosen.revision
         && source.revision_min >= chosen.revision_min
         && snapshot.read_back(target.span).await.is_ok()
 }
 
-async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<Found>> {
+async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<SpanData>> {
     let has_keyspace = |moment: &Moment<'_>| {
         moment.backup.summary.scope.prefix.is_empty()
             && moment.keyspaces().iter().any(|keyspace| keyspace.id == keyspace_id)
@@ -192,7 +198,7 @@ async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Optio
     };
     let Some(base) = search.base(&has_keyspace).await? else { return Ok(None) };
     let sources = search.with_salvages(base, b"").await?;
-    let mut found = Found::open(catalog, &sources, keyspace_id, span).await?;
+    let mut found = SpanData::open(catalog, &sources, keyspace_id, span).await?;
     found.source.skipped = search.skipped;
     Ok(Some(found).filter(|found| found.source.parts.iter().any(|part| part.1.is_some())))
 }

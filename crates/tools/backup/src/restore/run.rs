@@ -1,4 +1,8 @@
-//! Carries out a plan: creates and fills all keyspaces, puts them into service, imports the users.
+//! Executes a restore plan: creates all keyspaces under temporary names, fills and verifies them,
+//! puts them into service under their final names, and imports the users.
+//!
+//! Until then the keyspaces are *suspended*, so they reject clients. The *occupant* is the keyspace
+//! that has the final name before the restore.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,9 +22,9 @@ use crate::catalog::Catalog;
 use crate::create::expect_backups;
 use crate::{Error, Result};
 
-/// The pause between looks at a keyspace that is being created, and the number of looks.
+/// The pause between polls of a keyspace that is being created, and the maximum number of polls.
 const CREATION_PAUSE: Duration = Duration::from_millis(250);
-const CREATION_LOOKS_MAX: u32 = 240;
+const CREATION_POLLS_MAX: u32 = 240;
 
 /// A restore that is complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +71,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Carries out `plan`, and notes its progress there.
+/// Executes `plan`, and records the progress in it.
 ///
 /// # Errors
 /// After a permanent failure, the temporary keyspaces are dropped. After any other, or if the
@@ -108,7 +112,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn all(&mut self, plan: &mut Plan) -> Result<Outcome> {
-        // Once the keyspaces are in service, a store that fails must not keep the users out.
+        // Read now, so that a later failure of the store cannot prevent the import of the users.
         let manifest = self.catalog.manifest(&plan.backup).await?;
         let users = manifest.contents.users.clone();
         for index in 0..plan.keyspaces.len() {
@@ -156,7 +160,7 @@ impl Run<'_> {
                 validate_only: false,
             };
             let response = self.backups.import_users(request).await?;
-            // The next plan has the difference among its gaps.
+            // The next plan reports any difference as missing data.
             let is_planned = response.conflicts.iter().all(|one| plan.conflicts.contains(one));
             if !response.imported || !is_planned {
                 return Err(conflict("the cluster's users have changed since the plan".into()));
@@ -168,7 +172,7 @@ impl Run<'_> {
     /// Creates a temporary keyspace unless another process has done so, and returns its ID.
     async fn create(&self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<u64> {
         self.observer.step(&keyspace.name, Step::Create);
-        for look in 0..CREATION_LOOKS_MAX {
+        for poll in 0..CREATION_POLLS_MAX {
             let survey = self.survey().await?;
             let temporary = survey.temporary(plan.restore, &keyspace.temporary).await?;
             let occupant = survey.keyspace(&keyspace.name);
@@ -190,7 +194,7 @@ impl Run<'_> {
                     return Err(conflict(format!("keyspace {name:?} has changed since the plan")));
                 }
             }
-            if look > 0 {
+            if poll > 0 {
                 holdfast_runtime::sleep(CREATION_PAUSE).await;
                 continue;
             }

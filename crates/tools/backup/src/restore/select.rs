@@ -1,4 +1,7 @@
-//! Chooses the sources that the options of a restore ask for.
+//! Chooses the backups that a restore reads, given its options.
+//!
+//! The base is a *cut*, a consistent state that a backup has recorded; a [`Moment`] is a cut with
+//! its backup. With `--salvage`, newer *salvages* (backups taken without a quorum) are added.
 
 use std::time::Duration;
 
@@ -40,9 +43,10 @@ pub(super) async fn choose<'a>(
         Some(named) => search.check(named).await.map(|()| named)?,
         None => newest(&mut search, options.selection.as_ref()).await?,
     };
-    let sources = match options.salvage || at_ms.is_some() && base.backup.summary.is_salvage {
-        true => search.with_salvages(base, &prefix(base, options)).await?,
-        false => Sources::new(catalog, base, Vec::new()),
+    let sources = if options.salvage || at_ms.is_some() && base.backup.summary.is_salvage {
+        search.with_salvages(base, &prefix(base, options)).await?
+    } else {
+        Sources::new(catalog, base, Vec::new())
     };
     Ok((sources, search.skipped))
 }
@@ -53,7 +57,7 @@ pub(super) fn is_selected(keyspace: &KeyspaceSummary, options: &Options) -> bool
     options.selection.as_ref().map_or(!keyspace.is_suspended, |one| one.keyspace == keyspace.name)
 }
 
-/// Returns the latest time of a cut for `point`, unless that identifies one.
+/// Returns the latest allowed time of a cut for `point`, or `None` if `point` identifies one cut.
 pub(super) fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Result<Option<u64>> {
     let Point::Time(when) = point else { return Ok((*point == Point::Latest).then_some(u64::MAX)) };
     let (at_ms, now_ms) = (when.wall_ms(now), now.as_millis() as u64);
@@ -110,7 +114,7 @@ async fn newest<'a>(
     };
     let Search { catalog, at_ms, .. } = *search;
     // The cut may be in a backup that cannot be read.
-    let cause = || search.skipped.first().cloned().or_else(|| catalog.hidden(None, at_ms));
+    let cause = || search.skipped.first().cloned().or_else(|| catalog.uncertainty(None, at_ms));
     found.ok_or_else(|| match cause() {
         None => none_found(catalog, selection, at_ms),
         Some(cause) if !search.may_skip => cause,

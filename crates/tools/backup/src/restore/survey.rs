@@ -1,8 +1,9 @@
-//! Finds out from the cluster how far a restore has come.
+//! Determines the progress of a restore from the cluster's keyspace names and from the *cursors*
+//! (import positions) that its ranges store.
 //!
-//! A temporary name can belong to two kinds of keyspace: the one that is being filled, and the one
-//! that it has replaced, since the two swap their names. The second holds data that may exist
-//! nowhere else, so it must never be mistaken for the first.
+//! A restore fills a keyspace under a temporary name, and then swaps names with the keyspace that
+//! it replaces. So a temporary name can belong to either of them. The replaced keyspace holds data
+//! that may exist nowhere else, so it must never be mistaken for the one that is being filled.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
@@ -12,7 +13,7 @@ use super::cursor::{Cursor, RestoreId, Stage};
 use super::target::{Ranges, Target, conflict, revision};
 use crate::{Error, Result};
 
-/// The keyspaces of a cluster, and a way to ask their ranges.
+/// The cluster map, and a client for requests to its ranges.
 pub(super) struct Survey<'a> {
     pub ranges: &'a dyn Ranges,
     pub map: MapResponse,
@@ -41,8 +42,8 @@ impl Survey<'_> {
         first.ok_or_else(|| conflict(format!("keyspace {:?} has no ranges", keyspace.name)))
     }
 
-    /// Returns the base for a new restore by `command`. Every keyspace that is created from now on
-    /// has a higher ID.
+    /// Returns [`RestoreId::base`] for a new restore by `command`. Every keyspace that is created
+    /// from now on has a higher ID.
     pub fn next_base(&self, command: u32) -> u64 {
         let base = |keyspace: &Keyspace| {
             let earlier = RestoreId::of_name(&keyspace.name).filter(|id| id.command == command);
@@ -77,16 +78,17 @@ impl Survey<'_> {
         Ok(latest)
     }
 
-    /// Returns what has the temporary name `name`.
+    /// Classifies the keyspace that has the temporary name `name`.
     pub async fn temporary(&self, restore: RestoreId, name: &str) -> Result<Temporary> {
         let Some(keyspace) = self.keyspace(name) else { return Ok(Temporary::Absent) };
         // A keyspace that was in service can have ranges that were never written.
         for range in Target::all(&self.map, keyspace.id) {
             let state = range.probe(self.ranges).await?;
-            let is_own = match state.cursor.is_empty() {
+            let is_own = if state.cursor.is_empty() {
                 // A replacement resumes the ranges, which clears their cursors, before the swap.
-                true => revision(&state) <= 1 || !state.suspended,
-                false => range.cursor(&state, restore).is_ok(),
+                revision(&state) <= 1 || !state.suspended
+            } else {
+                range.cursor(&state, restore).is_ok()
             };
             if !is_own || keyspace.id <= restore.base {
                 let is_complete = state.cursor == restore.completion_mark();
@@ -105,7 +107,7 @@ impl Survey<'_> {
         else {
             return Ok(false);
         };
-        // Its ranges cannot tell this: a recovery raises their revisions, or creates them again.
+        // Its ranges are no evidence: a recovery raises their revisions, or creates them again.
         if !keyspace.original_name.is_empty() {
             return Ok(false);
         }

@@ -1,4 +1,9 @@
-//! A range that is being filled: its cursor, its clock, and reading it back.
+//! Requests to one range that a restore fills: reads and advances its cursor, and verifies its
+//! data.
+//!
+//! The *cursor* is the import position that the range stores. An import is a compare-and-swap on
+//! it: the range applies the request only if `after` equals its cursor, and responds with its
+//! state.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -75,9 +80,10 @@ impl Target {
     /// # Errors
     /// The range is in service, or something else fills it.
     pub fn cursor(self, state: &FillResponse, restore: RestoreId) -> Result<Cursor> {
-        let cursor = match state.cursor.is_empty() {
-            true => Some(Cursor::empty(restore)),
-            false => Cursor::decode(state.cursor.clone()),
+        let cursor = if state.cursor.is_empty() {
+            Some(Cursor::empty(restore))
+        } else {
+            Cursor::decode(state.cursor.clone())
         };
         cursor.filter(|cursor| state.suspended && cursor.restore == restore).ok_or_else(|| {
             conflict(format!("range {} is in service, or is filled by something else", self.id))
@@ -117,22 +123,22 @@ impl Target {
         }
         let verified = Cursor { stage: Stage::Verified, ..expected.clone() };
         let state = self.move_cursor(ranges, expected.encode(), verified.encode()).await?;
-        match self.cursor(&state, expected.restore)? == verified {
-            true => Ok(()),
-            false => Err(conflict(format!("range {} changed while it was verified", self.id))),
+        if self.cursor(&state, expected.restore)? != verified {
+            return Err(conflict(format!("range {} changed while it was verified", self.id)));
         }
+        Ok(())
     }
 
     /// Returns whether the range has no keys, leases or users.
     pub async fn is_empty(self, ranges: &dyn Ranges) -> Result<bool> {
         let mut is_empty = true;
         for part in [BackupPart::Versions, BackupPart::Leases, BackupPart::Auth] {
-            let look = |page: &BackupReadResponse| {
+            let visit = |page: &BackupReadResponse| {
                 is_empty =
                     page.versions.is_empty() && page.leases.is_empty() && page.auth.is_empty();
                 is_empty
             };
-            self.read(ranges, part, 4 * 1024, look).await?;
+            self.read(ranges, part, 4 * 1024, visit).await?;
             if !is_empty {
                 break;
             }

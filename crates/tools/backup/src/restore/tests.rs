@@ -22,7 +22,7 @@ use super::{Options, Plan, Point, Selection, select};
 use crate::catalog::Catalog;
 use crate::newest::Sources;
 use crate::test_chain::{Chain, Cut};
-use crate::verdict::{self, Evidence, Held, judge};
+use crate::verdict::{self, Evidence, KeyspaceState, judge};
 use crate::{Error, Result, Snapshot, When};
 
 const RESTORE: RestoreId = RestoreId { command: 1, cut: 2, base: 3 };
@@ -320,7 +320,7 @@ async fn partial_restore_that_continues_still_reports_what_it_skips() {
     let options = Options { allow_partial: true, ..Options::default() };
     let (sources, skipped) = select::choose(&catalog, &options, Some(u64::MAX)).await.unwrap();
     let again = Sources::find(&catalog, sources.hash()).unwrap();
-    let held = Held::of(
+    let held = KeyspaceState::of(
         &again.open(&catalog, crate::test_chain::KEYSPACE_ID).await.unwrap(),
         <_>::default(),
     );

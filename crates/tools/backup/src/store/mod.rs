@@ -1,4 +1,4 @@
-//! The interface of a place that holds backups.
+//! The interface of a *store*: a directory or an object storage bucket that holds backups.
 
 mod memory;
 
@@ -43,9 +43,7 @@ pub trait Store: Send + Sync + 'static {
 /// The content of a directory. Names do not include the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The directories in it.
     pub directories: Vec<String>,
-    /// The objects in it.
     pub objects: Vec<ObjectInfo>,
 }
 
@@ -63,17 +61,11 @@ pub struct ObjectInfo {
 pub enum StoreError {
     /// The object does not exist.
     #[error("{object} is missing")]
-    Missing {
-        /// The location of the object.
-        object: String,
-    },
+    Missing { object: String },
     /// The store has no space for the object.
     #[error("cannot write {object}: no space is left; free some, or prune old backups")]
-    Full {
-        /// The location of the object.
-        object: String,
-    },
-    /// The store has nothing of a cluster that has recorded a backup in it.
+    Full { object: String },
+    /// The store has no backups of a cluster, although the cluster has recorded one there.
     #[error(
         "{object} has no backups of this cluster, but backup {last} was written there; check that \
          the store is mounted; if it was emptied on purpose, run `holdfast backup create` with \

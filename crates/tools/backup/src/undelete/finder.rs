@@ -1,4 +1,9 @@
-//! Merges the sources of a range by key, and finds the last selected deletion of each key.
+//! Finds the deleted keys of one range for an undelete, each with the value that it last had.
+//!
+//! A *source* is an interval of revisions, read from a backup or from the range's own history. The
+//! finder merges the sources by key, replays the versions of each key, and keeps its last deletion
+//! that the user has *selected*. Between two sources there can be a *gap* of missing revisions. A
+//! key that exists before a gap and not after it was deleted in the gap.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -28,7 +33,8 @@ pub(super) struct Deleted {
 /// A version that is no deletion.
 pub(super) struct Value {
     pub version: KeyVersion,
-    /// The lag of the clock that its expiry refers to; `None` for the range's current clock.
+    /// The lag behind wall time of the clock that its expiry refers to; `None` for the range's
+    /// current clock.
     pub ahead_ms: Option<i64>,
 }
 
@@ -37,7 +43,8 @@ pub(super) struct Finder<'a> {
     inputs: Vec<Input<'a>>,
     /// The next key of each input that has one, with the index of the input.
     heads: BinaryHeap<Reverse<(Bytes, usize)>>,
-    /// The inputs with a whole state, in which even the absence of a key has a meaning.
+    /// The inputs that begin with a full state, so that a key's absence shows that it did not
+    /// exist.
     states: BTreeSet<usize>,
 }
 
@@ -83,15 +90,15 @@ impl<'a> Finder<'a> {
     /// Returns the next key with a deletion that is selected or uncertain.
     pub async fn next(&mut self) -> Result<Option<Deleted>> {
         while let Some(Reverse((key, _))) = self.heads.peek().cloned() {
-            let mut holders = BTreeSet::new();
+            let mut inputs_with_key = BTreeSet::new();
             while self.heads.peek().is_some_and(|Reverse((head, _))| *head == key) {
-                holders.extend(self.heads.pop().map(|Reverse((_, at))| at));
+                inputs_with_key.extend(self.heads.pop().map(|Reverse((_, at))| at));
             }
             let mut state = KeyState::default();
-            for &at in holders.union(&self.states) {
+            for &at in inputs_with_key.union(&self.states) {
                 let input = &mut self.inputs[at];
                 input.replay(&key, &mut state).await?;
-                if holders.contains(&at) {
+                if inputs_with_key.contains(&at) {
                     self.heads.extend(input.peek().await?.map(|(key, _)| Reverse((key, at))));
                 }
             }
@@ -106,7 +113,7 @@ impl<'a> Finder<'a> {
 }
 
 impl KeyState {
-    /// Takes over the state of the key at the start of `source`.
+    /// Adopts `base` as the state of the key at the start of `source`.
     fn join(&mut self, source: &Source, base: Option<Value>) -> Result<()> {
         let lasting = |value: &Option<Value>| {
             let version = value.as_ref().map(|value| &value.version);

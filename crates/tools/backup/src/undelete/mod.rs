@@ -1,8 +1,11 @@
-//! Puts deleted keys back, from the history of their ranges and from backups.
+//! Restores deleted keys, from the version history of their ranges and from backups.
 //!
-//! A `timeline` turns the selection into revisions, and `sources` decides where these are read. The
-//! `finder` then reads them twice: for the `survey`, which proves that all can be read, and to
-//! `write` the keys.
+//! `timeline` translates the [`Selection`] into revisions, and `sources` decides where each
+//! revision is read. `finder` then reads them twice: first for the `survey`, a dry run which proves
+//! that everything can be read, and then to `write` the keys.
+//!
+//! A *gap* is an interval of revisions that neither the history nor a backup has. A deletion is
+//! *uncertain* if too little is known of its time or revision to decide whether it is selected.
 //!
 //! Invariants:
 //! * A key is written only if it does not exist, so a repetition is harmless.

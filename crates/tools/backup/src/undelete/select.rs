@@ -1,4 +1,8 @@
-//! Finds the ranges and the backups that a selection concerns.
+//! Finds the ranges and the backups that an undelete must read for its selection of deletions.
+//!
+//! Each range is probed for its *timeline* (the known times of its revisions) and for the extent of
+//! its history. A [`Track`] collects these, and the backups of the range. An *incarnation* of a
+//! keyspace lasts until a restore or a recovery; revisions are comparable only within one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +11,21 @@ use holdfast_client::ReadPoint;
 use holdfast_model::{RangeId, Span, millis};
 use holdfast_wire::v1::{BackupReadRequest, DeletionTimeline};
 
-use super::sources::{Incarnation, Join, Part, Track};
+use super::sources::{Incarnation, Join, RangeSources, Track};
 use super::timeline::{Timeline, Wanted};
 use super::{Selection, Undelete, current_points};
 use crate::catalog::{Backup, Catalog};
 use crate::{Error, Result};
 
-/// Maximum number of ranges that are asked for their timelines at the same time.
+/// Maximum number of concurrent requests for the timelines of ranges.
 const PROBES_AT_ONCE: usize = 16;
 
 /// The sources of a selection.
 pub(super) struct Selected {
-    pub parts: Vec<Part>,
+    pub parts: Vec<RangeSources>,
     /// The start of the period on the cluster's clock, if the selection is one.
     pub since_wall_ms: Option<u64>,
-    /// The reason why a backup was passed over.
+    /// The reason why a backup was skipped.
     pub damage: Option<Error>,
 }
 
@@ -55,7 +59,9 @@ impl Undelete<'_> {
             }
         }
         let earlier = match store {
-            Some(catalog) => self.supply(catalog, selection, &mut tracks, &mut selected).await?,
+            Some(catalog) => {
+                self.add_backups(catalog, selection, &mut tracks, &mut selected).await?
+            }
             None => Vec::new(),
         };
         for (range, track) in ranges.into_iter().zip(tracks) {
@@ -68,14 +74,14 @@ impl Undelete<'_> {
                 continue;
             }
             sources.append(&mut own);
-            selected.parts.push(Part { range, sources });
+            selected.parts.push(RangeSources { range, sources });
         }
         Ok(selected)
     }
 
     /// Adds the backups of the keyspace to `tracks`. Returns the tracks of its previous
     /// incarnation, where the selection reaches back to that.
-    async fn supply(
+    async fn add_backups(
         &self,
         catalog: &Catalog,
         selection: &Selection,
@@ -94,7 +100,7 @@ impl Undelete<'_> {
         });
         let own = Incarnation { catalog, keyspace_id: self.keyspace.0, backups };
         let unreadable = catalog.unreadable().last().map(|backup| backup.error.clone());
-        selected.damage = own.supply(tracks).await?.or(unreadable);
+        selected.damage = own.add_backups(tracks).await?.or(unreadable);
 
         let name = self.client.keyspace_name();
         let last = others.iter().find_map(|one| Some((*one, one.moment().keyspace(name)?.id)));
@@ -121,7 +127,7 @@ impl Undelete<'_> {
             return Ok(Vec::new());
         }
         let mut earlier = previous.tracks_before(&open).await?;
-        selected.damage = previous.supply(&mut earlier).await?.or(selected.damage.take());
+        selected.damage = previous.add_backups(&mut earlier).await?.or(selected.damage.take());
         Ok(earlier)
     }
 
@@ -200,8 +206,9 @@ fn check_reached(points: &[ReadPoint], range: RangeId, revisions: &BTreeSet<u64>
     }
 }
 
-/// Returns the ranges of `points` that were split off since `revisions` were noted, each with the
-/// revision of its ancestor. A range keeps its start, so that is the nearest one below it.
+/// Returns the ranges of `points` that were split off since `revisions` were recorded, each with
+/// the revision of its ancestor. A range keeps its start when it splits, so the ancestor is the
+/// nearest range below it on the ring.
 fn inherited(
     spans: &BTreeMap<RangeId, Span>,
     revisions: &BTreeMap<RangeId, u64>,

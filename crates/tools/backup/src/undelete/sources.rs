@@ -1,8 +1,14 @@
-//! Decides where the versions of each range come from, and finds the gaps between these sources.
+//! Decides where an undelete reads the versions of each range, and finds the *gaps*: revisions that
+//! no source has.
 //!
-//! Backups and the history both hold intervals of revisions, which are joined by revision. That is
-//! valid only within one *incarnation* of a keyspace, which lasts until a restore or a recovery.
-//! The backups of the previous incarnation are therefore always followed by a gap.
+//! Backups and the range's own history both hold intervals of revisions, which are joined by
+//! revision. For example, a backup has revisions up to 50 and the history begins at 70. A deletion
+//! at 60 then lies in a gap. Joining is valid only within one *incarnation* of a keyspace, which
+//! lasts until a restore or a recovery. The backups of the previous incarnation are therefore
+//! always followed by a gap.
+//!
+//! A *span* is the arc of the hash ring that a range owns, and a *run* is its data in one backup. A
+//! *cut* is a state that a backup has recorded. It yields a *mark*, a revision with a known time.
 
 use std::sync::Arc;
 
@@ -22,14 +28,14 @@ const NEAR_MS: u64 = 10 * 60 * 1_000;
 /// The most by which the time of a cut may precede that of a revision in it.
 const SKEW_MS_MAX: u64 = 1_000;
 
-/// One span of one incarnation, with all that is available of it.
+/// The timeline, history and backups that are available for one span of one incarnation.
 pub(super) struct Track {
     pub span: Span,
     pub timeline: Timeline,
     /// The history has the state at `oldest`, and the versions from there up to `newest`.
     pub oldest: u64,
     pub newest: u64,
-    /// The preferred ones first.
+    /// In order of preference.
     pub runs: Vec<StoredRun>,
 }
 
@@ -56,7 +62,7 @@ pub(super) struct Source {
     pub timeline: Arc<Timeline>,
 }
 
-/// The place from which a source is read.
+/// Where a source is read from.
 #[derive(Clone)]
 pub(super) enum Origin {
     Backup(StoredRun),
@@ -78,7 +84,7 @@ pub(super) enum Join {
 }
 
 /// The sources of one range, oldest first.
-pub(super) struct Part {
+pub(super) struct RangeSources {
     pub range: RangeId,
     pub sources: Vec<Source>,
 }
@@ -113,8 +119,8 @@ impl Incarnation<'_> {
     }
 
     /// Adds runs and cuts to `tracks`, until each has a base from before its selection. Returns the
-    /// damage of a backup that was passed over.
-    pub async fn supply(&self, tracks: &mut [Track]) -> Result<Option<Error>> {
+    /// damage of a backup that was skipped.
+    pub async fn add_backups(&self, tracks: &mut [Track]) -> Result<Option<Error>> {
         let mut damage = None;
         for Backup { summary, .. } in &self.backups {
             if tracks.iter().all(|track| track.first_base().is_some()) {
@@ -218,7 +224,7 @@ impl Track {
         };
         let first = self.first_base().map(|run| source(run, run.span.upto, Join::First));
         let mut sources = Vec::from_iter(first);
-        // Each turn reaches a higher revision with another run.
+        // Each iteration reaches a higher revision with another run, so the loop terminates.
         loop {
             let reached = sources.last().map_or(timeline.since(), |last| last.upto);
             if reached >= timeline.upto(self.oldest) {
@@ -244,8 +250,8 @@ impl Track {
 }
 
 impl Source {
-    /// Judges a deletion in the gap before this source. A gap that follows revision 0 reaches back
-    /// to another incarnation, of which the timeline knows nothing.
+    /// Decides whether a deletion in the gap before this source is selected. A gap that follows
+    /// revision 0 reaches back to another incarnation, which the timeline does not cover.
     pub fn gap_verdict(&self) -> Verdict {
         match self.join {
             Join::Gap(0) => Verdict::Uncertain,

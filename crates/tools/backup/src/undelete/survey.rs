@@ -1,4 +1,9 @@
-//! Counts the deleted keys, and decides whether they can be put back exactly.
+//! The dry run of an undelete: counts the deleted keys, and decides whether exactly the selected
+//! deletions can be undone.
+//!
+//! The *sources* are the history of each range and the backups. A *gap* is an interval of revisions
+//! that no source has. A gap or an uncertain deletion is an *obstacle* unless the options accept
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::finder::{Deleted, Finder};
 use super::select::Selected;
-use super::sources::{Join, Origin, Part, Source, StoredRun};
+use super::sources::{Join, Origin, RangeSources, Source, StoredRun};
 use super::timeline::{TimeBounds, Verdict};
 use super::{Options, Selection, Undelete};
 use crate::catalog::Catalog;
@@ -36,7 +41,7 @@ pub struct Survey {
     pub deletions: Vec<Deletion>,
     /// The selected revisions that no source has. If they are an obstacle, no key is counted.
     pub gaps: Vec<Gap>,
-    /// The reason why a backup was passed over, which may explain a gap.
+    /// The reason why a backup was skipped, which may explain a gap.
     pub damage: Option<Error>,
     /// The start of the period on the cluster's clock, if the selection is one.
     pub since_wall_ms: Option<u64>,
@@ -44,13 +49,12 @@ pub struct Survey {
     pub cut_wall_ms: Option<u64>,
     /// The options that it was made with.
     pub options: Options,
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<RangeSources>,
 }
 
 /// The keys under the prefix that one revision has deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The range.
     pub range: RangeId,
     /// Its revision, or the last one of the gap that has it.
     pub revision: u64,
@@ -58,7 +62,6 @@ pub struct Deletion {
     pub keys: u64,
     /// The first of them.
     pub first_key: Bytes,
-    /// Its time.
     pub time: TimeBounds,
     /// Whether too little is known of its time or revision to decide if it is selected.
     pub is_uncertain: bool,
@@ -67,7 +70,6 @@ pub struct Deletion {
 /// Revisions that may have selected deletions, and that no source has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The range.
     pub range: RangeId,
     /// The revision before the gap.
     pub after: u64,
@@ -105,7 +107,7 @@ impl Undelete<'_> {
     /// Finds the deleted keys in the history, and before that in `store`. It changes nothing.
     ///
     /// # Errors
-    /// [`Error::Cluster`] with `Compacted`: a history has ended while it was read. Otherwise a
+    /// [`Error::Cluster`] with `Compacted`: a history was compacted while it was read. Otherwise a
     /// range or a backup cannot be read.
     pub async fn survey(
         &self,
@@ -132,7 +134,7 @@ impl Undelete<'_> {
             return Ok(survey);
         }
         // Locked because the surveys of all ranges add to it.
-        let found = Mutex::new(Found::default());
+        let found = Mutex::new(Tally::default());
         let at_once = ranges_at_once(&parts)?;
         let surveys: Vec<_> =
             parts.into_iter().map(|part| self.survey_part(part, &found)).collect();
@@ -148,7 +150,11 @@ impl Undelete<'_> {
     }
 
     /// Counts the deleted keys of `part`. Returns it, unless it has no such key.
-    async fn survey_part(&self, mut part: Part, found: &Mutex<Found>) -> Result<Option<Part>> {
+    async fn survey_part(
+        &self,
+        mut part: RangeSources,
+        found: &Mutex<Tally>,
+    ) -> Result<Option<RangeSources>> {
         let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
         let mut first = None;
         while let Some(deleted) = finder.next().await? {
@@ -156,7 +162,8 @@ impl Undelete<'_> {
             found.lock().add(part.range, &deleted);
         }
         drop(finder);
-        // The survey may begin where the history is about to end. The second pass needs less.
+        // The oldest revisions may be compacted soon, so the second pass skips those it does not
+        // need.
         if let ([only], Some(first)) = (part.sources.as_mut_slice(), first) {
             only.since = first - 1;
         }
@@ -174,7 +181,7 @@ impl Undelete<'_> {
 }
 
 /// Returns the number of parts that can be read at the same time.
-pub(super) fn ranges_at_once(parts: &[Part]) -> Result<usize> {
+pub(super) fn ranges_at_once(parts: &[RangeSources]) -> Result<usize> {
     let frame_bytes = |run: &StoredRun| run.span.versions.bytes.min(FRAME_BYTES as u64);
     let bytes: u64 = parts.iter().map(|part| runs(part).map(frame_bytes).sum()).max().unwrap_or(0);
     match FRAMES_BYTES_MAX / bytes.max(1) {
@@ -188,14 +195,14 @@ pub(super) fn ranges_at_once(parts: &[Part]) -> Result<usize> {
     }
 }
 
-fn runs(part: &Part) -> impl Iterator<Item = &StoredRun> {
+fn runs(part: &RangeSources) -> impl Iterator<Item = &StoredRun> {
     part.sources.iter().filter_map(|source| match &source.origin {
         Origin::Backup(run) => Some(run),
         Origin::History | Origin::Empty => None,
     })
 }
 
-fn gaps(part: &Part) -> impl Iterator<Item = Gap> {
+fn gaps(part: &RangeSources) -> impl Iterator<Item = Gap> {
     part.sources.iter().filter_map(|source @ Source { origin, join, since, .. }| {
         let Join::Gap(after) = *join else { return None };
         let matters =
@@ -211,13 +218,13 @@ fn gaps(part: &Part) -> impl Iterator<Item = Gap> {
 
 /// The deletions that a survey has found so far.
 #[derive(Debug, Default)]
-struct Found {
+struct Tally {
     keys: u64,
     uncertain_keys: u64,
     deletions: BTreeMap<(RangeId, u64), Deletion>,
 }
 
-impl Found {
+impl Tally {
     fn add(&mut self, range: RangeId, deleted: &Deleted) {
         let Deleted { revision, time, verdict, .. } = *deleted;
         let is_uncertain = verdict == Verdict::Uncertain;
@@ -249,7 +256,7 @@ mod tests {
 
     #[test]
     fn survey_keeps_a_large_deletion_among_any_number_of_small_ones() {
-        let mut found = Found::default();
+        let mut found = Tally::default();
         let deleted = |revision| Deleted {
             last: Value { version: <_>::default(), ahead_ms: None },
             revision,

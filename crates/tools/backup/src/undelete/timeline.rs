@@ -1,4 +1,8 @@
-//! The revisions of one range that are selected, and the times of its deletions.
+//! Decides which deletions in one range an undelete has selected, and estimates their times.
+//!
+//! A deletion has a revision but no timestamp. A *mark* relates a revision to wall time: deletions
+//! up to it happened by `before_wall_ms`, and later ones from `after_wall_ms` on. A deletion is
+//! bounded by the marks around it. If the selection starts within those bounds, it is uncertain.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +50,6 @@ impl Timeline {
         Self { wanted, marks: Vec::new(), now_ms }
     }
 
-    /// Returns the number of marks.
     pub fn marks(&self) -> usize {
         self.marks.len()
     }
@@ -107,7 +110,7 @@ impl Timeline {
         TimeBounds { earliest_ms, latest_ms }
     }
 
-    /// Judges a deletion at some revision after `after`, up to `upto`, which must be higher.
+    /// Decides whether a deletion after revision `after`, up to the higher `upto`, is selected.
     pub fn verdict(&self, after: u64, upto: u64) -> Verdict {
         let (is_possible, is_certain) = match &self.wanted {
             Wanted::At(revisions) => {

@@ -1,4 +1,5 @@
-//! Writes the keys that a survey has found.
+//! The second pass of an undelete: writes back the deleted keys that the dry run (the [`Survey`])
+//! has found. Each write is conditional on the key's absence.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use holdfast_wire::v1::KeyVersion;
 use parking_lot::Mutex;
 
 use super::finder::{Finder, Value};
-use super::sources::Part;
+use super::sources::RangeSources;
 use super::survey::ranges_at_once;
 use super::timeline::Verdict;
 use super::{Counts, Options, Survey, Undelete, empty_scan, serving_name};
@@ -23,7 +24,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of attempts to write a key, apart from those that a rate limit delays.
 const ATTEMPTS_MAX: u32 = 5;
 /// Maximum number of times that a batch waits for the rate limit of its keyspace.
-const TURNS_MAX: u32 = 10_000;
+const ROUNDS_MAX: u32 = 10_000;
 /// Shortest pause before the next attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -61,17 +62,17 @@ impl Undelete<'_> {
         Ok(self.counts())
     }
 
-    /// Checks that writes, which name their keyspace, still reach the one with the deletions.
+    /// Checks that the keyspace name, which writes use, still refers to the one with the deletions.
     async fn check_name(&self) -> Result<()> {
         let map = ClusterMap::try_from(self.client.backups().map().await?);
         let map = map.map_err(|error| holdfast_client::Error::Malformed(error.to_string()))?;
-        match serving_name(&map, self.keyspace)? == self.client.keyspace_name() {
-            true => Ok(()),
-            false => Err(Error::Invalid("the keyspace was renamed; run the command again".into())),
+        if serving_name(&map, self.keyspace)? != self.client.keyspace_name() {
+            return Err(Error::Invalid("the keyspace was renamed; run the command again".into()));
         }
+        Ok(())
     }
 
-    async fn restore_part(&self, part: &Part, options: Options) -> Result<()> {
+    async fn restore_part(&self, part: &RangeSources, options: Options) -> Result<()> {
         // The clock of a range can lag behind the wall time. A scan finds out by how much.
         let mut clocks = empty_scan(&self.client, &self.prefix).range_id(part.range).start()?;
         clocks.next_page().await?;
@@ -100,11 +101,11 @@ impl Undelete<'_> {
     }
 
     /// Writes the keys that do not exist, and counts the outcomes.
-    async fn write(&self, mut open: Vec<Candidate>) -> Result<()> {
+    async fn write(&self, mut pending: Vec<Candidate>) -> Result<()> {
         let mut attempts = 0;
-        for _ in 0..TURNS_MAX {
+        for _ in 0..ROUNDS_MAX {
             let failure;
-            (open, failure) = self.write_once(open).await?;
+            (pending, failure) = self.write_once(pending).await?;
             (self.progress)(self.counts());
             let pause = match failure {
                 None => return Ok(()),
@@ -122,36 +123,36 @@ impl Undelete<'_> {
         Err(holdfast_client::Error::Unavailable("the keyspace remains overloaded".into()).into())
     }
 
-    /// Sends one batch. Returns the keys that have failed, with the gravest of their errors.
+    /// Sends one batch. Returns the keys that have failed, with the most severe of their errors.
     async fn write_once(
         &self,
-        mut open: Vec<Candidate>,
+        mut pending: Vec<Candidate>,
     ) -> Result<(Vec<Candidate>, Option<holdfast_client::Error>)> {
         let mut batch = self.client.batch();
         let mut puts = Vec::new();
-        let before = open.len();
+        let before = pending.len();
         let now = (self.wall)();
-        open.retain(|candidate| candidate.put(now).map(|put| puts.push(put)).is_some());
-        self.counts.lock().left_out += (before - open.len()) as u64;
+        pending.retain(|candidate| candidate.put(now).map(|put| puts.push(put)).is_some());
+        self.counts.lock().left_out += (before - pending.len()) as u64;
         for put in puts {
             batch = batch.push_if(Condition::IfAbsent, put);
         }
         let results = if batch.is_empty() { Vec::new() } else { batch.send().await? };
-        let (mut failed, mut gravest) = (Vec::new(), None);
+        let (mut failed, mut worst) = (Vec::new(), None);
         let mut counts = self.counts.lock();
-        for (candidate, result) in open.into_iter().zip(results) {
+        for (candidate, result) in pending.into_iter().zip(results) {
             match result {
-                Ok(answer) if answer.applied => counts.restored += 1,
+                Ok(response) if response.applied => counts.restored += 1,
                 Ok(_) => counts.kept += 1,
                 Err(holdfast_client::Error::LeaseNotFound(_)) => counts.left_out += 1,
                 Err(error) => {
                     counts.is_uncertain |= error.is_unknown();
                     failed.push(candidate);
-                    gravest = gravest.into_iter().chain([error]).max_by_key(gravity);
+                    worst = worst.into_iter().chain([error]).max_by_key(severity);
                 }
             }
         }
-        Ok((failed, gravest))
+        Ok((failed, worst))
     }
 }
 
@@ -168,7 +169,7 @@ impl Candidate {
 }
 
 /// Orders errors by how little a retry can help.
-fn gravity(error: &holdfast_client::Error) -> u8 {
+fn severity(error: &holdfast_client::Error) -> u8 {
     match error {
         holdfast_client::Error::Overloaded { .. } => 0,
         error if error.is_retryable() || error.is_unknown() => 1,

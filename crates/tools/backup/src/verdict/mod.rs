@@ -1,8 +1,11 @@
-//! The one verdict on what a command is about to produce.
+//! Decides whether the result of a backup, restore or recovery would lack data.
 //!
 //! A command describes its result as a [`State`]. [`judge`] compares that with the [`Evidence`] of
-//! the store and the cluster, and every shortfall is a [`Gap`]. For example, a restore whose cut
-//! has revision 7 of a span has a gap if a salvage has revision 9 of it.
+//! the store and the cluster, and reports all missing or outdated data as a [`Gap`]. For example, a
+//! restore whose cut has revision 7 of a span has a gap if a salvage has revision 9 of it.
+//!
+//! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
+//! revision for each span. A *salvage* is a backup taken without a quorum.
 //!
 //! Invariant: no other code decides whether a result is complete. [`Verdict::require`] refuses a
 //! gap that the operator has not accepted.
@@ -15,27 +18,26 @@ use holdfast_env::defect;
 use holdfast_model::{Span, Splits};
 use holdfast_wire::v1::{BackupSchedule, Keyspace};
 
-pub(crate) use self::state::{Held, Memory, State};
+pub(crate) use self::state::{ClusterHistory, KeyspaceState, State};
 use crate::catalog::{Catalog, Moment};
 use crate::format::{KeyspaceSummary, Manifest, Summary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, tenants};
 
-/// The shortfalls of a result.
+/// The missing or outdated data of a result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The gaps, each once.
     pub gaps: Vec<Gap>,
 }
 
-/// One shortfall.
+/// One case of missing or outdated data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// Its kind.
     pub kind: Kind,
-    /// Its description.
+    /// The description for the operator.
     pub text: String,
-    /// The ID of the backup that has more, if one does.
+    /// The ID of the backup that has the missing data, if one does.
     pub backup: Option<String>,
     /// The ID of the keyspace and the spans that this backup has newer data of.
     pub spans: Vec<(u64, Span)>,
@@ -52,16 +54,16 @@ pub enum Kind {
     Outdated,
     /// A backup that cannot be read may have such data.
     Unreadable,
-    /// It is unknown whether the data was asked for.
+    /// It is unknown whether the data was requested.
     Uncertain,
 }
 
 /// All that a result is compared with.
 pub(crate) struct Evidence<'a> {
     pub catalog: &'a Catalog,
-    /// The time up to which the result should be the newest; `None` if one backup was asked for.
+    /// The time up to which the result should be the newest; `None` if one backup was requested.
     pub at_ms: Option<u64>,
-    /// The keyspaces that were asked for, by name, and the prefix of their keys.
+    /// The requested keyspaces, by name, and the prefix of their keys.
     pub is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
     pub prefix: &'a [u8],
     /// The cluster's schedules whose backups matter, as far as they are known.
@@ -74,31 +76,31 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
     let mut verdict = state.own_gaps(evidence.is_wanted);
     let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
     let catalog = evidence.catalog;
-    for backup in state.memory.iter().flat_map(|memory| memory.forgotten(catalog)) {
+    for backup in state.history.iter().flat_map(|history| history.forgotten(catalog)) {
         let (id, time) = (&backup.id, format_time(backup.wall_ms()));
         let text = format!("the cluster has lost changes that backup {id} of {time} has");
         verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(Kind::Outdated, text) });
     }
-    let witnesses = witnesses(state, evidence, at_ms);
-    for (moment, keyspaces) in &witnesses {
+    let comparisons = comparisons(state, evidence, at_ms);
+    for (moment, keyspaces) in &comparisons {
         match catalog.manifest(&moment.backup.summary.id).await {
             Ok(manifest) => {
-                let witness = Witness { moment: *moment, manifest: &manifest, state };
+                let comparison = Comparison { moment: *moment, manifest: &manifest, state };
                 let gaps =
-                    keyspaces.iter().filter_map(|one| witness.keyspace(one, evidence.prefix));
-                gaps.chain(witness.users()).for_each(|gap| verdict.add(gap));
+                    keyspaces.iter().filter_map(|one| comparison.keyspace(one, evidence.prefix));
+                gaps.chain(comparison.users()).for_each(|gap| verdict.add(gap));
             }
             Err(error) => verdict.add(Gap::unreadable(error)),
         }
     }
-    for held in state.keyspaces.iter().filter(|held| !held.spans.is_empty()) {
+    for own_keyspace in state.keyspaces.iter().filter(|one| !one.spans.is_empty()) {
         let has_all = |moment: &Moment<'_>| {
-            held.prefix.starts_with(&moment.backup.summary.scope.prefix)
-                && moment.keyspaces().iter().any(|one| one.id == held.settings.id)
-                || state.has_created_since(held, *moment)
+            own_keyspace.prefix.starts_with(&moment.backup.summary.scope.prefix)
+                && moment.keyspaces().iter().any(|one| one.id == own_keyspace.settings.id)
+                || state.has_created_since(own_keyspace, *moment)
         };
-        let hidden = catalog.hidden(catalog.newest_readable(at_ms, has_all), at_ms);
-        hidden.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
+        let uncertainty = catalog.uncertainty(catalog.newest_readable(at_ms, has_all), at_ms);
+        uncertainty.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
     }
     let unstored = evidence.schedules.iter().filter_map(|one| unstored(evidence, one, at_ms));
     unstored.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
@@ -140,12 +142,12 @@ impl Verdict {
 }
 
 impl Gap {
-    /// Returns a gap that names no backup.
+    /// Returns a gap that refers to no backup.
     pub fn new(kind: Kind, text: String) -> Self {
         Self { kind, text, backup: None, spans: Vec::new(), cause: None }
     }
 
-    /// Returns the gap that a backup leaves which cannot be read.
+    /// Returns the gap for a backup that cannot be read.
     pub fn unreadable(error: Error) -> Self {
         let text = format!("a backup that may have newer data cannot be used: {error}");
         Self { cause: Some(error), ..Self::new(Kind::Unreadable, text) }
@@ -153,7 +155,7 @@ impl Gap {
 }
 
 /// Returns the cuts that can have the newest data of wanted keys, each with those keyspaces.
-fn witnesses<'a>(
+fn comparisons<'a>(
     state: &State,
     evidence: &Evidence<'a>,
     at_ms: u64,
@@ -172,14 +174,14 @@ fn witnesses<'a>(
     });
     let mut found = Vec::new();
     let mut seen = BTreeSet::<(&str, &[u8])>::new();
-    // Once a cut of the whole cluster was seen: the only keyspaces that older ones can add to.
-    let mut open: Option<&[String]> = None;
+    // Set at the newest cut of the whole cluster: the only keyspaces that older cuts can add to.
+    let mut lacking: Option<&[String]> = None;
     for moment in moments.into_iter().rev() {
         let summary = &moment.backup.summary;
         let prefix = &*summary.scope.prefix;
         let mut keyspaces = moment.keyspaces();
         keyspaces.retain(|KeyspaceSummary { name, .. }| {
-            let is_superseded = open.is_some_and(|open| !open.contains(name))
+            let is_superseded = lacking.is_some_and(|lacking| !lacking.contains(name))
                 || (0..=prefix.len()).any(|end| seen.contains(&(name.as_str(), &prefix[..end])));
             (evidence.is_wanted)(name)
                 && (prefix.starts_with(evidence.prefix) || evidence.prefix.starts_with(prefix))
@@ -189,46 +191,48 @@ fn witnesses<'a>(
         if !summary.is_salvage {
             seen.extend(keyspaces.iter().map(|one| (one.name.as_str(), prefix)));
         }
-        if !keyspaces.is_empty() || is_whole && open.is_none() {
+        if !keyspaces.is_empty() || is_whole && lacking.is_none() {
             found.push((moment, keyspaces));
         }
-        open = open.or((is_whole && !summary.is_salvage).then_some(&moment.cut.lacking));
+        lacking = lacking.or((is_whole && !summary.is_salvage).then_some(&moment.cut.lacking));
     }
     found
 }
 
-/// A cut in the store, next to the result.
-struct Witness<'a> {
+/// A cut in the store that the result is compared with.
+struct Comparison<'a> {
     moment: Moment<'a>,
     manifest: &'a Manifest,
     state: &'a State,
 }
 
-impl Witness<'_> {
+impl Comparison<'_> {
     fn keyspace(&self, summary: &KeyspaceSummary, wanted: &[u8]) -> Option<Gap> {
         let Self { moment, state, .. } = *self;
         let (saved, name) = (self.manifest.keyspace(summary.id)?, &summary.name);
         let is_later = state.precedes(moment);
-        let Some(held) = state.keyspaces.iter().find(|held| held.settings.id == summary.id) else {
-            let is_named = state.keyspaces.iter().any(|held| held.settings.name == *name);
+        let Some(own_keyspace) = state.keyspaces.iter().find(|one| one.settings.id == summary.id)
+        else {
+            let is_named = state.keyspaces.iter().any(|one| one.settings.name == *name);
             let is_left_out = is_later || !is_named && !state.is_whole;
             let text = format!("keyspace {name:?}, which is left out");
             return (is_left_out && !summary.is_suspended).then(|| self.gap(&text));
         };
         let prefix = &*moment.backup.summary.scope.prefix;
-        if !prefix.starts_with(&held.prefix) && !wanted.starts_with(&held.prefix) {
+        if !prefix.starts_with(&own_keyspace.prefix) && !wanted.starts_with(&own_keyspace.prefix) {
             return Some(self.gap(&format!("other keys of keyspace {name:?}")));
         }
         let missing: Vec<_> = saved.spans.iter().filter(|span| span.is_missing).collect();
         let points = saved.points(moment.cut.wall_ms).unwrap_or_default().into_iter();
         let points =
             points.filter(|at| missing.iter().all(|it| !it.span().contains(at.span.start)));
-        let spans: Vec<_> = points.flat_map(|at| held.behind(at.span, at.revision)).collect();
+        let spans: Vec<_> =
+            points.flat_map(|at| own_keyspace.behind(at.span, at.revision)).collect();
         if !spans.is_empty() {
             let spans = spans.into_iter().map(|span| (summary.id, span)).collect();
             return Some(Gap { spans, ..self.gap(&format!("newer data of keyspace {name:?}")) });
         }
-        let (own, saved) = (&held.settings, &saved.settings);
+        let (own, saved) = (&own_keyspace.settings, &saved.settings);
         let text = if !is_later || summary.is_suspended {
             return None;
         } else if own.name != *name {
@@ -255,7 +259,7 @@ impl Witness<'_> {
     }
 }
 
-impl Held {
+impl KeyspaceState {
     /// Returns the parts of `span` that have not reached `revision`.
     fn behind(&self, span: Span, revision: u64) -> impl Iterator<Item = Span> {
         let first = self.spans.partition_point(|(own, _)| own.start <= span.start);

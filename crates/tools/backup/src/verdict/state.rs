@@ -1,4 +1,9 @@
-//! The result of a command, in the terms in which it is judged.
+//! Describes the result of a backup, restore or recovery, so that it can be checked for *gaps*:
+//! data that it lacks, or has in an older state than some backup.
+//!
+//! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
+//! revision for each span. Range 0 holds the cluster's metadata. A *lineage* is one branch of the
+//! cluster's history, which a recovery or a rollback of the disks ends.
 
 use std::collections::BTreeSet;
 
@@ -24,22 +29,22 @@ pub(crate) struct State {
     pub cut_ms: Option<u64>,
     /// Whether it has every wanted keyspace that existed at that revision.
     pub is_whole: bool,
-    pub keyspaces: Vec<Held>,
-    /// The export of its users; `None` if they were not asked for.
+    pub keyspaces: Vec<KeyspaceState>,
+    /// The export of its users; `None` if they were not requested.
     pub users: Option<Bytes>,
     /// The names of the keyspaces that its cut lacks.
     pub lacking: Vec<String>,
     /// Descriptions of the other things that a source has, and that the command leaves out.
     pub left_out: Vec<String>,
-    /// The reasons why newer backups were passed over.
+    /// The reasons why newer backups were skipped.
     pub skipped: Vec<Error>,
     /// Set if it is the live state of a cluster.
-    pub memory: Option<Memory>,
+    pub history: Option<ClusterHistory>,
 }
 
 /// One keyspace of a [`State`].
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct KeyspaceState {
     pub settings: Keyspace,
     /// The prefix of the keys that it has.
     pub prefix: Bytes,
@@ -48,9 +53,9 @@ pub(crate) struct Held {
     pub spans: Vec<(Span, Option<u64>)>,
 }
 
-/// A cluster's knowledge of its own past.
+/// What a cluster has recorded about its own recoveries and backups.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct ClusterHistory {
     pub recoveries: u64,
     pub system_revision: u64,
     pub schedules: ListSchedulesResponse,
@@ -76,7 +81,7 @@ impl State {
             let spans = keyspace.spans.iter();
             let spans =
                 spans.map(|span| (span.span(), Some(span.upto).filter(|_| !span.is_missing)));
-            Held {
+            KeyspaceState {
                 settings: keyspace.settings.clone(),
                 prefix: Bytes::new(),
                 spans: spans.collect(),
@@ -96,7 +101,7 @@ impl State {
         let mut verdict = Verdict::default();
         self.skipped.iter().for_each(|error| verdict.add(Gap::unreadable(error.clone())));
         for name in self.lacking.iter().filter(|name| is_wanted(name)) {
-            let is_held = self.keyspaces.iter().any(|held| held.settings.name == *name);
+            let is_held = self.keyspaces.iter().any(|keyspace| keyspace.settings.name == *name);
             let fate = if is_held { "is taken from an earlier backup" } else { "is left out" };
             let why =
                 "it was unavailable at the cut, or was created, dropped or replaced around it";
@@ -105,7 +110,7 @@ impl State {
         for what in &self.left_out {
             verdict.add(Gap::new(Kind::Outdated, format!("this is left out: {what}")));
         }
-        for Held { settings, spans, .. } in &self.keyspaces {
+        for KeyspaceState { settings, spans, .. } in &self.keyspaces {
             let absent = spans.iter().filter(|(_, revision)| revision.is_none());
             let absent: Vec<_> = absent.map(|(span, _)| span.to_string()).collect();
             if !absent.is_empty() {
@@ -120,17 +125,17 @@ impl State {
     /// Whether a source can have anything newer.
     pub(super) fn is_at_risk(&self) -> bool {
         self.system_revision < u64::MAX
-            || self.memory.is_some()
-            || self.keyspaces.iter().any(|held| !held.spans.is_empty())
+            || self.history.is_some()
+            || self.keyspaces.iter().any(|keyspace| !keyspace.spans.is_empty())
     }
 
     /// Whether a keyspace was created after `moment`, so that no earlier backup has it.
-    pub(super) fn has_created_since(&self, held: &Held, moment: Moment<'_>) -> bool {
+    pub(super) fn has_created_since(&self, keyspace: &KeyspaceState, moment: Moment<'_>) -> bool {
         let summary = &moment.backup.summary;
         let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&moment.cut.lacking_ids);
         // A later state shows that it was not dropped before.
         (summary.scope.keyspaces.is_empty() && !summary.is_salvage && !self.precedes(moment))
-            && ids.max() < Some(&held.settings.id)
+            && ids.max() < Some(&keyspace.settings.id)
     }
 
     /// Whether `moment` has a later state of range 0.
@@ -144,7 +149,7 @@ impl State {
     }
 }
 
-impl Held {
+impl KeyspaceState {
     /// Returns the keys with `prefix` in a snapshot.
     pub fn of(snapshot: &Snapshot, prefix: Bytes) -> Self {
         let missing = snapshot.missing_spans();
@@ -156,9 +161,9 @@ impl Held {
     }
 }
 
-impl Memory {
+impl ClusterHistory {
     /// Returns the newest backup of each schedule if it is not in the cluster's past. That proves a
-    /// loss: the disks were set back, the nodes are copies, or a recovery has kept older data.
+    /// loss: the disks were rolled back, the nodes are copies, or a recovery has kept older data.
     pub fn forgotten<'a>(&self, catalog: &'a Catalog) -> Vec<&'a Summary> {
         let mut all: Vec<_> = catalog.backups().iter().map(|backup| &backup.summary).collect();
         all.sort_by_key(|summary| std::cmp::Reverse(summary.rank()));
@@ -181,7 +186,7 @@ impl Memory {
             let known = self.schedules.recovered_revisions.get(later);
             return known.is_some_and(|revision| *revision < backup.system_revision);
         }
-        // Revisions catch up, so the cluster also notes each backup before it is written.
+        // Revisions are reused after a loss, so the cluster also records each backup in advance.
         let own = self.schedules.schedules.iter().find(|one| one.name == backup.schedule);
         let mut begun_ms = own.and_then(|own| Some(own.condition.as_ref()?.begun_cut_wall_ms));
         if own.is_none_or(|own| own.last.is_none()) {

@@ -1,12 +1,14 @@
-//! Finds the schedule that belongs to a store, and notices a store that has been emptied.
+//! Finds the *schedule* (the cluster's record of a series of backups) that belongs to a store, and
+//! detects a store that has been emptied.
 //!
 //! The ID of a store is the name of its default schedule. It is derived from the address at which
 //! the store is first used, and is kept in the name of an empty object:
 //! `<cluster>/<hash of the scope>-<schedule>.store`. That object is never read or overwritten, so
 //! neither its owner nor a retention lock matters, and two first backups agree on it.
 //!
-//! The cluster records the address of the last backup. So a store that has moved is recognized by
-//! its ID, and one that is not mounted by its address.
+//! The *address* is a name derived from the store's server and location and from the job's *scope*,
+//! its keyspaces and prefix. The cluster records the address of the last backup. So a store that
+//! has moved is recognized by its ID, and one that is not mounted by its address.
 
 use std::time::Duration;
 
@@ -21,13 +23,13 @@ use crate::store::{Listing, Store, StoreError};
 use crate::{Error, Result};
 
 const ID_SUFFIX: &str = ".store";
-/// Follows the address of a schedule whose name was given, so that no other job takes that name.
+/// Appended to the address of an explicitly named schedule, so that no other job adopts its name.
 const NAMED: &str = "/named";
 /// The number of other clusters in whose directories a restored cluster looks for the ID.
 const CLUSTERS_MAX: usize = 16;
 
-/// The directory of a job in its store.
-pub struct Place {
+/// The cluster directory and the store address that a job writes to.
+pub struct Destination {
     /// The ID of the cluster.
     pub cluster: String,
     /// The address of the store, as the cluster records it.
@@ -35,16 +37,17 @@ pub struct Place {
 }
 
 impl Job {
-    /// Returns this job with the name of the store's schedule, unless it was given another name.
-    /// If the store fails, the cluster learns of that, and expects a backup after `interval`.
-    pub(super) async fn locate(&self, interval: Option<Duration>) -> Result<(Self, Place)> {
+    /// Returns this job with the name of the store's schedule, unless it was given another name. A
+    /// failure of the store is reported to the cluster, which then expects a backup after
+    /// `interval`.
+    pub(super) async fn locate(&self, interval: Option<Duration>) -> Result<(Self, Destination)> {
         let cluster = self.cluster().await?;
         let store = self.archive.store();
         let address = address(&**store, &self.scope);
         if self.schedule != default_schedule(&store.location(), &self.scope) {
-            return Ok((self.clone(), Place { cluster, address: address + NAMED }));
+            return Ok((self.clone(), Destination { cluster, address: address + NAMED }));
         }
-        // Before the store is listed, so that the listing has the last backups of these.
+        // Fetched before the store is listed, so that the listing includes their last backups.
         let schedules = self.source.list_schedules().await?.schedules;
         let known = schedules.iter().find(|one| condition::of(one).store == address);
         let known = known.map(|one| one.name.clone());
@@ -64,7 +67,7 @@ impl Job {
         let unused = std::iter::once(address.clone()).chain(numbered).find(|name| !is_taken(name));
         let schedule = stored.or(known).or(unused).expect("there are more names than schedules");
         self.observer.event(Event::Named(schedule.clone()));
-        Ok((Self { schedule, ..self.clone() }, Place { cluster, address }))
+        Ok((Self { schedule, ..self.clone() }, Destination { cluster, address }))
     }
 
     /// Returns the name under which the backups in the store continue, if there is one.
@@ -121,9 +124,14 @@ impl Job {
 
     /// Lists the directory of the cluster. Fails with [`StoreError::Emptied`] if it is empty,
     /// although the last backup of `schedule` was written to this address.
-    pub(super) async fn list(&self, place: &Place, schedule: &BackupSchedule) -> Result<Listing> {
-        let listing = self.archive.store().list(&place.cluster).await?;
-        let is_here = is_at(schedule, &place.address).unwrap_or(!place.address.ends_with(NAMED));
+    pub(super) async fn list(
+        &self,
+        destination: &Destination,
+        schedule: &BackupSchedule,
+    ) -> Result<Listing> {
+        let listing = self.archive.store().list(&destination.cluster).await?;
+        let is_here =
+            is_at(schedule, &destination.address).unwrap_or(!destination.address.ends_with(NAMED));
         match &schedule.last {
             Some(last) if is_here && listing == Listing::default() => {
                 let object = self.archive.store().location();
@@ -134,11 +142,12 @@ impl Job {
     }
 
     /// Stores the ID, unless `listing` has it. After a failure, the next backup tries again.
-    pub(super) async fn store_id(&self, place: &Place, listing: &Listing) {
-        if place.address.ends_with(NAMED) || self.ids(listing).contains(&self.schedule) {
+    pub(super) async fn store_id(&self, destination: &Destination, listing: &Listing) {
+        if destination.address.ends_with(NAMED) || self.ids(listing).contains(&self.schedule) {
             return;
         }
-        let name = format!("{}/{}{}{ID_SUFFIX}", place.cluster, self.id_prefix(), self.schedule);
+        let name =
+            format!("{}/{}{}{ID_SUFFIX}", destination.cluster, self.id_prefix(), self.schedule);
         if let Err(error) = self.archive.store().put(&name, Bytes::new()).await {
             self.warn(format!("the store will not be recognized at another address: {error}"));
         }
