@@ -1,4 +1,4 @@
-//! The options that tell how to reach an object store.
+//! The command-line options for connecting to an object store that holds backups.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A store in a bucket of an object store: its requests, their time limits and their retries.
+//! A backup store in a bucket of an object store: its requests, their timeouts and their retries.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::failure::{Failure, cause, first_of, is_archived, may_lack_checksums};
 use crate::location::Bucket;
 use crate::proxy;
 
-/// The time limit of one attempt, besides the time for its bytes.
+/// The timeout of one attempt, to which the transfer time of its bytes is added.
 const ATTEMPT_TIME: Duration = Duration::from_secs(60);
-/// The lowest transfer rate that an attempt is given the time for.
+/// The transfer rate that the timeout of an attempt assumes.
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The time for retries while the store has never responded: its address is probably wrong.
 const FIRST_CONTACT_TIME: Duration = Duration::from_secs(3);
@@ -106,7 +106,7 @@ impl Cloud {
         }
     }
 
-    /// Uploads an object once, or twice if the server turns out not to know checksums.
+    /// Uploads an object, and again without a checksum if the server does not support checksums.
     async fn upload(
         &self,
         client: Arc<Client>,

@@ -1,4 +1,5 @@
-//! The current client of a bucket, which is replaced when its credentials have been rotated.
+//! The current client of an object store's bucket. It is replaced when the credentials have been
+//! rotated, or when the server turns out not to support checksums.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,6 @@
-//! A store in a directory. Only the owner of a file or directory in it can read that.
+//! A backup store in a local directory. Its files and directories are readable only by their owner.
+//!
+//! An object is written to a temporary *partial* file, synced, and then renamed.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -13,7 +15,7 @@ use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
 use crate::parents::{Parents, sync};
 use crate::{Access, Error};
 
-/// The end of the name of a file that is being written, or whose writer was killed.
+/// The suffix of a file that is being written, or whose writer was killed.
 pub const PARTIAL_SUFFIX: &str = ".partial";
 
 /// Makes the names of the partial files of this process unique.

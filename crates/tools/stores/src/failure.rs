@@ -1,6 +1,7 @@
-//! The kinds of failed requests to an object store, and their remedies.
+//! Classifies failed requests to an object store, and suggests a remedy for each class.
 //!
-//! The library has types for only a few failures, so the others are recognized by their text.
+//! The `object_store` crate has error types for only a few failures, so the others are recognized
+//! by their text.
 
 use std::error::Error as _;
 
@@ -9,7 +10,8 @@ use object_store::client::HttpError;
 
 use crate::proxy::Route;
 
-/// The length at which the description of a failure is cut. It can contain a page from a proxy.
+/// The length at which the description of a failure is truncated. It can contain a whole HTML page
+/// from a proxy.
 const CAUSE_CHARS_MAX: usize = 700;
 
 const FULL: [&str; 3] = ["status code: 507", "StorageFull", "QuotaExceeded"];
@@ -63,15 +65,15 @@ pub(crate) enum Failure {
 impl Failure {
     pub(crate) fn of(error: &Error) -> Self {
         let cause = cause(error);
-        if let Some((_, remedy)) = REMEDIES.iter().find(|(texts, _)| says(&cause, texts)) {
+        if let Some((_, remedy)) = REMEDIES.iter().find(|(texts, _)| contains_any(&cause, texts)) {
             return Self::Known(remedy);
         }
         let mut sources = std::iter::successors(error.source(), |source| (*source).source());
         match error {
-            _ if says(&cause, &FULL) => Self::Full,
+            _ if contains_any(&cause, &FULL) => Self::Full,
             Error::NotFound { .. } => Self::Missing,
-            _ if says(&cause, &BUSY) => Self::Unavailable,
-            _ if says(&cause, &DENIED) => Self::Denied,
+            _ if contains_any(&cause, &BUSY) => Self::Unavailable,
+            _ if contains_any(&cause, &DENIED) => Self::Denied,
             _ if sources.any(|source| source.is::<HttpError>()) => Self::Unreachable,
             _ => Self::Other,
         }
@@ -84,7 +86,7 @@ impl Failure {
     /// Returns `cause` with the proxy that the request used, and the remedy.
     pub(crate) fn explain(self, cause: &str, route: Option<&Route>) -> String {
         // The errors of stores are XML, and those of token services are JSON.
-        let is_of_store = says(cause, &["<Code>", "\"error\""]);
+        let is_of_store = contains_any(cause, &["<Code>", "\"error\""]);
         let remedy = match (self, route) {
             (Self::Known(remedy), _) => Some(remedy.to_owned()),
             (_, Some(route)) if !is_of_store => Some(route.remedy.clone()),
@@ -99,16 +101,17 @@ impl Failure {
 
 /// Whether the store has responded that the object is archived.
 pub(crate) fn is_archived(cause: &str) -> bool {
-    says(cause, &ARCHIVED)
+    contains_any(cause, &ARCHIVED)
 }
 
-/// Whether an upload may have failed because the server does not know checksums. A checksum that
-/// does not match is no such failure.
+/// Whether an upload may have failed because the server does not support checksums. A checksum
+/// mismatch does not count.
 pub(crate) fn may_lack_checksums(error: &Error) -> bool {
     let cause = cause(error).to_lowercase();
-    let is_unknown = says(&cause, &["x-amz-checksum", "invalidargument", "notimplemented"]);
+    let is_unknown = contains_any(&cause, &["x-amz-checksum", "invalidargument", "notimplemented"]);
     let is_refused = cause.contains("status code: 400") && is_unknown;
-    (is_refused || cause.contains("status code: 501")) && !says(&cause, &["baddigest", "match"])
+    (is_refused || cause.contains("status code: 501"))
+        && !contains_any(&cause, &["baddigest", "match"])
 }
 
 /// Returns the error to report if the fallback for a failed request has failed too: the first one,
@@ -122,7 +125,7 @@ pub(crate) fn cause(error: &Error) -> String {
     let mut text = error.to_string();
     for source in std::iter::successors(error.source(), |source| (*source).source()) {
         let more = source.to_string();
-        // The text of this one has the URL, with a signature if there is one.
+        // The text of a `reqwest` error has the URL, which can include a signature.
         if !text.contains(&more) && !source.is::<reqwest::Error>() {
             text = format!("{text}: {more}");
         }
@@ -130,6 +133,6 @@ pub(crate) fn cause(error: &Error) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(CAUSE_CHARS_MAX).collect()
 }
 
-fn says(cause: &str, texts: &[&str]) -> bool {
+fn contains_any(cause: &str, texts: &[&str]) -> bool {
     texts.iter().any(|text| cause.contains(text))
 }

@@ -1,9 +1,11 @@
-//! Directories and object stores that hold backups.
+//! Implementations of the backup `Store` interface: local directories, and buckets of S3, Google
+//! Cloud Storage and Azure Blob Storage.
 //!
 //! Owns: the syntax of a store's location, credentials, proxies, and the retries of requests.
 //! Must never know: what an object contains.
 //! Invariants:
-//! * A machine's metadata service is asked for credentials only with `--credentials instance`.
+//! * Credentials are requested from a machine's metadata service only with `--credentials
+//!   instance`.
 //! * No message contains credentials.
 //! * No name of an object leads outside the store.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -80,8 +82,8 @@ pub fn open_with(
     }
 }
 
-/// Returns the parts of the name of an object or directory. Names come from manifests, which anyone
-/// with access to the store can change.
+/// Splits the name of an object or directory into path components, and rejects one that would leave
+/// the store. Names come from manifests, which anyone with access to the store can change.
 fn parts<'a>(action: &'static str, name: &'a str) -> Result<Vec<&'a str>, StoreError> {
     let parts: Vec<&str> = if name.is_empty() { Vec::new() } else { name.split('/').collect() };
     if parts.iter().any(|part| matches!(*part, "" | "." | "..")) {

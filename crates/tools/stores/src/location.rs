@@ -1,4 +1,4 @@
-//! The syntax of a store's location.
+//! Parses the location of a backup store: a directory, or a URL such as `s3://BUCKET/PATH`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ impl Provider {
 pub(crate) struct Bucket {
     pub(crate) provider: Provider,
     pub(crate) name: String,
-    /// The parts of the path of the directory.
+    /// The components of the directory's path.
     pub(crate) directory: Vec<String>,
 }
 

@@ -1,7 +1,9 @@
-//! The open directories from the root of a store down to an object, through which it is changed.
+//! Creates, renames and deletes the files of a directory store through open descriptors of their
+//! parent directories.
 //!
-//! If root writes to another user's store, that user gets the new files and directories. The user
-//! can replace any path meanwhile, so root works through descriptors and follows no symbolic link.
+//! If root writes to another user's store, that user becomes the owner of the new files and
+//! directories. The user can replace any path meanwhile, so root works through descriptors and
+//! follows no symbolic link.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -41,8 +43,8 @@ impl<'a> Parents<'a> {
                 }
                 result => result,
             }?;
-            // This includes a directory whose creator was killed before it could pass it on.
-            parents.give_to_owner(&next)?;
+            // This also repairs a directory whose creator was killed before it changed the owner.
+            parents.chown_to_owner(&next)?;
             parents.above.push((std::mem::replace(&mut parents.directory, next), name));
         }
         Ok(parents)
@@ -53,7 +55,7 @@ impl<'a> Parents<'a> {
         let _ = unlinkat(&self.directory, name, AtFlags::empty());
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = File::from(openat(&self.directory, name, flags, Mode::RUSR | Mode::WUSR)?);
-        self.give_to_owner(&file)?;
+        self.chown_to_owner(&file)?;
         Ok(file)
     }
 
@@ -96,13 +98,13 @@ impl<'a> Parents<'a> {
         self.child(name)
     }
 
-    fn give_to_owner(&self, file: &File) -> io::Result<()> {
+    fn chown_to_owner(&self, file: &File) -> io::Result<()> {
         let Some((user, group)) = self.owner else { return Ok(()) };
         if file.metadata()?.uid() != 0 {
             return Ok(());
         }
         match fchown(file, Some(user), Some(group)) {
-            // Some shares and containers do not let root change owners. The backup matters more.
+            // Some network shares and containers deny this to root. That must not fail the backup.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
             result => if_supported(result),
         }

@@ -1,7 +1,9 @@
-//! Builds the client of a provider from options, variables and credentials.
+//! Builds the client for S3, Google Cloud Storage or Azure from options, environment variables and
+//! credentials.
 //!
-//! The library turns to a metadata service if it finds no other credentials. So each function here
-//! makes sure that it will find some, unless `--credentials instance` was given.
+//! The `object_store` crate falls back to the machine's metadata service if it finds no other
+//! credentials. So each function here checks that it will find some, unless `--credentials
+//! instance` was given.
 
 use std::sync::Arc;
 
@@ -36,8 +38,8 @@ pub(crate) struct Setup {
 impl Setup {
     /// Returns the client for the bucket. It sends no request.
     pub(crate) fn connect(&self) -> Result<Built, Error> {
-        // An error means that it is installed already. It is deprecated because it lacks
-        // post-quantum algorithms, but the other provider needs cmake.
+        // An error means that a crypto provider is installed already. `ring` is deprecated because
+        // it lacks post-quantum algorithms, but the other provider needs cmake.
         #[allow(deprecated)]
         let _ = rustls::crypto::ring::default_provider().install_default();
         match self.bucket.provider {
@@ -73,7 +75,7 @@ impl Setup {
         if let Some((url, is_plain)) = endpoint.clone() {
             builder = builder.with_config(S3::S3Endpoint, url).with_allow_http(is_plain);
             if is_plain && has_keys {
-                // The machine need not have any.
+                // Without TLS, the machine need not have any system certificates.
                 let key = S3::Client(object_store::ClientConfigKey::NoSystemCertificates);
                 builder = builder.with_config(key, "true");
             }

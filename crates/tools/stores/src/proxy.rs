@@ -1,7 +1,8 @@
-//! The choice of a proxy for each request, whether to a store or to a service that issues tokens.
+//! Chooses the HTTP proxy for each request to an object store or to its token service.
 //!
 //! The HTTP library sends loopback requests to the proxy too, ignores wildcards and ports in
-//! `NO_PROXY`, and does not report what it chose. So each of its clients here has a fixed route.
+//! `NO_PROXY`, and does not report what it chose. So this module makes the choice, and each of the
+//! library's clients is fixed to one proxy or to direct connections.
 
 use std::cell::Cell;
 use std::fmt;
@@ -16,16 +17,17 @@ use reqwest::Url;
 
 use crate::{Error, Variables, no_proxy};
 
-/// The hosts that mean another machine to a proxy: this one, and its metadata service.
+/// The hosts that are never proxied, because a proxy would resolve them to its own machine: the
+/// loopback addresses and the metadata service.
 const LOCAL: &str = "localhost,127.0.0.0/8,::1,0.0.0.0,169.254.0.0/16,fe80::/10,fd00:ec2::/32,\
                      metadata.google.internal";
 
 tokio::task_local! {
-    /// The route of the task's latest request. The library's errors have no place for it.
+    /// The route of the task's latest request. The library's errors cannot carry it.
     static ROUTE: Cell<Option<Route>>;
 }
 
-/// The way of a request through a proxy, for messages.
+/// The proxy that a request used, for error messages.
 pub(crate) struct Route {
     /// The proxy without its credentials, and the variable that chose it.
     pub(crate) proxy: String,

@@ -1,4 +1,5 @@
-//! The files with credentials and certificates, which can be replaced while a schedule runs.
+//! The files with credentials and CA certificates for an object store. They can be reloaded,
+//! because they may be rotated while a backup schedule runs.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! The settings of a provider, by the names of its environment variables, and files that set them.
+//! The settings of an object storage provider, from environment variables or from a credentials
+//! file with `NAME=VALUE` lines.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,7 +32,7 @@ impl Variables {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns the variables with a prefix whose names the provider knows as settings.
+    /// Returns the variables that begin with `prefix` and that the provider knows as settings.
     pub(crate) fn settings<K: std::str::FromStr>(&self, prefix: &str) -> Vec<(K, &str)> {
         let own = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
         own.filter_map(|(name, value)| Some((name.to_lowercase().parse().ok()?, value.as_str())))
@@ -76,7 +77,7 @@ fn unquoted(value: &str) -> &str {
     quoted('"').or_else(|| quoted('\'')).unwrap_or_else(plain)
 }
 
-/// Reads a small text file in UTF-8 or UTF-16, which `option` names.
+/// Reads a small text file in UTF-8 or UTF-16. `option` is its flag, for error messages.
 pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, Error> {
     let bytes = files::read_settings(path, &format!("holdfast … {option} -"))
         .map_err(|error| Error(format!("{option} {path:?}: {error}")))?;
