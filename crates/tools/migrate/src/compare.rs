@@ -1,30 +1,30 @@
-//! Comparisons of the copy with etcd at one revision.
+//! Compares the *copy*, the Holdfast keyspace that a migration fills, with etcd at one revision.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::KeyVersion;
 
-use crate::destination::{Destination, Pages, Place};
+use crate::destination::{Destination, KeyspaceRef, Pages};
 use crate::error::quoted;
 use crate::etcd::{ALL_KEYS, REQUESTS_AT_ONCE};
 use crate::limits::Usage;
-use crate::retry::{PATIENCE, persist};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Etcd, Result};
 
 /// The two sides of a comparison.
 pub struct Sides<'a, E, D> {
     pub etcd: &'a E,
     pub destination: &'a D,
-    pub place: Place,
+    pub keyspace_ref: KeyspaceRef,
 }
 
 impl<E: Etcd, D: Destination> Sides<'_, E, D> {
     /// Compares all keys.
     ///
-    /// The pages of the copy determine the intervals that etcd is asked for, because etcd counts
-    /// all keys up to the end of an interval, whatever the limit is.
+    /// The pages of the copy determine the intervals that are requested from etcd, because etcd
+    /// counts all keys up to the end of an interval, whatever the limit is.
     pub async fn compare_all(&self, revision: u64) -> Result<Usage> {
-        let mut pages = Pages::live(self.destination, &self.place, Some(revision));
+        let mut pages = Pages::live(self.destination, &self.keyspace_ref, Some(revision));
         let (mut start, mut usage) = (ALL_KEYS, Usage::default());
         while let Some(page) = pages.next().await? {
             let Some(last) = page.last() else { continue };
@@ -42,18 +42,18 @@ impl<E: Etcd, D: Destination> Sides<'_, E, D> {
         if since == revision {
             return Ok(());
         }
-        let mut pages = Pages::changes(self.destination, &self.place, since, revision);
+        let mut pages = Pages::changes(self.destination, &self.keyspace_ref, since, revision);
         // The versions of the last key can continue on the next page.
-        let mut open: Option<KeyVersion> = None;
+        let mut pending: Option<KeyVersion> = None;
         while let Some(page) = pages.next().await? {
             let mut newest = Vec::new();
             for version in page {
                 let key = version.key.clone();
-                newest.extend(open.replace(version).filter(|previous| previous.key != key));
+                newest.extend(pending.replace(version).filter(|previous| previous.key != key));
             }
             self.compare_keys(&newest, revision).await?;
         }
-        self.compare_keys(open.as_slice(), revision).await
+        self.compare_keys(pending.as_slice(), revision).await
     }
 
     async fn compare_keys(&self, newest: &[KeyVersion], revision: u64) -> Result<()> {
@@ -72,7 +72,7 @@ impl<E: Etcd, D: Destination> Sides<'_, E, D> {
         expected: &[KeyVersion],
     ) -> Result<()> {
         let read = async || self.etcd.range(start, end, revision, expected.len() + 1).await;
-        let found = persist(PATIENCE, read).await?;
+        let found = with_retries(RETRY_LIMIT, read).await?;
         let equal = found.iter().zip(expected).take_while(|(a, b)| is_equal(a, b)).count();
         let differing = [found.get(equal), expected.get(equal)].into_iter().flatten();
         match differing.map(|version| &version.key).min() {

@@ -1,4 +1,8 @@
-//! The suspended keyspace that a migration fills: its state, its creation and its changes.
+//! The *copy*: the keyspace that a migration from etcd fills. Reads its state, creates it, and
+//! imports into it.
+//!
+//! The copy is *suspended*, so it rejects clients, until it is *resumed*. Its only range stores a
+//! *cursor* with the state of the migration. Every import is a compare-and-swap on that cursor.
 //!
 //! A keyspace that is empty but has revisions, or whose copy must start over, is *exchanged*. A
 //! suspended keyspace `migration-<hash>-<ID>` is created with the same settings, unless a crash has
@@ -6,7 +10,8 @@
 //! the old keyspace, in one transaction. `abort` does the same, and resumes the new keyspace only
 //! if the copy was that of a file.
 //!
-//! `Backup.Suspend` marks an empty etcd keyspace as suspended, or a copy that has lost its mark.
+//! Besides its range, the keyspace has a suspension flag (its *mark*) in the cluster map.
+//! `Backup.Suspend` sets the mark of an empty etcd keyspace, or of a copy that has lost it.
 //! `Backup.Resume` clears the mark first, so no keyspace serves clients while backups leave it out.
 
 use std::time::Duration;
@@ -17,8 +22,8 @@ use holdfast_runtime::timeout;
 use holdfast_wire::v1::{self, FillResponse, ImportRequest};
 
 use crate::cursor::{Cursor, Origin, Stage};
-use crate::destination::{self, Destination, Pages, Place};
-use crate::retry::{PATIENCE, persist};
+use crate::destination::{self, Destination, KeyspaceRef, Pages};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Result};
 
 /// The number of records, and the size, at which an import request is sent. One more value of the
@@ -47,14 +52,14 @@ pub enum Existing {
 pub enum State<'a, D> {
     Missing,
     /// It has no cursor of a migration.
-    Other(Place, FillResponse),
+    Other(KeyspaceRef, FillResponse),
     Copy(Copy<'a, D>),
 }
 
 /// A keyspace with the cursor of a migration.
 pub struct Copy<'a, D> {
     pub destination: &'a D,
-    pub place: Place,
+    pub keyspace_ref: KeyspaceRef,
     pub cursor: Cursor,
 }
 
@@ -68,21 +73,21 @@ pub async fn existing(destination: &impl Destination) -> Result<Existing> {
 
 impl<'a, D: Destination> State<'a, D> {
     pub async fn of(destination: &'a D) -> Result<Self> {
-        let Some(mut place) = destination.find().await? else { return Ok(Self::Missing) };
+        let Some(mut keyspace_ref) = destination.find().await? else { return Ok(Self::Missing) };
         for _ in 0..SWAPS_MAX {
-            let error = match probe(destination, &place).await {
+            let error = match probe(destination, &keyspace_ref).await {
                 Ok(status) => {
                     return Ok(match Cursor::decode(&status.cursor) {
-                        Some(cursor) => Self::Copy(Copy { destination, place, cursor }),
-                        None => Self::Other(place, status),
+                        Some(cursor) => Self::Copy(Copy { destination, keyspace_ref, cursor }),
+                        None => Self::Other(keyspace_ref, status),
                     });
                 }
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) => error,
             };
             // Another process may have exchanged the keyspace.
-            let is_other = |now: &Place| now.keyspace.id != place.keyspace.id;
-            place = destination.find().await?.filter(is_other).ok_or(error)?;
+            let is_other = |now: &KeyspaceRef| now.keyspace.id != keyspace_ref.keyspace.id;
+            keyspace_ref = destination.find().await?.filter(is_other).ok_or(error)?;
         }
         Err(Error::Overtaken)
     }
@@ -90,42 +95,44 @@ impl<'a, D: Destination> State<'a, D> {
     pub fn settings(&self) -> v1::Keyspace {
         match self {
             Self::Missing => v1::Keyspace::default(),
-            Self::Other(place, _) | Self::Copy(Copy { place, .. }) => place.keyspace.clone(),
+            Self::Other(keyspace_ref, _) | Self::Copy(Copy { keyspace_ref, .. }) => {
+                keyspace_ref.keyspace.clone()
+            }
         }
     }
 
     /// Reads instead of suspending, which would end the watches of a keyspace that is in use.
     async fn existing(&self, destination: &D) -> Result<Existing> {
-        let (place, status) = match self {
+        let (keyspace_ref, status) = match self {
             Self::Missing => return Ok(Existing::None),
             Self::Copy(_) => return Ok(Existing::Copy),
-            Self::Other(place, status) => (place, status),
+            Self::Other(keyspace_ref, status) => (keyspace_ref, status),
         };
         if !status.cursor.is_empty() {
             return Ok(Existing::Data);
         }
-        let found = match is_empty(destination, place).await {
+        let found = match is_empty(destination, keyspace_ref).await {
             Ok(true) => return Ok(Existing::Empty),
             found => found,
         };
         // Another process may have started a copy since the state was read.
-        if Cursor::decode(&probe(destination, place).await?.cursor).is_some() {
+        if Cursor::decode(&probe(destination, keyspace_ref).await?.cursor).is_some() {
             return Ok(Existing::Copy);
         }
         found.map(|_| Existing::Data)
     }
 
     /// Returns the keyspace if it is suspended and has never been used, as after an exchange.
-    pub async fn unused(&self, destination: &D) -> Result<Option<Place>> {
-        let Self::Other(place, status) = self else { return Ok(None) };
-        let is_new = revision_of(status) <= 1 && place.keyspace.original_name.is_empty();
+    pub async fn unused(&self, destination: &D) -> Result<Option<KeyspaceRef>> {
+        let Self::Other(keyspace_ref, status) = self else { return Ok(None) };
+        let is_new = revision_of(status) <= 1 && keyspace_ref.keyspace.original_name.is_empty();
         let is_unused =
             status.suspended && is_new && self.existing(destination).await? == Existing::Empty;
-        Ok(is_unused.then(|| place.clone()))
+        Ok(is_unused.then(|| keyspace_ref.clone()))
     }
 
     /// Returns the keyspace and its status, unless it is missing or its data is incomplete.
-    pub async fn complete(self, destination: &D) -> Result<(Place, FillResponse)> {
+    pub async fn complete(self, destination: &D) -> Result<(KeyspaceRef, FillResponse)> {
         let problem = match &self {
             Self::Missing => "does not exist",
             Self::Copy(_) => {
@@ -134,14 +141,14 @@ impl<'a, D: Destination> State<'a, D> {
             Self::Other(_, status) if !status.cursor.is_empty() => {
                 "belongs to a restore; use `holdfast restore` or `holdfast keyspace replace`"
             }
-            Self::Other(place, status)
-                if may_be_recreated(place, status)
+            Self::Other(keyspace_ref, status)
+                if may_be_recreated(keyspace_ref, status)
                     && self.existing(destination).await? == Existing::Empty =>
             {
                 "has lost its data in a recovery, and awaits its restore; complete `holdfast \
                  cluster recover`"
             }
-            Self::Other(place, status) => return Ok((place.clone(), status.clone())),
+            Self::Other(keyspace_ref, status) => return Ok((keyspace_ref.clone(), status.clone())),
         };
         Err(Error::Invalid(format!("keyspace {:?} {problem}", destination.name())))
     }
@@ -175,16 +182,17 @@ impl<'a, D: Destination> State<'a, D> {
                 copy.set(Cursor { owner: first.owner, ..copy.cursor.at(Stage::Discarded) }).await?;
                 copy.exchange().await?;
             }
-            Self::Other(place, before) => {
-                let (copy, is_used) = occupy(destination, place, before.suspended, &first).await?;
+            Self::Other(keyspace_ref, before) => {
+                let (copy, is_used) =
+                    occupy(destination, keyspace_ref, before.suspended, &first).await?;
                 if !is_used {
                     return Ok(copy);
                 }
                 copy.exchange().await?;
             }
         }
-        let place = destination.find().await?.ok_or(Error::Overtaken)?;
-        match occupy(destination, place, true, &first).await? {
+        let keyspace_ref = destination.find().await?.ok_or(Error::Overtaken)?;
+        match occupy(destination, keyspace_ref, true, &first).await? {
             (copy, false) => Ok(copy),
             (_, true) => Err(Error::Overtaken),
         }
@@ -215,14 +223,14 @@ impl<D: Destination> Copy<'_, D> {
     /// refusal, the state must be read again.
     pub async fn store(&mut self, next: Cursor, request: ImportRequest) -> Result<()> {
         let next = Cursor { sequence: self.cursor.sequence + 1, ..next };
-        swap(self.destination, &self.place, self.cursor.encode(), &next, request).await?;
+        swap(self.destination, &self.keyspace_ref, self.cursor.encode(), &next, request).await?;
         self.cursor = next;
         Ok(())
     }
 
     /// Returns whether no other process has changed the cursor.
     pub async fn is_current(&self) -> Result<bool> {
-        Ok(probe(self.destination, &self.place).await?.cursor == self.cursor.encode())
+        Ok(probe(self.destination, &self.keyspace_ref).await?.cursor == self.cursor.encode())
     }
 
     /// Stores records without changing the state.
@@ -241,7 +249,7 @@ impl<D: Destination> Copy<'_, D> {
     /// [`Error::Overtaken`] if `change` returns `None`, or the keyspace is no longer a copy.
     pub async fn update(&mut self, change: impl Fn(&Cursor) -> Option<Cursor>) -> Result<()> {
         for _ in 0..SWAPS_MAX {
-            let status = probe(self.destination, &self.place).await?;
+            let status = probe(self.destination, &self.keyspace_ref).await?;
             self.cursor = Cursor::decode(&status.cursor).ok_or(Error::Overtaken)?;
             match self.set(change(&self.cursor).ok_or(Error::Overtaken)?).await {
                 Err(Error::Overtaken) => {}
@@ -254,27 +262,29 @@ impl<D: Destination> Copy<'_, D> {
     /// Replaces a discarded copy with an unused, suspended keyspace.
     pub async fn exchange(&self) -> Result<()> {
         assert_eq!(self.cursor.stage, Stage::Discarded);
-        let Self { destination, place, .. } = self;
+        let Self { destination, keyspace_ref, .. } = self;
         // This restores the mark of the keyspace if a resume has failed after clearing it.
-        let status = persist(PATIENCE, async || destination.suspend(place).await).await?;
+        let status =
+            with_retries(RETRY_LIMIT, async || destination.suspend(keyspace_ref).await).await?;
         if status.cursor.is_empty() {
-            persist(PATIENCE, async || destination.resume(place).await).await?;
+            with_retries(RETRY_LIMIT, async || destination.resume(keyspace_ref).await).await?;
             return Err(Error::Overtaken);
         }
-        destination.exchange(place).await
+        destination.exchange(keyspace_ref).await
     }
 
     /// Puts the keyspace into service. `command` is the one that can complete the step. No attempt
     /// starts after another process has changed the cursor.
     pub async fn resume(&self, command: &str) -> Result<()> {
         let attempt = async || {
-            let status = self.destination.import(probe_of(&self.place)).await?;
+            let status = self.destination.import(probe_of(&self.keyspace_ref)).await?;
             if status.suspended && status.cursor != self.cursor.encode() {
                 return Err(Error::Overtaken);
             }
-            self.destination.resume(&self.place).await
+            self.destination.resume(&self.keyspace_ref).await
         };
-        let resumed = persist(PATIENCE, async || promptly(attempt()).await).await;
+        let resumed =
+            with_retries(RETRY_LIMIT, async || with_attempt_timeout(attempt()).await).await;
         resumed.map(drop).map_err(|error| {
             Error::Unknown(format!(
                 "only the last step is left: keyspace {:?} may still be suspended; if `holdfast \
@@ -287,24 +297,24 @@ impl<D: Destination> Copy<'_, D> {
 }
 
 /// Returns whether the keyspace has no keys, users, roles or leases.
-async fn is_empty(destination: &impl Destination, place: &Place) -> Result<bool> {
-    let mut pages = Pages::live(destination, place, None);
+async fn is_empty(destination: &impl Destination, keyspace_ref: &KeyspaceRef) -> Result<bool> {
+    let mut pages = Pages::live(destination, keyspace_ref, None);
     while let Some(page) = pages.next().await? {
         if !page.is_empty() {
             return Ok(false);
         }
     }
-    let auth = destination::auth(destination, place).await?;
+    let auth = destination::auth(destination, keyspace_ref).await?;
     Ok(auth.users.is_empty()
         && auth.roles.is_empty()
-        && destination::leases(destination, place).await?.is_empty())
+        && destination::leases(destination, keyspace_ref).await?.is_empty())
 }
 
 /// Runs a check and the request that depends on it, for at most [`ATTEMPT_MAX`]. The SDK would
-/// repeat the request until its own deadline, long after the check.
-async fn promptly<T>(attempt: impl Future<Output = Result<T>>) -> Result<T> {
-    let late = |_| ClusterError::Unknown("the request has timed out".into());
-    timeout(ATTEMPT_MAX, attempt).await.map_err(late)?
+/// retry the request until its own deadline, long after the check.
+async fn with_attempt_timeout<T>(attempt: impl Future<Output = Result<T>>) -> Result<T> {
+    let timed_out = |_| ClusterError::Unknown("the request has timed out".into());
+    timeout(ATTEMPT_MAX, attempt).await.map_err(timed_out)?
 }
 
 /// Returns the revision in the status of a range.
@@ -316,63 +326,67 @@ pub fn revision_of(status: &FillResponse) -> u64 {
 /// own, in which case it is marked as discarded.
 pub async fn occupy<'a, D: Destination>(
     destination: &'a D,
-    place: Place,
+    keyspace_ref: KeyspaceRef,
     was_suspended: bool,
     first: &Cursor,
 ) -> Result<(Copy<'a, D>, bool)> {
     let suspend = async || {
         // Another process may have put the keyspace into service since the caller saw it.
-        if was_suspended && !destination.import(probe_of(&place)).await?.suspended {
+        if was_suspended && !destination.import(probe_of(&keyspace_ref)).await?.suspended {
             return Err(Error::Overtaken);
         }
-        destination.suspend(&place).await
+        destination.suspend(&keyspace_ref).await
     };
-    let status = persist(PATIENCE, async || promptly(suspend()).await).await?;
+    let status = with_retries(RETRY_LIMIT, async || with_attempt_timeout(suspend()).await).await?;
     if !status.cursor.is_empty() {
         return Err(Error::Overtaken);
     }
     if !status.empty {
         if !was_suspended {
-            persist(PATIENCE, async || destination.resume(&place).await).await?;
+            with_retries(RETRY_LIMIT, async || destination.resume(&keyspace_ref).await).await?;
         }
         return Err(not_empty(destination.name()));
     }
     let is_used = revision_of(&status) > 1;
     let cursor = first.at(if is_used { Stage::Discarded } else { first.stage });
-    swap(destination, &place, Bytes::new(), &cursor, ImportRequest::default()).await?;
-    Ok((Copy { destination, place, cursor }, is_used))
+    swap(destination, &keyspace_ref, Bytes::new(), &cursor, ImportRequest::default()).await?;
+    Ok((Copy { destination, keyspace_ref, cursor }, is_used))
 }
 
 async fn swap(
     destination: &impl Destination,
-    place: &Place,
+    keyspace_ref: &KeyspaceRef,
     after: Bytes,
     next: &Cursor,
     request: ImportRequest,
 ) -> Result<()> {
     let cursor = next.encode();
-    let request = ImportRequest { range_id: place.range_id, after, cursor, ..request };
-    let status = persist(PATIENCE, async || destination.import(request.clone()).await).await?;
+    let request = ImportRequest { range_id: keyspace_ref.range_id, after, cursor, ..request };
+    let status =
+        with_retries(RETRY_LIMIT, async || destination.import(request.clone()).await).await?;
     if status.cursor == request.cursor { Ok(()) } else { Err(Error::Overtaken) }
 }
 
 /// Returns the status of the range.
-pub async fn probe(destination: &impl Destination, place: &Place) -> Result<FillResponse> {
-    persist(PATIENCE, async || destination.import(probe_of(place)).await).await
+pub async fn probe(
+    destination: &impl Destination,
+    keyspace_ref: &KeyspaceRef,
+) -> Result<FillResponse> {
+    with_retries(RETRY_LIMIT, async || destination.import(probe_of(keyspace_ref)).await).await
 }
 
-/// Returns an import after a cursor that no range has.
-fn probe_of(place: &Place) -> ImportRequest {
+/// Returns an import that expects a cursor which no range has, so it only returns the status.
+fn probe_of(keyspace_ref: &KeyspaceRef) -> ImportRequest {
     let (after, cursor) = (Bytes::from_static(b"\xff"), Bytes::from_static(b"\xff\xff"));
-    ImportRequest { range_id: place.range_id, after, cursor, ..<_>::default() }
+    ImportRequest { range_id: keyspace_ref.range_id, after, cursor, ..<_>::default() }
 }
 
 /// Returns whether an empty range looks as a recovery creates it: suspended and advanced, in a
 /// keyspace without the mark. An export of an empty keyspace sets the mark.
-fn may_be_recreated(place: &Place, status: &FillResponse) -> bool {
+fn may_be_recreated(keyspace_ref: &KeyspaceRef, status: &FillResponse) -> bool {
     let is_advanced =
         status.compact_revision > 1 && status.compact_revision + 1 >= revision_of(status);
-    status.suspended && !place.keyspace.suspended && is_advanced
+    status.suspended && !keyspace_ref.keyspace.suspended && is_advanced
 }
 
 /// Refuses a suspended keyspace with data, which clients cannot delete.

@@ -1,4 +1,8 @@
-//! The cursor of a copy: the whole state of a migration, stored with each import.
+//! The *cursor*: the whole state of a migration from etcd.
+//!
+//! The range of the *copy* (the keyspace that is being filled) stores the cursor atomically with
+//! each import, so any process can continue. The *owner* is the process that maintains the copy. A
+//! *cut-over* blocks etcd's writes with an alarm, and then its *switch* stops etcd.
 //!
 //! ```text
 //! magic     "etcd", version 1                       5 bytes
@@ -96,7 +100,7 @@ impl Cursor {
         Self { stage, ..self.clone() }
     }
 
-    /// Returns the cursor with which `owner` takes the copy over, and calls off any switch.
+    /// Returns the cursor with which `owner` takes the copy over. It cancels a switch in progress.
     pub fn owned_by(&self, owner: u64, is_cut_over: bool) -> Self {
         let stage = if self.stage == Stage::Switching { Stage::Following } else { self.stage };
         Self {

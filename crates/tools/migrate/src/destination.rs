@@ -1,4 +1,8 @@
-//! The keyspace that a migration fills or exports, behind a trait that tests implement in memory.
+//! The Holdfast keyspace that a migration fills or exports, behind a trait that tests implement in
+//! memory.
+//!
+//! A *suspended* keyspace rejects clients, and accepts imports. Each import must continue from the
+//! *cursor* that the keyspace's only range stores. A *mark* makes the range retain a revision.
 
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use holdfast_wire::v1::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::copy::State;
-use crate::retry::{PATIENCE, persist};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Result};
 
 /// The time for which the marks of an export outlive a process that was killed.
@@ -25,9 +29,9 @@ const CLUSTER_VERSION_MIN: u32 = 5;
 /// The size of a page of keys. It also bounds the matching response of etcd.
 const PAGE_BYTES: u32 = 1 << 20;
 
-/// An existing etcd keyspace.
+/// A reference to an existing etcd keyspace and its only range.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Place {
+pub struct KeyspaceRef {
     /// Its ID and settings.
     pub keyspace: v1::Keyspace,
     /// The ID of its only range.
@@ -37,7 +41,6 @@ pub struct Place {
 /// The properties of the cluster that a migration depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFacts {
-    /// The cluster ID.
     pub id: Bytes,
     /// Whether authentication is enabled for the cluster.
     pub has_users: bool,
@@ -60,20 +63,20 @@ pub trait Destination {
     /// Returns the name of the keyspace.
     fn name(&self) -> &str;
     /// Looks the name up. Returns [`Error::Invalid`] if the keyspace is not an etcd keyspace.
-    async fn find(&self) -> Result<Option<Place>>;
+    async fn find(&self) -> Result<Option<KeyspaceRef>>;
     /// Creates an etcd keyspace with the settings of `like`.
     async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()>;
     /// Replaces the keyspace, which must be marked as suspended, with an unused, suspended one that
     /// has the same settings. Returns [`Error::Overtaken`] if the name has another keyspace.
-    async fn exchange(&self, place: &Place) -> Result<()>;
+    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()>;
     /// Returns the properties of the cluster.
     async fn cluster(&self) -> Result<ClusterFacts>;
     /// Makes the keyspace reject clients.
-    async fn suspend(&self, place: &Place) -> Result<FillResponse>;
+    async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
     /// Makes the keyspace serve clients.
-    async fn resume(&self, place: &Place) -> Result<FillResponse>;
-    /// Raises the revision to the floor, and above `above`.
-    async fn advance(&self, place: &Place, above: u64) -> Result<FillResponse>;
+    async fn resume(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
+    /// Raises the revision to a floor that is derived from the wall time, and above `above`.
+    async fn advance(&self, keyspace_ref: &KeyspaceRef, above: u64) -> Result<FillResponse>;
     /// Stores records, if the cursor of the range is the expected one.
     async fn import(&self, request: ImportRequest) -> Result<FillResponse>;
     /// Reads a page.
@@ -107,27 +110,27 @@ impl ClusterKeyspace {
     }
 
     /// Creates this keyspace as the successor of `like`, unless an interrupted exchange has.
-    async fn provide(&self, like: &v1::Keyspace) -> Result<Place> {
+    async fn provide(&self, like: &v1::Keyspace) -> Result<KeyspaceRef> {
         let state = State::of(self).await?;
         if !matches!(state, State::Missing) {
-            let Some(place) = state.unused(self).await? else {
+            let Some(keyspace_ref) = state.unused(self).await? else {
                 return Err(Error::Invalid(format!(
                     "the migration needs the name {:?} for a temporary keyspace, but a keyspace \
                      with that name is in use; drop it, and try again",
                     self.name
                 )));
             };
-            if creation("", &place.keyspace, true) == creation("", like, true) {
-                return Ok(place);
+            if creation("", &keyspace_ref.keyspace, true) == creation("", like, true) {
+                return Ok(keyspace_ref);
             }
-            self.delete(&place).await?;
+            self.delete(&keyspace_ref).await?;
         }
         self.create(like, true).await?;
         self.find().await?.ok_or(Error::Overtaken)
     }
 
-    async fn delete(&self, place: &Place) -> Result<()> {
-        let (name, id) = (self.name.clone(), place.keyspace.id);
+    async fn delete(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
+        let (name, id) = (self.name.clone(), keyspace_ref.keyspace.id);
         Ok(self.backups.drop_keyspace(v1::DropKeyspaceRequest { name, id, force: false }).await?)
     }
 }
@@ -154,13 +157,13 @@ impl Destination for ClusterKeyspace {
         &self.name
     }
 
-    async fn find(&self) -> Result<Option<Place>> {
+    async fn find(&self) -> Result<Option<KeyspaceRef>> {
         let map = self.backups.current_map().await?;
         let found = map.keyspaces.into_iter().find(|keyspace| keyspace.name == self.name);
         let Some(keyspace) = found else { return Ok(None) };
         let range = map.ranges.iter().find(|range| range.keyspace_id == keyspace.id);
         match range.filter(|_| keyspace.kind() == KeyspaceKind::Etcd) {
-            Some(range) => Ok(Some(Place { keyspace, range_id: range.id })),
+            Some(range) => Ok(Some(KeyspaceRef { keyspace, range_id: range.id })),
             None => Err(Error::Invalid(format!(
                 "keyspace {:?} is not an etcd keyspace; choose another one with --keyspace",
                 self.name
@@ -173,9 +176,9 @@ impl Destination for ClusterKeyspace {
         Ok(())
     }
 
-    async fn exchange(&self, place: &Place) -> Result<()> {
-        let discard_id = place.keyspace.id;
-        let is_current = |now: &Place| now.keyspace.id == discard_id;
+    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
+        let discard_id = keyspace_ref.keyspace.id;
+        let is_current = |now: &KeyspaceRef| now.keyspace.id == discard_id;
         // The settings may have been altered while the copy was filled.
         let settings = self.find().await?.filter(is_current).ok_or(Error::Overtaken)?.keyspace;
         // The old keyspace has this name until it is gone, so the next exchange needs another one.
@@ -200,16 +203,19 @@ impl Destination for ClusterKeyspace {
         Ok(ClusterFacts { id: map.cluster_id, has_users: map.has_users })
     }
 
-    async fn suspend(&self, place: &Place) -> Result<FillResponse> {
-        Ok(self.backups.suspend(FillRequest { range_id: place.range_id }).await?)
+    async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse> {
+        Ok(self.backups.suspend(FillRequest { range_id: keyspace_ref.range_id }).await?)
     }
 
-    async fn resume(&self, place: &Place) -> Result<FillResponse> {
-        Ok(self.backups.resume(FillRequest { range_id: place.range_id }).await?)
+    async fn resume(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse> {
+        Ok(self.backups.resume(FillRequest { range_id: keyspace_ref.range_id }).await?)
     }
 
-    async fn advance(&self, place: &Place, above: u64) -> Result<FillResponse> {
-        Ok(self.backups.advance(v1::AdvanceRequest { range_id: place.range_id, above }).await?)
+    async fn advance(&self, keyspace_ref: &KeyspaceRef, above: u64) -> Result<FillResponse> {
+        Ok(self
+            .backups
+            .advance(v1::AdvanceRequest { range_id: keyspace_ref.range_id, above })
+            .await?)
     }
 
     async fn import(&self, request: ImportRequest) -> Result<FillResponse> {
@@ -296,27 +302,31 @@ pub struct Pages<'a, D> {
 
 impl<'a, D: Destination> Pages<'a, D> {
     /// Reads the live keys at `revision`, or at the current revision.
-    pub fn live(destination: &'a D, place: &Place, revision: Option<u64>) -> Self {
+    pub fn live(destination: &'a D, keyspace_ref: &KeyspaceRef, revision: Option<u64>) -> Self {
         let (since, upto) = (revision, revision);
         Self::of(
             destination,
-            place,
+            keyspace_ref,
             BackupReadRequest { since, upto, with_base: true, ..<_>::default() },
         )
     }
 
     /// Reads the versions after `since`, up to `upto`.
-    pub fn changes(destination: &'a D, place: &Place, since: u64, upto: u64) -> Self {
+    pub fn changes(destination: &'a D, keyspace_ref: &KeyspaceRef, since: u64, upto: u64) -> Self {
         let (since, upto) = (Some(since), Some(upto));
-        Self::of(destination, place, BackupReadRequest { since, upto, ..<_>::default() })
+        Self::of(destination, keyspace_ref, BackupReadRequest { since, upto, ..<_>::default() })
     }
 
-    fn part(destination: &'a D, place: &Place, part: BackupPart) -> Self {
-        Self::of(destination, place, BackupReadRequest { part: part.into(), ..<_>::default() })
+    fn part(destination: &'a D, keyspace_ref: &KeyspaceRef, part: BackupPart) -> Self {
+        Self::of(
+            destination,
+            keyspace_ref,
+            BackupReadRequest { part: part.into(), ..<_>::default() },
+        )
     }
 
-    fn of(destination: &'a D, place: &Place, request: BackupReadRequest) -> Self {
-        let keyspace_id = place.keyspace.id;
+    fn of(destination: &'a D, keyspace_ref: &KeyspaceRef, request: BackupReadRequest) -> Self {
+        let keyspace_id = keyspace_ref.keyspace.id;
         let request = BackupReadRequest { keyspace_id, bytes_max: PAGE_BYTES, ..request };
         Self { destination, request: Some(request) }
     }
@@ -329,7 +339,8 @@ impl<'a, D: Destination> Pages<'a, D> {
     async fn next_page(&mut self) -> Result<Option<BackupReadResponse>> {
         let Some(mut request) = self.request.take() else { return Ok(None) };
         let destination = self.destination;
-        let page = persist(PATIENCE, async || destination.read(request.clone()).await).await?;
+        let page =
+            with_retries(RETRY_LIMIT, async || destination.read(request.clone()).await).await?;
         if !page.next.is_empty() {
             request.cursor = Bytes::clone(&page.next);
             if request.part() == BackupPart::Unspecified {
@@ -342,8 +353,11 @@ impl<'a, D: Destination> Pages<'a, D> {
 }
 
 /// Returns all leases of a keyspace.
-pub async fn leases(destination: &impl Destination, place: &Place) -> Result<Vec<SavedLease>> {
-    let mut pages = Pages::part(destination, place, BackupPart::Leases);
+pub async fn leases(
+    destination: &impl Destination,
+    keyspace_ref: &KeyspaceRef,
+) -> Result<Vec<SavedLease>> {
+    let mut pages = Pages::part(destination, keyspace_ref, BackupPart::Leases);
     let mut leases = Vec::new();
     while let Some(page) = pages.next_page().await? {
         leases.extend(page.leases);
@@ -352,8 +366,8 @@ pub async fn leases(destination: &impl Destination, place: &Place) -> Result<Vec
 }
 
 /// Returns the users and roles of a keyspace.
-pub async fn auth(destination: &impl Destination, place: &Place) -> Result<EtcdAuth> {
-    let page = Pages::part(destination, place, BackupPart::EtcdAuth).next_page().await?;
+pub async fn auth(destination: &impl Destination, keyspace_ref: &KeyspaceRef) -> Result<EtcdAuth> {
+    let page = Pages::part(destination, keyspace_ref, BackupPart::EtcdAuth).next_page().await?;
     Ok(page.and_then(|page| page.etcd_auth).unwrap_or_default())
 }
 

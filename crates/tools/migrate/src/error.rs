@@ -1,4 +1,4 @@
-//! The errors of a migration.
+//! The errors of a migration between etcd and Holdfast. The *copy* is the keyspace that it fills.
 
 use std::io;
 

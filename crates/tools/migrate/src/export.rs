@@ -12,8 +12,8 @@ use holdfast_runtime::yield_now;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::copy::{State, probe, revision_of};
-use crate::destination::{self, Destination, Pages, Place};
-use crate::retry::{PATIENCE, persist};
+use crate::destination::{self, Destination, KeyspaceRef, Pages};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Observer, Result, Step};
 
 const BATCH: Batch = Batch { keys_max: 1_024, bytes_max: 4 << 20 };
@@ -23,7 +23,7 @@ const BATCH: Batch = Batch { keys_max: 1_024, bytes_max: 4 << 20 };
 pub struct ExportOptions {
     /// Whether to suspend the keyspace first. It stays suspended if the export succeeds.
     pub suspend: bool,
-    /// A random number, which distinguishes the kept marks of concurrent exports.
+    /// A random number, which distinguishes the revisions that concurrent exports retain.
     pub runner: u64,
 }
 
@@ -58,18 +58,19 @@ pub async fn export<W: Write>(
     interrupt: impl Future<Output = ()>,
     observer: &dyn Observer,
 ) -> Result<Exported> {
-    let (place, before) = State::of(source).await?.complete(source).await?;
+    let (keyspace_ref, before) = State::of(source).await?.complete(source).await?;
     let is_suspended = options.suspend || before.suspended;
     let holder = format!("etcd-export-{:016x}", options.runner);
     // An interruption must not cancel this request, or it could take effect after the cleanup.
-    let revision = match is_suspended {
-        true => source.suspend(&place).await.map(|status| revision_of(&status)),
-        false => source.keep(&holder).await,
+    let revision = if is_suspended {
+        source.suspend(&keyspace_ref).await.map(|status| revision_of(&status))
+    } else {
+        source.keep(&holder).await
     };
     let work = async {
-        let exported = write(source, &place, revision?, &mut file, spool, observer).await?;
+        let exported = write(source, &keyspace_ref, revision?, &mut file, spool, observer).await?;
         if is_suspended {
-            let now = probe(source, &place).await?;
+            let now = probe(source, &keyspace_ref).await?;
             if !now.suspended || revision_of(&now) != exported.revision {
                 return Err(Error::Overtaken);
             }
@@ -90,13 +91,15 @@ pub async fn export<W: Write>(
             "another command has resumed the keyspace during the export, so no file was written"
                 .into(),
         )),
-        Err(cause) if is_suspended && !before.suspended => Err(undo(source, &place, cause).await),
+        Err(cause) if is_suspended && !before.suspended => {
+            Err(undo(source, &keyspace_ref, cause).await)
+        }
         result => result,
     }
 }
 
-async fn undo(source: &impl Destination, place: &Place, cause: Error) -> Error {
-    match persist(PATIENCE, async || source.resume(place).await).await {
+async fn undo(source: &impl Destination, keyspace_ref: &KeyspaceRef, cause: Error) -> Error {
+    match with_retries(RETRY_LIMIT, async || source.resume(keyspace_ref).await).await {
         Ok(_) => cause.leaving("the export has failed, and the keyspace serves clients again"),
         Err(error) => Error::Unknown(format!(
             "the export has failed ({cause}), and the keyspace may still be suspended ({error}); \
@@ -107,7 +110,7 @@ async fn undo(source: &impl Destination, place: &Place, cause: Error) -> Error {
 
 async fn write(
     source: &impl Destination,
-    place: &Place,
+    keyspace_ref: &KeyspaceRef,
     revision: u64,
     file: &mut impl Write,
     mut spool: impl Read + Write + Seek,
@@ -115,11 +118,11 @@ async fn write(
 ) -> Result<Exported> {
     observer.step(Step::Read);
     // Leases and users have no history, so they are read as close to the revision as possible.
-    let leases = destination::leases(source, place).await?;
-    let auth = destination::auth(source, place).await?;
+    let leases = destination::leases(source, keyspace_ref).await?;
+    let auth = destination::auth(source, keyspace_ref).await?;
     let mut index = Index::new(revision);
     let (mut offsets, mut offset) = (Vec::new(), 0);
-    let mut pages = Pages::live(source, place, Some(revision));
+    let mut pages = Pages::live(source, keyspace_ref, Some(revision));
     let mut buffered = BufWriter::new(&mut spool);
     while let Some(page) = pages.next().await? {
         for version in &page {

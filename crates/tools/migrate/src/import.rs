@@ -1,4 +1,8 @@
-//! The import of a snapshot file: check it, fill the keyspace, read it back, and resume it.
+//! Imports an etcd snapshot file: checks it, fills a keyspace while that is suspended (rejects
+//! clients), reads the data back, and resumes the keyspace.
+//!
+//! The keyspace is called the *copy* meanwhile. It stores the progress in a *cursor*, so that an
+//! interrupted import can continue.
 
 use holdfast_etcdfile::Snapshot;
 
@@ -7,7 +11,7 @@ use crate::cursor::{Cursor, Origin, Stage};
 use crate::destination::Destination;
 use crate::limits::check_disks;
 use crate::load::{load, verify};
-use crate::retry::{PATIENCE, persist};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::survey::Survey;
 use crate::{Contents, Observer, Result, Step};
 
@@ -24,7 +28,8 @@ pub struct ImportPlan {
 }
 
 /// Checks all of `snapshot` and the keyspace, and changes nothing. An exact import keeps the
-/// revision and the history. Any other one keeps only the live keys, and advances to the floor.
+/// revision and the history. Any other one keeps only the live keys, and advances the revision to a
+/// floor that is derived from the wall time.
 ///
 /// # Errors
 /// The snapshot is damaged or exceeds a limit, or the keyspace has other data.
@@ -46,8 +51,8 @@ pub async fn plan_import(
     Ok(ImportPlan { contents: survey.contents, existing, warnings, snapshot, survey })
 }
 
-/// Carries out the plan, or continues an interrupted import of the same data. Returns the revision
-/// at which the keyspace serves. `runner` is a random number other than 0.
+/// Executes the plan, or continues an interrupted import of the same data. Returns the revision at
+/// which the keyspace serves. `runner` is a random number other than 0.
 ///
 /// # Errors
 /// The error describes the state of the keyspace. Clients have seen none of the data, unless it is
@@ -97,6 +102,6 @@ async fn fill<D: Destination>(
     if survey.history.is_some() {
         return Ok(revision);
     }
-    let advance = async || copy.destination.advance(&copy.place, revision).await;
-    Ok(revision_of(&persist(PATIENCE, advance).await?))
+    let advance = async || copy.destination.advance(&copy.keyspace_ref, revision).await;
+    Ok(revision_of(&with_retries(RETRY_LIMIT, advance).await?))
 }

@@ -1,4 +1,11 @@
-//! Migration between etcd and an etcd keyspace: import, follow, cut-over and export.
+//! Migration between etcd and a Holdfast keyspace that serves etcd's API.
+//!
+//! * `import` loads a snapshot file into the keyspace, and `export` writes one from it.
+//! * `follow` keeps the keyspace equal to a running etcd.
+//! * `cut-over` blocks etcd's writes with an alarm, copies the rest, and replaces etcd.
+//!
+//! While it is filled, the keyspace is called the *copy*. It is *suspended*, so it rejects clients,
+//! until it is *resumed*. Its *cursor* is a record in its range with the state of the migration.
 //!
 //! Owns: the client of etcd's API, the cursor of a copy, the checks against Holdfast's limits, and
 //! the order of the steps of a cut-over.
@@ -36,7 +43,7 @@ mod undo;
 
 pub use copy::{Existing, existing};
 pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_cut_over};
-pub use destination::{ClusterFacts, ClusterKeyspace, Destination, Place, Tenancy};
+pub use destination::{ClusterFacts, ClusterKeyspace, Destination, KeyspaceRef, Tenancy};
 pub use error::{Error, ErrorKind, Result};
 pub use etcd::{
     AuthState, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks, Presence, Reception,

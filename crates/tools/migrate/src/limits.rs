@@ -1,4 +1,5 @@
-//! The limits of Holdfast that etcd's data can exceed.
+//! Checks etcd's data against the limits of Holdfast before a migration imports it, and collects
+//! all violations into one error.
 
 use holdfast_model::limits::{
     KEY_BYTES_MAX, LEASE_TTL_MAX, NAME_BYTES_MAX, RANGE_DELETE_KEYS_MAX, VALUE_BYTES_MAX,
@@ -8,7 +9,7 @@ use holdfast_wire::v1::{EtcdAuth, EtcdUser, KeyVersion, Keyspace, SavedLease};
 use crate::error::quoted;
 use crate::{Error, Result};
 
-/// The number of offenders that an error lists.
+/// Maximum number of violations that an error lists.
 const LISTED_MAX: usize = 100;
 /// The limits of an etcd keyspace's users, as its state machine enforces them.
 const USERS_MAX: usize = 10_000;
@@ -24,7 +25,7 @@ const REVISION_MAX: u64 = (1 << 53) - 2;
 
 /// The items that exceed a limit.
 #[derive(Debug, Default)]
-pub struct Offenders {
+pub struct Violations {
     listed: Vec<String>,
     count: usize,
 }
@@ -48,7 +49,7 @@ pub fn size(version: &KeyVersion) -> usize {
     version.key.len() + version.value.len()
 }
 
-impl Offenders {
+impl Violations {
     pub fn version(&mut self, version: &KeyVersion) {
         let what = |part| {
             format!("size of {part} {} at revision {}", quoted(&version.key), version.revision)
@@ -118,8 +119,8 @@ impl Offenders {
         }
     }
 
-    /// Returns an error that lists the offenders, if there are any.
-    pub fn verdict(self, remedy: &str) -> Result<()> {
+    /// Returns an error that lists the violations, if there are any.
+    pub fn into_result(self, remedy: &str) -> Result<()> {
         if self.count == 0 {
             return Ok(());
         }

@@ -1,4 +1,8 @@
-//! The second pass over a snapshot: it imports the selected versions, and reads them back.
+//! The second pass over an etcd snapshot: imports the versions that the first pass (the [`Survey`])
+//! has selected, and reads them back.
+//!
+//! The *copy* is the keyspace that is filled. Its *cursor* records the position in the snapshot
+//! with each import, so that an interrupted pass can continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,15 +103,18 @@ pub async fn verify<D: Destination>(
     snapshot: &Snapshot,
     survey: &Survey,
 ) -> Result<()> {
-    let Copy { destination, place, .. } = copy;
-    let require = |is_equal: bool, what: &str| match is_equal {
-        true => Ok(()),
-        false => Err(Error::Mismatch(format!("the {what} of the copy and the snapshot differ"))),
+    let Copy { destination, keyspace_ref, .. } = copy;
+    let require = |is_equal: bool, what: &str| {
+        if is_equal {
+            return Ok(());
+        }
+        Err(Error::Mismatch(format!("the {what} of the copy and the snapshot differ")))
     };
-    require(digest(Pages::live(*destination, place, None)).await? == survey.live, "keys")?;
+    require(digest(Pages::live(*destination, keyspace_ref, None)).await? == survey.live, "keys")?;
     if let Some(history) = survey.history {
         let since = snapshot.compacted().max(1);
-        match digest(Pages::changes(*destination, place, since, copy.cursor.revision)).await {
+        match digest(Pages::changes(*destination, keyspace_ref, since, copy.cursor.revision)).await
+        {
             // The retention of the keyspace may be shorter than the history.
             Err(Error::Cluster(holdfast_client::Error::Compacted { .. })) => {}
             stored => require(stored? == history, "histories")?,
@@ -115,10 +122,13 @@ pub async fn verify<D: Destination>(
     }
     let mut expected = ttls(survey);
     expected.extend(survey.missing_leases.iter().map(|id| (*id, UNKNOWN_TTL_MS)));
-    let stored = destination::leases(*destination, place).await?;
+    let stored = destination::leases(*destination, keyspace_ref).await?;
     let stored: BTreeMap<u64, u64> = stored.iter().map(|lease| (lease.id, lease.ttl_ms)).collect();
     require(stored == expected, "leases")?;
-    require(is_same_auth(&destination::auth(*destination, place).await?, &survey.auth), "users")
+    require(
+        is_same_auth(&destination::auth(*destination, keyspace_ref).await?, &survey.auth),
+        "users",
+    )
 }
 
 /// Returns whether two sets of users grant the same access, in whatever order they are listed.
@@ -135,8 +145,8 @@ pub fn is_same_auth(a: &EtcdAuth, b: &EtcdAuth) -> bool {
             // The range merges permissions for the same keys.
             let mut access = BTreeMap::<_, (bool, bool)>::new();
             for one in &role.permissions {
-                let verbs = access.entry((one.key.clone(), one.range_end.clone())).or_default();
-                *verbs = (verbs.0 || one.read, verbs.1 || one.write);
+                let allowed = access.entry((one.key.clone(), one.range_end.clone())).or_default();
+                *allowed = (allowed.0 || one.read, allowed.1 || one.write);
             }
             (role.name.clone(), access)
         });

@@ -1,4 +1,5 @@
-//! The progress that a migration reports.
+//! The progress that a migration between etcd and Holdfast reports. The *copy* is the keyspace that
+//! it fills, and the *switch* is the operator's command that stops etcd in a cut-over.
 
 /// The current activity of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

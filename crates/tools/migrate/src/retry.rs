@@ -9,10 +9,13 @@ use crate::Result;
 /// The pause before a request is repeated.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The time for which a command waits for an unavailable server, unless it runs indefinitely.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const RETRY_LIMIT: Duration = Duration::from_secs(30);
 
 /// Repeats `attempt` after transient errors. No attempt starts later than `limit`.
-pub async fn persist<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub async fn with_retries<T>(
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
     let deadline = Deadline::after(limit);
     loop {
         // Requests are large futures, which would multiply through all callers and fill the stack.

@@ -1,4 +1,5 @@
-//! The comparison of etcd's limits and compaction with the settings of the keyspace, for a plan.
+//! Compares etcd's limits and compaction with the settings of the keyspace that will replace it, so
+//! that the plan of a migration can warn of differences.
 
 use holdfast_model::History;
 use holdfast_model::limits::{
@@ -9,7 +10,7 @@ use holdfast_wire::v1::Keyspace;
 
 /// The default of both etcd's `--max-request-bytes` and Holdfast's `etcd.request_bytes_max`.
 pub const REQUEST_BYTES_DEFAULT: u64 = 1_536 << 10;
-/// The key by which the API servers of Kubernetes take turns to compact.
+/// The key with which the API servers of Kubernetes coordinate their compactions.
 pub const COMPACTOR_KEY: &str = "compact_rev_key";
 /// The share of a quota from which a plan warns, in percent.
 const NEARLY_FULL_PERCENT: u64 = 80;

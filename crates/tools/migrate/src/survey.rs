@@ -1,4 +1,5 @@
-//! The first pass over a snapshot: it checks all data, and selects the versions to import.
+//! The first pass over an etcd snapshot: checks all data against Holdfast's limits, and selects the
+//! versions to import.
 //!
 //! It holds about 100 bytes for each distinct key and one byte for each version, but no keys or
 //! values.
@@ -11,12 +12,12 @@ use holdfast_wire::v1::{EtcdAuth, KeyVersion, Keyspace, SavedLease};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::error::quoted;
-use crate::limits::{Offenders, Usage, size};
+use crate::limits::{Usage, Violations, size};
 use crate::settings::{COMPACTOR_KEY, SourceSettings};
 use crate::{Error, Result};
 
-/// The number of versions after which the pass lets signals and timers be handled.
-const VERSIONS_PER_TURN: usize = 4_096;
+/// The number of versions after which the pass yields, so that signals and timers are handled.
+const VERSIONS_PER_YIELD: usize = 4_096;
 const REMEDY: &str = "nothing was imported. Delete or shrink these items in etcd and compact its \
                       history, or raise the limits of the keyspace";
 
@@ -115,17 +116,17 @@ impl Survey {
         let mut pass = Pass::default();
         for version in snapshot.versions() {
             pass.add(&version?, has_history, snapshot.compacted())?;
-            if pass.is_selected.len().is_multiple_of(VERSIONS_PER_TURN) {
+            if pass.is_selected.len().is_multiple_of(VERSIONS_PER_YIELD) {
                 yield_now().await;
             }
         }
-        let mut offenders = pass.offenders(snapshot, has_history)?;
+        let mut violations = pass.violations(snapshot, has_history)?;
         let (survey, usage) = pass.finish(snapshot, has_history)?;
-        survey.leases.iter().for_each(|lease| offenders.lease(lease));
-        offenders.revision(snapshot.revision());
-        offenders.auth(&survey.auth);
-        offenders.quota(usage, settings);
-        offenders.verdict(REMEDY)?;
+        survey.leases.iter().for_each(|lease| violations.lease(lease));
+        violations.revision(snapshot.revision());
+        violations.auth(&survey.auth);
+        violations.quota(usage, settings);
+        violations.into_result(REMEDY)?;
         Ok(survey)
     }
 }
@@ -134,9 +135,9 @@ impl Pass {
     fn add(&mut self, version: &KeyVersion, has_history: bool, compacted: u64) -> Result<()> {
         let (position, revision, hash) = (self.is_selected.len(), version.revision, hash(version));
         let is_put = version.version > 0;
-        let mut offenders = Offenders::default();
-        offenders.version(version);
-        if offenders.verdict("").is_err() {
+        let mut violations = Violations::default();
+        violations.version(version);
+        if violations.into_result("").is_err() {
             self.offending.push(position);
         }
         self.fingerprint = chain(self.fingerprint, hash);
@@ -193,19 +194,19 @@ impl Pass {
     }
 
     /// Reads the snapshot again if necessary: only now is it known which versions are imported.
-    fn offenders(&mut self, snapshot: &Snapshot, has_history: bool) -> Result<Offenders> {
-        let mut offenders = Offenders::default();
+    fn violations(&mut self, snapshot: &Snapshot, has_history: bool) -> Result<Violations> {
+        let mut violations = Violations::default();
         self.offending.retain(|position| self.is_selected.get(*position) == Some(&true));
         let end = self.offending.last().map_or(0, |last| last + 1);
         for (position, version) in snapshot.versions().take(end).enumerate() {
             if self.offending.binary_search(&position).is_ok() {
-                offenders.version(&version?);
+                violations.version(&version?);
             }
         }
         for (id, (keys, keys_max)) in &self.attached {
-            offenders.attachments(*id, if has_history { *keys_max } else { *keys });
+            violations.attachments(*id, if has_history { *keys_max } else { *keys });
         }
-        Ok(offenders)
+        Ok(violations)
     }
 
     fn finish(self, snapshot: &Snapshot, has_history: bool) -> Result<(Survey, Usage)> {

@@ -1,4 +1,9 @@
-//! The ways out: abandoning a migration, and resuming a keyspace after that or an export.
+//! `abort` and `resume`: abandon a migration, and put a keyspace back into service after that or
+//! after an export.
+//!
+//! The *copy* is the keyspace that a migration fills. It is *suspended*, so it rejects clients, and
+//! its *cursor* records the stage of the migration. A *cut-over* blocks etcd's writes with an
+//! alarm, and its *switch* then stops etcd.
 
 use std::time::Duration;
 
@@ -7,7 +12,7 @@ use holdfast_runtime::sleep;
 use crate::copy::{ATTEMPT_MAX, Copy, State, occupy};
 use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::cut_over::alarm::{self, Tag};
-use crate::destination::{Destination, Place};
+use crate::destination::{Destination, KeyspaceRef};
 use crate::{Error, Etcd, Result};
 
 /// The time for which a cut-over's request to resume the keyspace may still be applied.
@@ -41,8 +46,9 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
         let identity = etcd.identify().await?;
         etcd.pin(&identity);
         let tag = Tag::of(&destination.cluster().await?, destination.name());
-        // Between two equal lists, the state shows every cut-over that relies on one of the alarms,
-        // and the alarm of the cut-over that it shows is listed.
+        // The alarms are listed before and after the state is read. If no alarm was added, the
+        // state shows every cut-over that relies on one of them, and that cut-over's alarm is
+        // listed.
         let listed = alarm::of_cut_overs(etcd).await?;
         let state = State::of(destination).await?;
         // An etcd that a keyspace in service has replaced must not accept writes again.
@@ -73,16 +79,16 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     let has_discarded = copy.is_some();
     let is_import = copy.is_some_and(|copy| matches!(copy.cursor.origin, Origin::File(_)));
     let is_suspended = unused.is_some() && !is_import;
-    if let Some(place) = unused.filter(|_| is_import) {
-        resume_unused(destination, place).await?;
+    if let Some(keyspace_ref) = unused.filter(|_| is_import) {
+        resume_unused(destination, keyspace_ref).await?;
     }
     Ok(Aborted { has_discarded, is_suspended, alarms: alarms.len(), foreign_alarms: foreign.len() })
 }
 
-async fn resume_unused(destination: &impl Destination, place: Place) -> Result<()> {
+async fn resume_unused(destination: &impl Destination, keyspace_ref: KeyspaceRef) -> Result<()> {
     // With a cursor in place, a migration that starts now cannot fill this keyspace.
     let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
-    occupy(destination, place, true, &cursor).await?.0.resume("abort").await
+    occupy(destination, keyspace_ref, true, &cursor).await?.0.resume("abort").await
 }
 
 /// Moves the copy to [`Stage::Discarded`], unless it is about to be put into service.
@@ -130,11 +136,11 @@ async fn discard<D: Destination>(
 /// # Errors
 /// [`Error::Invalid`] if the keyspace is missing, or belongs to a migration or a restore.
 pub async fn resume(destination: &impl Destination) -> Result<bool> {
-    if let Some(place) = State::of(destination).await?.unused(destination).await? {
-        return resume_unused(destination, place).await.map(|()| true);
+    if let Some(keyspace_ref) = State::of(destination).await?.unused(destination).await? {
+        return resume_unused(destination, keyspace_ref).await.map(|()| true);
     }
     // A migration may have started meanwhile, so the state is read again.
-    let (place, status) = State::of(destination).await?.complete(destination).await?;
-    destination.resume(&place).await?;
-    Ok(status.suspended || place.keyspace.suspended)
+    let (keyspace_ref, status) = State::of(destination).await?.complete(destination).await?;
+    destination.resume(&keyspace_ref).await?;
+    Ok(status.suspended || keyspace_ref.keyspace.suspended)
 }

@@ -1,9 +1,11 @@
-//! The `CORRUPT` alarm with which a cut-over stops etcd's writers.
+//! The `CORRUPT` alarm with which a *cut-over*, the replacement of etcd by Holdfast, blocks writes
+//! to etcd.
 //!
 //! etcd accepts an alarm for any member ID, and rejects writes until all alarms are disarmed. Each
 //! cut-over uses an ID of its own with a common prefix. So it never disarms the alarm of a member
 //! that is really corrupt, and it recognizes those that an interrupted cut-over has left. The ID
-//! also identifies the keyspace, because only its cursor shows whether an alarm is still needed.
+//! also identifies the keyspace, because only the migration state that is stored in the keyspace
+//! shows whether an alarm is still needed.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use std::time::Duration;
 use holdfast_runtime::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::retry::{PATIENCE, Stopwatch, persist};
+use crate::retry::{RETRY_LIMIT, Stopwatch, with_retries};
 use crate::{ClusterFacts, Error, Etcd, Result};
 
 /// The upper 32 bits of the member IDs: "HOLD".
@@ -39,15 +41,16 @@ impl Tag {
     /// Refuses an etcd that has found itself corrupt, or that another migration has blocked.
     pub fn check(self, alarms: &[u64]) -> Result<()> {
         let Some(id) = alarms.iter().find(|id| !self.owns(**id)) else { return Ok(()) };
-        Err(Error::Invalid(match is_of_cut_over(*id) {
-            true => format!(
+        Err(Error::Invalid(if is_of_cut_over(*id) {
+            format!(
                 "etcd has the alarm {id:x} of a cut-over to another keyspace or cluster; check \
                  --keyspace and the endpoints, or abort that migration first"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "etcd has a CORRUPT alarm for member {id:x}, so its data may be damaged; resolve \
                  that first"
-            ),
+            )
         }))
     }
 }
@@ -67,7 +70,7 @@ impl Alarm {
         Self { id, raised: Cell::new(None), unconfirmed: Cell::new(0) }
     }
 
-    /// Takes charge of the alarm of an interrupted cut-over.
+    /// Takes over the alarm of an interrupted cut-over.
     pub fn adopt(id: u64) -> Self {
         Self { id, raised: Cell::new(Some(Stopwatch::start())), unconfirmed: Cell::new(0) }
     }
@@ -88,7 +91,7 @@ impl Alarm {
 
     pub async fn raise(&self, etcd: &impl Etcd) -> Result<()> {
         self.raised.set(Some(Stopwatch::start()));
-        persist(PATIENCE, async || {
+        with_retries(RETRY_LIMIT, async || {
             self.unconfirmed.update(|count| count + 1);
             etcd.set_alarm(self.id, true).await?;
             self.unconfirmed.update(|count| count - 1);
@@ -119,14 +122,14 @@ pub fn is_of_cut_over(member_id: u64) -> bool {
 
 /// Returns the alarms that cut-overs have raised.
 pub async fn of_cut_overs(etcd: &impl Etcd) -> Result<Vec<u64>> {
-    let all = persist(PATIENCE, async || etcd.alarms().await).await?;
+    let all = with_retries(RETRY_LIMIT, async || etcd.alarms().await).await?;
     Ok(all.into_iter().filter(|id| is_of_cut_over(*id)).collect())
 }
 
 pub async fn disarm(etcd: &impl Etcd, ids: &[u64]) -> Result<()> {
     for id in ids {
         assert!(is_of_cut_over(*id), "the alarm of a member is never disarmed");
-        persist(PATIENCE, async || etcd.set_alarm(*id, false).await).await?;
+        with_retries(RETRY_LIMIT, async || etcd.set_alarm(*id, false).await).await?;
     }
     Ok(())
 }

@@ -1,4 +1,9 @@
-//! The checks that etcd's clients will reach their data in Holdfast, and that they do.
+//! Checks that etcd's clients can reach their data in Holdfast, before and after the cut-over.
+//!
+//! Before, a *rehearsal* connects to each port of Holdfast with the clients' URL and certificates.
+//! Afterwards, the clients' URLs are probed until they lead to the keyspace. A keyspace is served
+//! on a port of its own, or on shared ports as a *tenant*, selected by TLS server name or
+//! certificate.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,15 +14,15 @@ use holdfast_model::{ClusterId, KeyspaceId};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::{EtcdPort, WhoamiResponse};
 
-use super::switch::Census;
+use super::switch::ProbeResults;
 use crate::retry::RETRY_PAUSE;
-use crate::{Destination, Error, Etcd, Place, Presence, Reception, Result, Tenancy};
+use crate::{Destination, Error, Etcd, KeyspaceRef, Presence, Reception, Result, Tenancy};
 
-/// The time that the clients' URLs get to lead to the keyspace once it is in service. A load
+/// The time limit for the clients' URLs to lead to the keyspace once it is in service. A load
 /// balancer may need some health checks.
 const ARRIVAL_MAX: Duration = Duration::from_secs(30);
 
-/// The way of etcd's clients to the keyspace.
+/// How etcd's clients will reach the keyspace.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// The URLs that the clients dial, if the operator has given them.
@@ -75,12 +80,12 @@ impl Route {
     }
 
     /// Returns the cluster ID that clients must see.
-    pub fn cluster_id(&self, place: &Place) -> u64 {
-        etcd_cluster_id(self.cluster, KeyspaceId(place.keyspace.id))
+    pub fn cluster_id(&self, keyspace_ref: &KeyspaceRef) -> u64 {
+        etcd_cluster_id(self.cluster, KeyspaceId(keyspace_ref.keyspace.id))
     }
 
     /// Connects to every port as a client, and returns warnings. If etcd `has_auth`, its users will
-    /// decide instead of the cluster's.
+    /// determine access instead of the cluster's.
     pub async fn check(&self, etcd: &impl Etcd, has_auth: bool) -> Result<BTreeSet<String>> {
         let mut warnings = BTreeSet::new();
         let urls = self.dialed();
@@ -134,18 +139,26 @@ impl Route {
 
     /// Waits until the clients' URLs lead to the keyspace, which is in service.
     /// Returns a warning if it can only be seen that they lead to the cluster.
-    pub async fn check_arrival(&self, etcd: &impl Etcd, place: &Place) -> Result<Option<String>> {
-        let target = Presence::Other(self.cluster_id(place));
+    pub async fn check_arrival(
+        &self,
+        etcd: &impl Etcd,
+        keyspace_ref: &KeyspaceRef,
+    ) -> Result<Option<String>> {
+        let target = Presence::Other(self.cluster_id(keyspace_ref));
         // A caller that the cluster's roles do not admit to a keyspace gets this ID instead.
         let hidden = Presence::Other(etcd_cluster_id(self.cluster, KeyspaceId(0)));
         let deadline = Deadline::after(ARRIVAL_MAX);
         loop {
-            let mut census = Census::take(etcd, &self.urls).await.0;
-            census.retain(|(_, found)| *found != target);
-            census.sort_by_key(|(_, found)| *found == hidden);
-            let Some((url, found)) = census.first() else { return Ok(None) };
+            let mut probes = ProbeResults::collect(etcd, &self.urls).await.0;
+            probes.retain(|(_, found)| *found != target);
+            probes.sort_by_key(|(_, found)| *found == hidden);
+            let Some((url, found)) = probes.first() else { return Ok(None) };
             if *found == hidden
-                && Census::take(etcd, &self.ports).await.0.iter().all(|(_, own)| *own != target)
+                && ProbeResults::collect(etcd, &self.ports)
+                    .await
+                    .0
+                    .iter()
+                    .all(|(_, own)| *own != target)
             {
                 return Ok(Some(format!(
                     "{url} leads to the cluster, which does not show this client the keyspace; \
@@ -165,7 +178,7 @@ impl Route {
         }
     }
 
-    /// Returns the URLs with which connections will arrive at the ports. None means their own.
+    /// Returns the URLs that clients will dial. If there are none, they dial the ports directly.
     fn dialed(&self) -> Vec<String> {
         if !self.urls.is_empty() && !self.has_tls_proxy {
             return self.urls.clone();
@@ -190,13 +203,13 @@ impl Route {
             let url = url.unwrap_or(port);
             let reception = etcd.rehearse(url, port, &self.keyspace).await?;
             let Reception::Accepted(caller) = &reception else { return Ok(reception) };
-            Ok(self.detour(caller, url, port).map_or(reception, Reception::Rejected))
+            Ok(self.misrouting(caller, url, port).map_or(reception, Reception::Rejected))
         });
         try_join_all(receptions).await
     }
 
     /// Returns the reason why a client that `port` has accepted would not get the keyspace.
-    fn detour(&self, caller: &WhoamiResponse, url: &str, port: &String) -> Option<String> {
+    fn misrouting(&self, caller: &WhoamiResponse, url: &str, port: &String) -> Option<String> {
         let is_selected =
             !self.shared_ports.contains(port) || self.server_names.contains(&host_of(url));
         match caller.tenant.as_str() {

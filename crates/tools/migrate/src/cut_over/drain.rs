@@ -1,7 +1,8 @@
-//! The wait until etcd can renew no more leases.
+//! The last wait of a cut-over: until etcd has exited, and so can renew no more leases.
 //!
-//! The resume starts the TTLs. If etcd renewed a lease after that, the lease would expire in
-//! Holdfast while its client still relied on it, and a lock would have two holders.
+//! The leases' TTLs start to run in Holdfast when the *copy* (the migrated keyspace) is resumed. If
+//! etcd renewed a lease after that, the lease would expire in Holdfast while its client still
+//! relied on it, and a lock would have two holders.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures_util::future::FusedFuture;
 use holdfast_runtime::{Deadline, sleep};
 
 use super::CutOverOptions;
-use super::switch::{Census, PAUSE_AFTER};
+use super::switch::{PAUSE_AFTER, ProbeResults};
 use crate::copy::{Copy, probe};
 use crate::cursor::Cursor;
 use crate::{Destination, Error, Etcd, Migration, Result, Step};
@@ -49,7 +50,7 @@ pub async fn drain<E: Etcd, D: Destination>(
         }
         if extension.has_passed() {
             migration.observer.step(Step::Drain);
-            let now = probe(copy.destination, &copy.place).await?.header.unwrap_or_default();
+            let now = probe(copy.destination, &copy.keyspace_ref).await?.header.unwrap_or_default();
             copy.set(Cursor { position: now.clock_ms + RENEWALS_MS, ..copy.cursor.clone() })
                 .await?;
             extension = Deadline::after(EXTENSION_PERIOD);
@@ -63,8 +64,8 @@ pub async fn drain<E: Etcd, D: Destination>(
         return Ok(());
     }
     // A supervisor may have restarted a member meanwhile.
-    let census = Census::take(migration.etcd, &copy.cursor.members).await;
-    census.check_still_stopped(copy.cursor.revision, true)?;
+    let probes = ProbeResults::collect(migration.etcd, &copy.cursor.members).await;
+    probes.check_still_stopped(copy.cursor.revision, true)?;
     // No renewal may be confirmed after the time that the resume is stamped with.
     copy.set(Cursor { position: 0, ..copy.cursor.clone() }).await
 }

@@ -1,5 +1,8 @@
-//! The steps up to the switch: catch up and compare while etcd serves, then raise the alarm and
-//! copy the rest.
+//! The first half of a cut-over: makes the *copy* (the Holdfast keyspace) exactly equal to etcd.
+//!
+//! While etcd still serves, the copy catches up and is compared with it, in rounds, until little
+//! work remains. Then an alarm blocks etcd's writes, and the rest is copied and compared. The
+//! *switch*, which stops etcd, follows in the caller.
 
 use std::time::Duration;
 
@@ -11,9 +14,9 @@ use crate::compare::Sides;
 use crate::copy::Copy;
 use crate::cursor::{Cursor, Stage};
 use crate::destination::{self, Destination};
-use crate::follow::{Follower, STANDBY_PAUSE, Session, Turn};
-use crate::limits::{Offenders, Usage};
-use crate::retry::{PATIENCE, Stopwatch, persist};
+use crate::follow::{Follower, Ownership, STANDBY_PAUSE, Session};
+use crate::limits::{Usage, Violations};
+use crate::retry::{RETRY_LIMIT, Stopwatch, with_retries};
 use crate::{Error, Etcd, Migration, Result, Step};
 
 /// The time that catching up may take in the last round before the alarm.
@@ -24,7 +27,7 @@ const ROUNDS_MAX: usize = 30;
 const ROUNDS_OF_SHRINKING: usize = 3;
 /// The number of comparisons that a compaction of etcd may interrupt.
 const COMPARISONS_MAX: usize = 5;
-/// The time for which etcd rejects writes before the switch, at most.
+/// Maximum time for which etcd rejects writes before the switch.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Brings the copy to [`Stage::Switching`]. The caller must roll back after an error, and after
@@ -37,16 +40,17 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
     let identity = &plan.identity;
     let (mut follower, compared) = Box::pin(prepare(migration, plan)).await?;
     // Members may have been added since the plan was made.
-    let mut members = persist(PATIENCE, async || migration.etcd.identify().await).await?.urls;
+    let mut members =
+        with_retries(RETRY_LIMIT, async || migration.etcd.identify().await).await?.urls;
     members.extend(identity.urls.iter().cloned());
     members.sort();
     members.dedup();
     super::check_size(&members, &identity.peers)?;
     migration.observer.step(Step::Freeze);
-    let late = |_| Error::Failed(format!("the last step took over {} s", PAUSE_MAX.as_secs()));
+    let timed_out = |_| Error::Failed(format!("the last step took over {} s", PAUSE_MAX.as_secs()));
     let finishing =
         Box::pin(finish(&mut follower, compared, alarm, members, identity.peers.clone()));
-    timeout(PAUSE_MAX, finishing).await.map_err(late)??;
+    timeout(PAUSE_MAX, finishing).await.map_err(timed_out)??;
     Ok(follower.copy)
 }
 
@@ -60,8 +64,8 @@ async fn prepare<'a, E: Etcd, D: Destination>(
     plan.tag.check(&stale)?;
     let mut session = Session::new(migration, plan.identity.cluster_id, true);
     loop {
-        let error = match session.look().await {
-            Ok(Turn::Own(mut follower)) => {
+        let error = match session.poll().await {
+            Ok(Ownership::Own(mut follower)) => {
                 if !stale.is_empty() {
                     alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
                     follower.check_users().await?;
@@ -71,12 +75,12 @@ async fn prepare<'a, E: Etcd, D: Destination>(
                     Err(error) => error,
                 }
             }
-            Ok(Turn::Wait(_)) => {
+            Ok(Ownership::Wait(_)) => {
                 migration.observer.step(Step::Standby);
                 sleep(STANDBY_PAUSE).await;
                 continue;
             }
-            Ok(Turn::Resumed(_)) => Error::Failed("another cut-over has completed".into()),
+            Ok(Ownership::Resumed(_)) => Error::Failed("another cut-over has completed".into()),
             Err(error) => error,
         };
         session.recover(error).await?;
@@ -91,14 +95,14 @@ async fn converge<E: Etcd, D: Destination>(
     let sides = sides(follower);
     migration.observer.step(Step::Verify);
     let (mut compared, usage) = compare_all(follower, &sides).await?;
-    let mut offenders = Offenders::default();
-    offenders.quota(usage, &sides.place.keyspace);
-    offenders.verdict("raise them with `holdfast keyspace alter`")?;
+    let mut violations = Violations::default();
+    violations.quota(usage, &sides.keyspace_ref.keyspace);
+    violations.into_result("raise them with `holdfast keyspace alter`")?;
     follower.copy_leases(true).await?;
     follower.copy_users().await?;
     if let Some(route) = &plan.route {
         // The plan may be old, and only a snapshot shows whether etcd 3.4 enforces its users.
-        let has_auth = destination::auth(sides.destination, &sides.place).await?.enabled;
+        let has_auth = destination::auth(sides.destination, &sides.keyspace_ref).await?.enabled;
         let warnings = follower.alongside(route.check(sides.etcd, has_auth)).await?;
         let added = warnings.iter().filter(|text| !plan.warnings.contains(text));
         added.for_each(|text| migration.observer.warn(text));
@@ -151,7 +155,7 @@ async fn compare_changes<E: Etcd, D: Destination>(
     Err(compacts_too_soon())
 }
 
-/// Runs while etcd's writers wait.
+/// Raises the alarm and copies the rest. etcd rejects writes while this runs.
 async fn finish<E: Etcd, D: Destination>(
     follower: &mut Follower<'_, E, D>,
     compared: u64,
@@ -174,9 +178,9 @@ async fn finish<E: Etcd, D: Destination>(
     };
     futures_util::try_join!(sides.compare_changes(compared, revision), unversioned)?;
     follower.compact().await?;
-    let alarms = persist(PATIENCE, async || etcd.alarms().await).await?;
+    let alarms = with_retries(RETRY_LIMIT, async || etcd.alarms().await).await?;
     alarm.tag().check(&alarms)?;
-    if !alarms.contains(&alarm.id) || follower.target(PATIENCE).await? != revision {
+    if !alarms.contains(&alarm.id) || follower.target(RETRY_LIMIT).await? != revision {
         return Err(Error::Failed("something else has disarmed the alarm".into()));
     }
     let switching = follower.copy.cursor.at(Stage::Switching);
@@ -184,8 +188,8 @@ async fn finish<E: Etcd, D: Destination>(
 }
 
 fn sides<'a, E, D>(follower: &Follower<'a, E, D>) -> Sides<'a, E, D> {
-    let Copy { destination, place, .. } = &follower.copy;
-    Sides { etcd: follower.etcd, destination, place: place.clone() }
+    let Copy { destination, keyspace_ref, .. } = &follower.copy;
+    Sides { etcd: follower.etcd, destination, keyspace_ref: keyspace_ref.clone() }
 }
 
 fn compacts_too_soon() -> Error {

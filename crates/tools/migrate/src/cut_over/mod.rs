@@ -1,8 +1,15 @@
-//! `cut-over`: replaces a running etcd with its copy.
+//! `cut-over`: replaces a running etcd with its *copy*, a Holdfast keyspace that is suspended
+//! (rejects clients) until then.
 //!
-//! The cursor decides between the two outcomes. The keyspace is resumed only after the cursor has
-//! moved from `Switching` to `Switched`, and the alarm of a switch is disarmed only after it has
-//! moved back, or if Holdfast cannot be reached. So at most one side accepts writes.
+//! 1. *Freeze*: catch up, block etcd's writes with an alarm, and copy the rest.
+//! 2. *Switch*: the operator's command stops etcd, and points its addresses at Holdfast.
+//! 3. *Drain*: wait until etcd has exited, so that it renews no more leases.
+//! 4. *Resume* the keyspace, so that it serves clients.
+//!
+//! The *cursor*, the migration state that the copy stores, decides between completion and rollback.
+//! The keyspace is resumed only after the cursor has moved from `Switching` to `Switched`. The
+//! alarm of a switch is disarmed only after the cursor has moved back, or if Holdfast cannot be
+//! reached. So at most one side accepts writes.
 
 pub(crate) mod alarm;
 mod clients;
@@ -21,17 +28,17 @@ use crate::copy::{Copy, Existing, State, revision_of};
 use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, PEER, PEERS_VERSION, Stage};
 use crate::destination::Destination;
 use crate::follow::{Follower, plan_follow};
-use crate::retry::{Stopwatch, persist};
+use crate::retry::{Stopwatch, with_retries};
 use crate::{AuthState, Error, Etcd, Identity, Migration, Presence, Result, Step};
 
 use alarm::{Alarm, Tag};
 use clients::Route;
 use drain::{SHUTDOWN_MAX, drain};
-use switch::{Census, Verdict, switch_over, unclear};
+use switch::{ProbeResults, SwitchOutcome, switch_over, unclear};
 
 /// The time for which a rollback waits for Holdfast, while etcd's writers are still blocked.
 const RELEASE_MAX: Duration = Duration::from_secs(3);
-/// The time that etcd gets to show that it has a quorum, enough for an election.
+/// The time limit for etcd to show that it has a quorum, enough for an election.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
 const NO_PEERS: &str = "not all peer ports of etcd can be observed, so a member that still renews \
                         leases could go unnoticed; the switch must kill the members, or wait until \
@@ -209,7 +216,7 @@ async fn plan_switch<E: Etcd, D: Destination>(
     })?;
     plan.tag.check(&etcd.alarms().await?)?;
     let mut warnings = plan.warnings;
-    for (url, presence) in Census::take(etcd, &plan.identity.urls).await.0 {
+    for (url, presence) in ProbeResults::collect(etcd, &plan.identity.urls).await.0 {
         match presence {
             Presence::Member(_) => {}
             Presence::Unclear(why) if !options.assume_stopped => {
@@ -242,7 +249,7 @@ async fn plan_switch<E: Etcd, D: Destination>(
     })
 }
 
-/// Carries out the cut-over. Without `switch`, it waits for the operator to stop etcd. When
+/// Executes the cut-over. Without `switch`, it waits for the operator to stop etcd. When
 /// `interrupt` completes, it rolls back unless etcd has stopped already.
 ///
 /// # Errors
@@ -294,14 +301,14 @@ async fn interrupted<'a, E: Etcd, D: Destination>(
         peers: copy.cursor.peers.clone(),
     };
     etcd.pin(&identity);
-    let census = Census::take(etcd, &identity.urls).await;
+    let probes = ProbeResults::collect(etcd, &identity.urls).await;
     if stage == Stage::Switched {
-        census.check_still_stopped(copy.cursor.revision, options.assume_stopped)?;
+        probes.check_still_stopped(copy.cursor.revision, options.assume_stopped)?;
     }
-    let is_running = census.has_member();
+    let is_running = probes.has_member();
     if is_running {
         let state = async || Ok((etcd.alarms().await?, etcd.revision().await?));
-        match persist(QUORUM_MAX, state).await {
+        match with_retries(QUORUM_MAX, state).await {
             Ok((alarms, at))
                 if !alarms.contains(&copy.cursor.alarm) || at != copy.cursor.revision =>
             {
@@ -341,7 +348,7 @@ async fn continue_switch<E: Etcd, D: Destination>(
     if follower.has_leases() {
         let members = &follower.copy.cursor.members;
         etcd.monitor(members).await;
-        if Census::take(etcd, members).await.may_be_stopping(options.assume_stopped) {
+        if ProbeResults::collect(etcd, members).await.may_be_stopping(options.assume_stopped) {
             unobserved = SHUTDOWN_MAX;
         }
     }
@@ -368,22 +375,22 @@ async fn complete<E: Etcd, D: Destination>(
 ) -> Result<CutOver> {
     let etcd = migration.etcd;
     let earliest = Deadline::after(unobserved);
-    let target = plan.route.as_ref().map(|route| route.cluster_id(&copy.place));
+    let target = plan.route.as_ref().map(|route| route.cluster_id(&copy.keyspace_ref));
     migration.observer.step(Step::Switch);
     let started = Stopwatch::start();
-    let verdict = match copy.cursor.stage {
-        Stage::Switched => Verdict::Stopped(None),
+    let outcome = match copy.cursor.stage {
+        Stage::Switched => SwitchOutcome::Stopped(None),
         _ => switch_over(etcd, &copy.cursor, target, options, switch, &mut interrupt).await,
     };
-    let problem = match verdict {
-        Verdict::Stopped(problem) => problem,
-        Verdict::Changed => {
+    let problem = match outcome {
+        SwitchOutcome::Stopped(problem) => problem,
+        SwitchOutcome::Changed => {
             let cause = "etcd has accepted a write, so something else has disarmed the alarm";
             return Err(roll_back(migration, alarm, Error::Failed(cause.into())).await);
         }
-        Verdict::Misdirected(url) => return Err(misdirected(&url, plan)),
-        Verdict::Running(cause) => {
-            return Err(match persist(QUORUM_MAX, async || etcd.revision().await).await {
+        SwitchOutcome::Misdirected(url) => return Err(misdirected(&url, plan)),
+        SwitchOutcome::Running(cause) => {
+            return Err(match with_retries(QUORUM_MAX, async || etcd.revision().await).await {
                 Ok(_) => roll_back(migration, alarm, cause).await,
                 Err(_) => Error::Unknown(format!(
                     "neither side accepts writes: etcd has no reachable quorum and keeps its \
@@ -410,7 +417,7 @@ async fn complete<E: Etcd, D: Destination>(
     let (revision, pause) = (copy.cursor.revision, alarm.age().saturating_sub(switch));
     let mut warnings = Vec::from_iter(warning);
     if let Some(route) = &plan.route {
-        warnings.extend(route.check_arrival(etcd, &copy.place).await?);
+        warnings.extend(route.check_arrival(etcd, &copy.keyspace_ref).await?);
     }
     Ok(CutOver { revision, pause, switch, warnings })
 }
@@ -424,7 +431,7 @@ fn misdirected(url: &str, plan: &CutOverPlan) -> Error {
     ))
 }
 
-/// Gives up the copy and disarms the alarm. Returns `cause` with the state that is left.
+/// Releases the copy and disarms the alarm. Returns `cause` with the state that is left.
 async fn roll_back<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
     alarm: &Alarm,
@@ -462,7 +469,7 @@ async fn roll_back<E: Etcd, D: Destination>(
     }
 }
 
-/// Calls off the switch, and lets a follower continue. Returns false if another cut-over relies on
+/// Cancels the switch, and lets a follower continue. Returns false if another cut-over relies on
 /// the alarm, or has put the keyspace into service.
 async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alarm) -> Result<bool> {
     let mut copy = match State::of(migration.destination).await? {

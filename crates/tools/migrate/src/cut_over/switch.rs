@@ -1,4 +1,7 @@
-//! The switch, and the wait until no member of etcd responds.
+//! The *switch* of a cut-over: runs the operator's command that stops etcd and points its addresses
+//! at Holdfast, and then probes those addresses until no member of etcd responds.
+//!
+//! The outcome depends on the probes alone, not on the exit status of the command.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,15 +16,15 @@ use crate::{Error, Etcd, Presence};
 /// The pause between two rounds of probes, during and after the switch command.
 const PAUSE_DURING: Duration = Duration::from_millis(250);
 pub const PAUSE_AFTER: Duration = Duration::from_millis(50);
-/// The time that members get to finish stopping after the switch command has failed, and that
-/// an address gets to stop leading to another keyspace.
+/// The grace period for members to finish stopping after the switch command has failed, and for an
+/// address to stop leading to another keyspace.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The responses at all addresses of etcd.
-pub struct Census(pub Vec<(String, Presence)>);
+pub struct ProbeResults(pub Vec<(String, Presence)>);
 
 /// The state of etcd after the switch.
-pub enum Verdict {
+pub enum SwitchOutcome {
     /// No member responds. The switch command may have had the given problem.
     Stopped(Option<Error>),
     /// A member responds, or may be running.
@@ -32,8 +35,8 @@ pub enum Verdict {
     Misdirected(String),
 }
 
-impl Census {
-    pub async fn take(etcd: &impl Etcd, urls: &[String]) -> Self {
+impl ProbeResults {
+    pub async fn collect(etcd: &impl Etcd, urls: &[String]) -> Self {
         let presences = join_all(urls.iter().map(|url| etcd.probe(url))).await;
         Self(urls.iter().cloned().zip(presences).collect())
     }
@@ -99,7 +102,7 @@ pub fn unclear(url: &str, why: &str) -> String {
     format!("it is unknown whether etcd runs at {url} ({why})")
 }
 
-/// Runs the switch, and judges by what responds afterwards, however the command has ended.
+/// Runs the switch, and determines the outcome from probes, even if the command has failed.
 /// `target` is the cluster ID of the keyspace, if the addresses are to be checked.
 pub async fn switch_over(
     etcd: &impl Etcd,
@@ -108,14 +111,14 @@ pub async fn switch_over(
     options: CutOverOptions,
     switch: Option<&impl Switch>,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
-) -> Verdict {
+) -> SwitchOutcome {
     let deadline = Deadline::after(options.switch_timeout);
-    let late =
+    let timed_out =
         || Error::Failed(format!("the switch took longer than {:?}", options.switch_timeout));
     let mut problem = None;
     if let Some(switch) = switch {
         let supervise = async {
-            while !Census::take(etcd, &cursor.members).await.is_beyond(cursor.revision) {
+            while !ProbeResults::collect(etcd, &cursor.members).await.is_beyond(cursor.revision) {
                 sleep(PAUSE_DURING).await;
             }
         };
@@ -123,8 +126,8 @@ pub async fn switch_over(
             biased;
             () = &mut interrupt => Some(Error::Interrupted),
             result = switch.run() => result.err().map(Error::Failed),
-            () = supervise => return Verdict::Changed,
-            () = deadline.wait() => Some(late()),
+            () = supervise => return SwitchOutcome::Changed,
+            () = deadline.wait() => Some(timed_out()),
         };
     }
     let deadline = match problem {
@@ -134,17 +137,17 @@ pub async fn switch_over(
     };
     let mut grace = None;
     loop {
-        let census = Census::take(etcd, &cursor.members).await;
-        if census.is_beyond(cursor.revision) {
-            return Verdict::Changed;
+        let probes = ProbeResults::collect(etcd, &cursor.members).await;
+        if probes.is_beyond(cursor.revision) {
+            return SwitchOutcome::Changed;
         }
-        let obstacles = census.obstacles(options.assume_stopped);
+        let obstacles = probes.obstacles(options.assume_stopped);
         if obstacles.is_empty() {
-            let Some(url) = target.and_then(|target| census.misdirected(target)) else {
-                return Verdict::Stopped(problem);
+            let Some(url) = target.and_then(|target| probes.misdirected(target)) else {
+                return SwitchOutcome::Stopped(problem);
             };
             if grace.get_or_insert_with(|| Deadline::after(GRACE)).has_passed() {
-                return Verdict::Misdirected(url.clone());
+                return SwitchOutcome::Misdirected(url.clone());
             }
             sleep(PAUSE_AFTER).await;
             continue;
@@ -153,9 +156,9 @@ pub async fn switch_over(
         let cause = tokio::select! {
             biased;
             () = &mut interrupt => Error::Interrupted,
-            () = deadline.wait() => problem.unwrap_or_else(late),
+            () = deadline.wait() => problem.unwrap_or_else(timed_out),
             () = &mut pause => continue,
         };
-        return Verdict::Running(Error::Failed(format!("{cause}; {}", obstacles.join("; "))));
+        return SwitchOutcome::Running(Error::Failed(format!("{cause}; {}", obstacles.join("; "))));
     }
 }

@@ -35,9 +35,7 @@ const SNAPSHOT_MAX: Duration = Duration::from_secs(6 * 3_600);
 
 /// A user of etcd. A migration needs the role `root`.
 pub struct Credentials {
-    /// The name of the user.
     pub user: String,
-    /// The password.
     pub password: String,
 }
 
@@ -146,7 +144,7 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
     }
 
     async fn log_in(&self, link: &mut Link, credentials: &Credentials) -> Result<(), Status> {
-        let _turn = self.login.lock().await;
+        let _guard = self.login.lock().await;
         let rejected = link.token.take();
         if *self.token.borrow() == rejected {
             let (name, password) = (credentials.user.clone(), credentials.password.clone());
@@ -246,10 +244,10 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
             Err(error) => Ok(Err(error)),
         };
         let snapshot = Snapshot::open(self.call(SNAPSHOT_MAX, download).await??)?;
-        match snapshot.has_hash() {
-            true => Ok(snapshot),
-            false => Err(Error::Unavailable("the snapshot ended before its hash".into())),
+        if !snapshot.has_hash() {
+            return Err(Error::Unavailable("the snapshot ended before its hash".into()));
         }
+        Ok(snapshot)
     }
 
     async fn watch(&self, revision: u64, fragment: bool) -> Result<WatchStream> {
@@ -432,7 +430,7 @@ fn is_about_token(status: &Status) -> bool {
         .any(|text| status.message().contains(text))
 }
 
-/// Goes by the text, because etcd 3.4 sends some of these errors without a code.
+/// Matches the message text, because etcd 3.4 sends some of these errors without a code.
 fn is_about_identity(status: &Status) -> bool {
     let has = |text| status.message().contains(text);
     is_about_token(status) || has("user name is empty") || has("permission denied")

@@ -1,4 +1,5 @@
-//! Finding the limits of a running etcd, which its API does not report.
+//! Discovers the limits of a running etcd, which its API does not report, by sending probe
+//! requests.
 //!
 //! etcd checks the size of a request and its number of operations before it notices an empty key.
 //! So it rejects every such request without executing it, and its error shows the limit.

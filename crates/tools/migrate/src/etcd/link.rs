@@ -32,7 +32,8 @@ pub const REQUEST_MAX: Duration = Duration::from_secs(5);
 pub const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// The size of the largest response that is accepted.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// The window of the connection is larger, so that a watch that is not read blocks nothing else.
+/// HTTP/2 flow-control windows. That of the connection is larger, so that a watch that is not read
+/// blocks no other stream.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
@@ -186,8 +187,9 @@ pub async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let late = |_| Status::deadline_exceeded(format!("no response within {} s", limit.as_secs()));
-    timeout(limit, request).await.map_err(late)?
+    let timed_out =
+        |_| Status::deadline_exceeded(format!("no response within {} s", limit.as_secs()));
+    timeout(limit, request).await.map_err(timed_out)?
 }
 
 /// Describes a failure by its innermost cause, without the control characters of a server.

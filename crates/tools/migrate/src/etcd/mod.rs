@@ -32,7 +32,6 @@ pub type WatchStream = LocalBoxStream<'static, Result<WatchResponse>>;
 /// The ID and the addresses of an etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster ID.
     pub cluster_id: u64,
     /// The URLs that the operator gave, followed by the other client URLs of all members.
     pub urls: Vec<String>,
@@ -76,14 +75,14 @@ pub enum Presence {
     Unclear(String),
 }
 
-/// The result of contacting a port of Holdfast as a client of etcd.
+/// The result of a trial connection to a port of Holdfast, made as a client of etcd would.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reception {
     /// This machine cannot open a TCP connection, although clients may be able to.
     Unreachable,
     /// The handshake or the request fails for the given reason.
     Rejected(String),
-    /// The port takes the client for this caller.
+    /// The port identifies the client as this caller.
     Accepted(WhoamiResponse),
 }
 
@@ -93,7 +92,7 @@ pub enum Reception {
 /// [`crate::Error::Unavailable`] if no member that has a leader responds, and
 /// [`crate::Error::Invalid`] if etcd rejects the caller.
 pub trait Etcd {
-    /// Asks the cluster for its ID and its members.
+    /// Returns the cluster's ID and the addresses of its members.
     async fn identify(&self) -> Result<Identity>;
     /// Accepts responses only from this cluster from now on, and adds its addresses.
     fn pin(&self, identity: &Identity);

@@ -1,4 +1,5 @@
-//! The check whether a member of etcd still responds at an address.
+//! Probes whether a member of etcd still responds at an address, so that a cut-over knows when etcd
+//! has stopped.
 //!
 //! Each probe opens new connections, because an old one would not follow a change of DNS or of a
 //! forwarder. Only a refused or closed connection, or the response of another cluster, counts as
@@ -34,11 +35,11 @@ pub async fn probe(
 ) -> Presence {
     let probe = async {
         match greet(address).await {
-            Ok(()) => ask(address, cluster_id, monitor).await,
+            Ok(()) => identify(address, cluster_id, monitor).await,
             Err(error) if is_closed(&error) => Presence::Closed,
             Err(error) => {
                 if let Some(alias) = alias.filter(|_| error.kind() == io::ErrorKind::InvalidData)
-                    && let Presence::Other(_) = ask(&alias, cluster_id, None).await
+                    && let Presence::Other(_) = identify(&alias, cluster_id, None).await
                 {
                     // The ID would suggest that clients of this address reach the keyspace.
                     return Presence::Other(0);
@@ -47,8 +48,8 @@ pub async fn probe(
             }
         }
     };
-    let late = |_| Presence::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));
-    timeout(PROBE_MAX, probe).await.unwrap_or_else(late)
+    let timed_out = |_| Presence::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));
+    timeout(PROBE_MAX, probe).await.unwrap_or_else(timed_out)
 }
 
 /// Waits for the first byte of a server. A forwarder without a target accepts, and then closes.
@@ -64,10 +65,10 @@ fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
 }
 
-/// Asks for the cluster ID. The response to a watch has it even if the caller has no token. If the
+/// Requests the cluster ID. The response to a watch has it even if the caller has no token. If the
 /// stream fails, as it does at a learner or a node without a leader, the member list is tried.
-async fn ask(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
-    let judge = |header: Option<ResponseHeader>| {
+async fn identify(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
+    let classify = |header: Option<ResponseHeader>| {
         header.filter(|header| header.cluster_id != 0).map(|header| match header.cluster_id {
             id if id == cluster_id => Presence::Member(header.revision.cast_unsigned()),
             id => Presence::Other(id),
@@ -84,7 +85,7 @@ async fn ask(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> P
         });
         let creates = stream::iter([create]).chain(heartbeats);
         let mut stream = link::watch(channel.clone(), creates, Request::new(())).await?;
-        let presence = judge(stream.next().await.transpose()?.and_then(|first| first.header));
+        let presence = classify(stream.next().await.transpose()?.and_then(|first| first.header));
         if let (Some(Presence::Member(_)), Some(monitor)) = (&presence, monitor) {
             monitor.offer(&address.url, stream);
         }
@@ -96,7 +97,7 @@ async fn ask(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> P
         Err(status) => status,
     };
     match ClusterClient::new(channel).member_list(MemberListRequest::default()).await {
-        Ok(listed) => judge(listed.into_inner().header),
+        Ok(listed) => classify(listed.into_inner().header),
         Err(status) => is_of_suspended_keyspace(&status).then_some(Presence::Other(0)),
     }
     .unwrap_or_else(|| match failure.message().contains("learner") {

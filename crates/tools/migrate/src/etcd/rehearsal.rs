@@ -1,4 +1,6 @@
-//! A request to a port of Holdfast, made as a client of etcd will make it after the switch.
+//! A *rehearsal*: a trial request to a port of Holdfast, with the URL and certificates that etcd's
+//! clients will use after the cut-over. It reveals TLS and permission problems while etcd still
+//! runs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +39,7 @@ pub fn redirected(networks: &Networks, url: &str, port: &str) -> Result<Address>
     Networks { plain, ..networks.clone() }.address(url)
 }
 
-/// Serves [`crate::Etcd::rehearse`].
+/// Implements [`crate::Etcd::rehearse`].
 pub async fn rehearse(
     networks: &Networks,
     url: &str,

@@ -1,4 +1,4 @@
-//! Signs that a member is still running although it refuses new connections.
+//! Detects that a member of etcd is still running although it refuses new connections.
 //!
 //! After SIGTERM, etcd closes one client port at a time, and gives the streams of each some seconds
 //! to finish. It renews leases on them meanwhile. A stream of our own shows when a port is done.
@@ -41,7 +41,7 @@ impl Monitor {
         self.streams.borrow_mut().entry(url.to_owned()).or_insert((stream, Stopwatch::start()));
     }
 
-    /// Serves [`crate::Etcd::running`].
+    /// Implements [`crate::Etcd::running`].
     pub async fn running(&self, net: &dyn Net, idle_max: Duration) -> Vec<String> {
         self.forget_closed();
         self.streams.borrow_mut().retain(|_, (_, idle)| idle.elapsed() < idle_max);

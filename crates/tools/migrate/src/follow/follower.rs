@@ -1,4 +1,7 @@
-//! The owner of a copy: it imports each revision of etcd, and follows etcd's compaction.
+//! Keeps the *copy*, the Holdfast keyspace that a migration fills, up to date with a running etcd.
+//!
+//! The follower watches all keys, imports each complete revision, and mirrors etcd's compaction.
+//! Each import also updates the *cursor*, the migration state that the copy stores.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,16 +18,16 @@ use crate::copy::{BATCH_BYTES_MAX, Copy};
 use crate::cursor::Cursor;
 use crate::destination::{self, Destination};
 use crate::etcd::ALL_KEYS;
-use crate::limits::Offenders;
+use crate::limits::Violations;
 use crate::load::{Batch, UNKNOWN_TTL_MS, lease};
-use crate::retry::{PATIENCE, RETRY_PAUSE, persist};
+use crate::retry::{RETRY_LIMIT, RETRY_PAUSE, with_retries};
 use crate::{Error, Etcd, Observer, Result, WatchStream};
 
 /// The time for which a watch may deliver nothing although etcd is ahead.
 const WATCH_IDLE_MAX: Duration = Duration::from_secs(5);
 /// The same for a watch without fragments, whose first response may have millions of events.
 const WHOLE_RESPONSE_MAX: Duration = Duration::from_secs(30);
-/// The time for which changes accumulate when nobody waits for them.
+/// The time for which changes are batched when no caller is waiting for them.
 pub const LINGER: Duration = Duration::from_millis(20);
 const REMEDY: &str = "delete these keys in etcd, compact its history, and run the command again";
 
@@ -34,7 +37,8 @@ pub struct Follower<'a, E, D> {
     observer: &'a dyn Observer,
     /// The TTLs of the leases that the copy has.
     pub(super) leases: BTreeMap<u64, u64>,
-    /// The leases that have got a key since their TTL was read. They may have been granted again.
+    /// The leases that have gained a key since their TTL was read. They may have been granted
+    /// again.
     pub(super) touched: BTreeSet<u64>,
     watch: Option<WatchStream>,
     /// Whether the watch is opened without fragments, because one with them has stalled. The time
@@ -49,7 +53,7 @@ pub struct Follower<'a, E, D> {
 impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
     /// Continues a copy that this process owns.
     pub async fn new(etcd: &'a E, copy: Copy<'a, D>, observer: &'a dyn Observer) -> Result<Self> {
-        let leases = destination::leases(copy.destination, &copy.place).await?;
+        let leases = destination::leases(copy.destination, &copy.keyspace_ref).await?;
         Ok(Self {
             etcd,
             copy,
@@ -69,9 +73,9 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
     }
 
     /// Returns etcd's revision, which cannot be lower than that of the copy.
-    pub async fn target(&self, patience: Duration) -> Result<u64> {
+    pub async fn target(&self, retry_for: Duration) -> Result<u64> {
         let (etcd, copied) = (self.etcd, self.revision());
-        match persist(patience, async || etcd.revision().await).await? {
+        match with_retries(retry_for, async || etcd.revision().await).await? {
             revision if revision >= copied => Ok(revision),
             revision => Err(Error::Mismatch(format!(
                 "etcd is at revision {revision} and the copy at {copied}, so etcd was restored or \
@@ -82,13 +86,13 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
 
     /// Imports every change that etcd has acknowledged so far.
     pub async fn catch_up(&mut self) -> Result<()> {
-        let target = self.target(PATIENCE).await?;
+        let target = self.target(RETRY_LIMIT).await?;
         self.reach(target, None).await
     }
 
     /// Imports revisions up to `target`, but returns after the first progress beyond `until`.
     pub async fn reach(&mut self, target: u64, until: Option<Deadline>) -> Result<()> {
-        let mut patience = Deadline::after(PATIENCE);
+        let mut deadline = Deadline::after(RETRY_LIMIT);
         while self.revision() < target {
             let before = self.revision();
             let wait = if self.wants_whole { WHOLE_RESPONSE_MAX } else { WATCH_IDLE_MAX };
@@ -102,14 +106,14 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
                 Ok(true) if self.revision() == before => continue,
                 Ok(true) if until.is_some_and(Deadline::has_passed) => break,
                 Ok(true) => {
-                    patience = Deadline::after(PATIENCE);
+                    deadline = Deadline::after(RETRY_LIMIT);
                     continue;
                 }
                 Ok(false) => Error::Unavailable(format!("the watch stalls at revision {before}")),
                 Err(error @ Error::Unavailable(_)) => error,
                 Err(error) => return Err(error),
             };
-            if patience.has_passed() {
+            if deadline.has_passed() {
                 return Err(failure);
             }
             self.reconnect().await;
@@ -182,7 +186,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
 
     async fn is_compacted(&self, revision: u64) -> Result<bool> {
         let read = async || self.etcd.range(&ALL_KEYS, &Bytes::new(), revision, 1).await;
-        match persist(PATIENCE, read).await {
+        match with_retries(RETRY_LIMIT, read).await {
             Err(Error::Compacted) => Ok(true),
             result => result.map(|_| false),
         }
@@ -190,10 +194,10 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
 
     /// Imports the complete revisions. A large one takes several requests.
     async fn store(&mut self) -> Result<()> {
-        let mut offenders = Offenders::default();
+        let mut violations = Violations::default();
         let changes = self.revisions.ready.iter().flat_map(|revision| &revision.changes);
-        changes.for_each(|change| offenders.version(change));
-        offenders.verdict(REMEDY)?;
+        changes.for_each(|change| violations.version(change));
+        violations.into_result(REMEDY)?;
         let (mut batch, mut next) = (Batch::default(), self.copy.cursor.clone());
         while let Some(revision) = self.revisions.ready.pop_front() {
             if revision.superseded > 0
@@ -216,13 +220,10 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
             }
             (next.revision, next.position, next.check) = (revision.number, 0, revision.check);
         }
-        match next.revision > self.revision() {
-            true => self.flush(&next, &mut batch).await,
-            false => Ok(()),
-        }
+        if next.revision > self.revision() { self.flush(&next, &mut batch).await } else { Ok(()) }
     }
 
-    /// Adds a lease that the copy lacks. etcd is not asked, as it may have revoked it by now.
+    /// Adds a lease that the copy lacks, with a placeholder TTL: etcd may have revoked it by now.
     fn provide_lease(&mut self, id: u64, batch: &mut Batch) {
         if id == 0 {
             return;

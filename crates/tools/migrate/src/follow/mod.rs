@@ -1,4 +1,8 @@
-//! `follow`: keeps a suspended keyspace equal to a running etcd.
+//! `follow`: keeps a Holdfast keyspace, the *copy*, equal to a running etcd.
+//!
+//! The copy is filled from a snapshot, and then from a watch. It is *suspended*, so it rejects
+//! clients, until a *cut-over* replaces etcd and *resumes* it. One process owns the copy at a time,
+//! and others wait as standbys.
 
 mod follower;
 mod revisions;
@@ -13,12 +17,12 @@ use crate::copy::{Existing, State};
 use crate::cursor::Origin;
 use crate::cut_over::alarm::Tag;
 use crate::destination::Destination;
-use crate::retry::PATIENCE;
+use crate::retry::RETRY_LIMIT;
 use crate::{Error, Etcd, Identity, Observer, Result, Step};
 
 pub(crate) use follower::Follower;
 use follower::LINGER;
-pub(crate) use session::{STANDBY_PAUSE, Session, Turn};
+pub(crate) use session::{Ownership, STANDBY_PAUSE, Session};
 
 /// The time between two checks of etcd's revision and compaction.
 const ROUND: Duration = Duration::from_secs(1);
@@ -29,7 +33,6 @@ const LEASES_PERIOD: Duration = Duration::from_secs(10);
 pub struct Migration<'a, E, D> {
     /// The source.
     pub etcd: &'a E,
-    /// The keyspace.
     pub destination: &'a D,
     /// The receiver of progress reports.
     pub observer: &'a dyn Observer,
@@ -108,15 +111,17 @@ pub async fn follow<E: Etcd, D: Destination>(
     let mut session = Session::new(migration, plan.identity.cluster_id, false);
     let mut failing_until: Option<Deadline> = None;
     loop {
-        let result = match session.look().await {
-            Ok(Turn::Resumed(revision)) => return Ok(Followed { revision, is_resumed: true }),
-            Ok(Turn::Wait(revision)) if is_once && revision >= plan.revision => Ok(Some(revision)),
-            Ok(Turn::Wait(_)) => {
+        let result = match session.poll().await {
+            Ok(Ownership::Resumed(revision)) => return Ok(Followed { revision, is_resumed: true }),
+            Ok(Ownership::Wait(revision)) if is_once && revision >= plan.revision => {
+                Ok(Some(revision))
+            }
+            Ok(Ownership::Wait(_)) => {
                 migration.observer.step(Step::Standby);
                 Ok(None)
             }
-            Ok(Turn::Own(mut follower)) if is_once => once(&mut follower).await.map(Some),
-            Ok(Turn::Own(mut follower)) => {
+            Ok(Ownership::Own(mut follower)) if is_once => once(&mut follower).await.map(Some),
+            Ok(Ownership::Own(mut follower)) => {
                 let caught_up = || {
                     session.caught_up();
                     failing_until = None;
@@ -138,7 +143,7 @@ pub async fn follow<E: Etcd, D: Destination>(
                 Some(_) => {}
                 None => {
                     migration.observer.warn(&format!("{error}; retrying"));
-                    failing_until = Some(Deadline::after(PATIENCE));
+                    failing_until = Some(Deadline::after(RETRY_LIMIT));
                 }
             },
         }

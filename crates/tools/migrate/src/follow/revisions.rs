@@ -1,4 +1,5 @@
-//! Turns the responses of a watch into whole revisions, and notices any that are missing.
+//! Assembles the responses of a watch on etcd into whole revisions, and detects missing ones. The
+//! *copy* is the Holdfast keyspace that these revisions are imported into.
 //!
 //! The watch starts at the last revision that the copy has, not at the next one. If it started at
 //! the compacted revision, etcd 3.4 would silently leave out the deletions of that revision. The

@@ -1,7 +1,9 @@
-//! The decision which process maintains a copy, and the creation of a copy from a snapshot.
+//! Decides which process maintains the *copy* (the Holdfast keyspace that follows etcd), and
+//! creates the copy from a snapshot if necessary.
 //!
-//! The cursor names the owner. A cut-over takes the copy from a follower at once, and so does a
-//! follower that has just started. Otherwise a process waits until the owner has stalled.
+//! The *cursor*, the migration state that the copy stores, records the owner. A cut-over takes the
+//! copy from a follower at once, and so does a follower that has just started. Otherwise a process
+//! waits until the owner has stalled.
 
 use std::time::Duration;
 
@@ -13,19 +15,19 @@ use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::destination::Destination;
 use crate::limits::check_disks;
 use crate::load::load;
-use crate::retry::{PATIENCE, persist};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::survey::Survey;
 use crate::{Error, Etcd, Result, Step};
 
 /// The time after which an owner that has work to do but stores nothing counts as dead.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// The pause between two looks at a copy that another process owns.
+/// The pause between two polls of a copy that another process owns.
 pub const STANDBY_PAUSE: Duration = Duration::from_millis(200);
 /// The number of snapshots that are imported without ever catching up.
 const RESTARTS_MAX: usize = 5;
 
-/// The result of a look at the keyspace.
-pub enum Turn<'a, E, D> {
+/// The result of polling the keyspace.
+pub enum Ownership<'a, E, D> {
     /// This process owns the copy.
     Own(Box<Follower<'a, E, D>>),
     /// Another process owns the copy, which is complete up to this revision.
@@ -40,7 +42,7 @@ pub struct Session<'a, E, D> {
     is_cut_over: bool,
     /// The ID of the keyspace in which a copy was last seen.
     seen: Option<u64>,
-    /// The keyspace ID and the sequence number that were last seen, and the end of their time.
+    /// The keyspace ID and sequence number that were last seen, and when they count as stalled.
     watched: Option<((u64, u64), Deadline)>,
     has_owned: bool,
     /// Whether the copy of this process cannot be continued.
@@ -62,8 +64,8 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         }
     }
 
-    /// Looks at the keyspace, and takes it over or fills it if that is this process's turn.
-    pub async fn look(&mut self) -> Result<Turn<'a, E, D>> {
+    /// Reads the state of the keyspace, and takes it over or fills it if this process may.
+    pub async fn poll(&mut self) -> Result<Ownership<'a, E, D>> {
         let destination = self.migration.destination;
         let state = State::of(destination).await?;
         match (state, self.seen) {
@@ -72,18 +74,19 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 state.admit(destination, self.origin).await?;
                 Box::pin(self.start(state)).await
             }
-            (State::Other(place, status), Some(id))
-                if !status.suspended && (place.keyspace.id == id || revision_of(&status) > 1) =>
+            (State::Other(keyspace_ref, status), Some(id))
+                if !status.suspended
+                    && (keyspace_ref.keyspace.id == id || revision_of(&status) > 1) =>
             {
-                Ok(Turn::Resumed(revision_of(&status)))
+                Ok(Ownership::Resumed(revision_of(&status)))
             }
             // Another process may be about to start the copy again.
-            (_, Some(_)) if !self.is_stalled((0, 0)) => Ok(Turn::Wait(0)),
+            (_, Some(_)) if !self.is_stalled((0, 0)) => Ok(Ownership::Wait(0)),
             (_, Some(_)) => Err(Error::Failed("the copy was discarded by another command".into())),
         }
     }
 
-    /// Returns `error` unless the next look can get past it.
+    /// Returns `error` unless the next poll can recover from it.
     pub async fn recover(&mut self, error: Error) -> Result<()> {
         match &error {
             Error::Overtaken => Ok(()),
@@ -97,34 +100,39 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
             ))),
             Error::Cluster(_) if !error.is_transient() && self.seen.is_some() => {
                 // The range may be gone because another process has dropped the keyspace.
-                let now = self.migration.destination.find().await?.map(|place| place.keyspace.id);
+                let now = self
+                    .migration
+                    .destination
+                    .find()
+                    .await?
+                    .map(|keyspace_ref| keyspace_ref.keyspace.id);
                 if now == self.seen { Err(error) } else { Ok(()) }
             }
             _ => Err(error),
         }
     }
 
-    /// Notes that the copy has reached etcd's revision.
+    /// Records that the copy has reached etcd's revision.
     pub fn caught_up(&mut self) {
         self.restarts = 0;
     }
 
-    async fn join(&mut self, mut copy: Copy<'a, D>) -> Result<Turn<'a, E, D>> {
+    async fn join(&mut self, mut copy: Copy<'a, D>) -> Result<Ownership<'a, E, D>> {
         let Migration { etcd, runner, observer, .. } = self.migration;
         copy.check_origin(self.origin)?;
-        let is_first = self.seen.replace(copy.place.keyspace.id).is_none();
+        let is_first = self.seen.replace(copy.keyspace_ref.keyspace.id).is_none();
         let cursor = copy.cursor.clone();
         let is_free = cursor.owner == runner || cursor.owner == NO_OWNER;
-        let is_stalled = self.is_stalled((copy.place.keyspace.id, cursor.sequence));
+        let is_stalled = self.is_stalled((copy.keyspace_ref.keyspace.id, cursor.sequence));
         let has_gap = std::mem::take(&mut self.has_gap) && cursor.owner == runner;
-        let takes = match cursor.stage {
+        let takes_over = match cursor.stage {
             Stage::Discarded if cursor.owner == NO_OWNER && !is_first => {
                 return Err(Error::Failed("the copy was discarded by another command".into()));
             }
             Stage::Loading | Stage::Discarded if is_free || is_stalled => {
                 return Box::pin(self.start(State::Copy(copy))).await;
             }
-            Stage::Loading | Stage::Discarded => return Ok(Turn::Wait(0)),
+            Stage::Loading | Stage::Discarded => return Ok(Ownership::Wait(0)),
             Stage::Switched => false,
             _ if has_gap => {
                 // It applies again if the download fails.
@@ -142,8 +150,8 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 false
             }
         };
-        if !takes {
-            return Ok(Turn::Wait(cursor.revision));
+        if !takes_over {
+            return Ok(Ownership::Wait(cursor.revision));
         }
         let is_cut_over = self.is_cut_over;
         let claim = |now: &Cursor| {
@@ -152,14 +160,14 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         };
         copy.update(claim).await?;
         self.has_owned = true;
-        Ok(Turn::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
+        Ok(Ownership::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
     }
 
     /// Fills the keyspace from a new snapshot. Nothing is changed until that has been checked.
-    async fn start(&mut self, state: State<'a, D>) -> Result<Turn<'a, E, D>> {
+    async fn start(&mut self, state: State<'a, D>) -> Result<Ownership<'a, E, D>> {
         let Migration { etcd, destination, observer, runner } = self.migration;
         observer.step(Step::Download);
-        let snapshot = persist(PATIENCE, async || etcd.snapshot().await).await?;
+        let snapshot = with_retries(RETRY_LIMIT, async || etcd.snapshot().await).await?;
         observer.step(Step::Check);
         let settings = state.settings();
         let survey = Survey::of(&snapshot, true, &settings).await?;
@@ -170,9 +178,9 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         (self.seen, self.has_gap) = (None, false);
         let first = Cursor::new(self.origin, runner, self.is_cut_over);
         let mut copy = state.start(destination, first).await?;
-        (self.seen, self.has_owned) = (Some(copy.place.keyspace.id), true);
+        (self.seen, self.has_owned) = (Some(copy.keyspace_ref.keyspace.id), true);
         load(&mut copy, &snapshot, &survey, observer).await?;
-        Ok(Turn::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
+        Ok(Ownership::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
     }
 
     fn is_stalled(&mut self, state: (u64, u64)) -> bool {

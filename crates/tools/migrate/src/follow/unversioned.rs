@@ -1,4 +1,5 @@
-//! The copy of leases and users, which change in etcd without a revision or an event.
+//! Copies etcd's leases and users into the *copy*, the Holdfast keyspace that follows it. They
+//! change without a revision or a watch event, so they are polled.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +9,11 @@ use holdfast_wire::v1::{EtcdAuth, ImportRequest, SavedLease};
 
 use super::Follower;
 use crate::copy::BATCH_RECORDS_MAX;
-use crate::destination::{self, Destination, Place};
+use crate::destination::{self, Destination, KeyspaceRef};
 use crate::etcd::REQUESTS_AT_ONCE;
-use crate::limits::Offenders;
+use crate::limits::Violations;
 use crate::load::{UNKNOWN_TTL_MS, is_same_auth, lease, store_leases};
-use crate::retry::{PATIENCE, persist};
+use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{AuthState, Error, Etcd, Result};
 
 /// The number of leases that an error lists.
@@ -24,7 +25,8 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
     pub async fn copy_leases(&mut self, is_thorough: bool) -> Result<BTreeSet<u64>> {
         let etcd = self.etcd;
         let known: Vec<u64> = self.leases.keys().copied().collect();
-        let listed = BTreeSet::from_iter(persist(PATIENCE, async || etcd.leases().await).await?);
+        let listed =
+            BTreeSet::from_iter(with_retries(RETRY_LIMIT, async || etcd.leases().await).await?);
         let touched = std::mem::take(&mut self.touched);
         let is_wanted = |id: &&u64| {
             let is_unknown = self.leases.get(id).is_none_or(|ttl_ms| *ttl_ms == UNKNOWN_TTL_MS);
@@ -92,7 +94,7 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
     /// Requires that the users and roles have not changed under an alarm. etcd 3.4 and 3.5 accept
     /// such changes from any client, so they must not be copied unnoticed.
     pub async fn check_users(&self) -> Result<()> {
-        match changed_users(self.etcd, self.copy.destination, &self.copy.place).await? {
+        match changed_users(self.etcd, self.copy.destination, &self.copy.keyspace_ref).await? {
             None => Ok(()),
             Some(_) => Err(Error::Invalid(
                 "etcd's users or roles have changed during the cut-over, and etcd 3.4 and 3.5 \
@@ -105,8 +107,8 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
 
     /// Copies the users and roles if they differ.
     pub async fn copy_users(&mut self) -> Result<()> {
-        let (destination, place) = (self.copy.destination, self.copy.place.clone());
-        match self.alongside(changed_users(self.etcd, destination, &place)).await? {
+        let (destination, keyspace_ref) = (self.copy.destination, self.copy.keyspace_ref.clone());
+        match self.alongside(changed_users(self.etcd, destination, &keyspace_ref)).await? {
             None => Ok(()),
             etcd_auth => self.copy.add(ImportRequest { etcd_auth, ..<_>::default() }).await,
         }
@@ -115,7 +117,7 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
 
 async fn read_leases(etcd: &impl Etcd, ids: &[u64]) -> Result<Vec<SavedLease>> {
     let reads = stream::iter(ids).map(async |id| {
-        let ttl_ms = persist(PATIENCE, async || etcd.lease_ttl_ms(*id).await).await?;
+        let ttl_ms = with_retries(RETRY_LIMIT, async || etcd.lease_ttl_ms(*id).await).await?;
         Ok::<_, Error>(ttl_ms.map(|ttl_ms| lease(*id, ttl_ms)))
     });
     let leases: Vec<_> = reads.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
@@ -126,10 +128,10 @@ async fn read_leases(etcd: &impl Etcd, ids: &[u64]) -> Result<Vec<SavedLease>> {
 async fn changed_users(
     etcd: &impl Etcd,
     destination: &impl Destination,
-    place: &Place,
+    keyspace_ref: &KeyspaceRef,
 ) -> Result<Option<EtcdAuth>> {
-    let stored = destination::auth(destination, place).await?;
-    let current = match persist(PATIENCE, async || etcd.auth_state().await).await? {
+    let stored = destination::auth(destination, keyspace_ref).await?;
+    let current = match with_retries(RETRY_LIMIT, async || etcd.auth_state().await).await? {
         AuthState::Empty => EtcdAuth { revision: stored.revision, ..EtcdAuth::default() },
         AuthState::Counted { is_enabled, revision }
             if (is_enabled, revision) == (stored.enabled, stored.revision) =>
@@ -137,12 +139,12 @@ async fn changed_users(
             return Ok(None);
         }
         AuthState::Counted { .. } | AuthState::Opaque => {
-            persist(PATIENCE, async || etcd.snapshot().await).await?.auth()?
+            with_retries(RETRY_LIMIT, async || etcd.snapshot().await).await?.auth()?
         }
     };
-    let mut offenders = Offenders::default();
-    offenders.auth(&current);
-    offenders.verdict("change these users or roles in etcd")?;
+    let mut violations = Violations::default();
+    violations.auth(&current);
+    violations.into_result("change these users or roles in etcd")?;
     let is_same = is_same_auth(&stored, &current) && stored.revision >= current.revision;
     Ok((!is_same).then_some(current))
 }

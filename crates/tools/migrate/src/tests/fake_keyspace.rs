@@ -13,7 +13,7 @@ use holdfast_wire::v1::{
 
 use super::{Wire, live};
 use crate::load::lease;
-use crate::{ClusterFacts, Destination, Error, Place, Result};
+use crate::{ClusterFacts, Destination, Error, KeyspaceRef, Result};
 
 pub const FLOOR: u64 = 1 << 50;
 /// The number of pages that a read has at most.
@@ -149,10 +149,12 @@ impl Destination for FakeKeyspace {
         "etcd"
     }
 
-    async fn find(&self) -> Result<Option<Place>> {
-        let place =
-            |range: &Range| Place { keyspace: range.settings.clone(), range_id: range.settings.id };
-        self.serve(|state| Ok(state.as_ref().map(place))).await
+    async fn find(&self) -> Result<Option<KeyspaceRef>> {
+        let keyspace_ref = |range: &Range| KeyspaceRef {
+            keyspace: range.settings.clone(),
+            range_id: range.settings.id,
+        };
+        self.serve(|state| Ok(state.as_ref().map(keyspace_ref))).await
     }
 
     async fn create(&self, like: &Keyspace, is_suspended: bool) -> Result<()> {
@@ -169,9 +171,9 @@ impl Destination for FakeKeyspace {
         .await
     }
 
-    async fn exchange(&self, place: &Place) -> Result<()> {
+    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
         self.serve(|state| {
-            let old = state.as_mut().filter(|range| range.settings.id == place.keyspace.id);
+            let old = state.as_mut().filter(|range| range.settings.id == keyspace_ref.keyspace.id);
             let old = old.ok_or(Error::Overtaken)?;
             assert!(old.settings.suspended && old.is_suspended);
             self.created.update(|count| count + 1);
@@ -186,8 +188,8 @@ impl Destination for FakeKeyspace {
         self.serve(|_| Ok(self.cluster.borrow().clone())).await
     }
 
-    async fn suspend(&self, place: &Place) -> Result<FillResponse> {
-        self.at(place.range_id, |range| {
+    async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse> {
+        self.at(keyspace_ref.range_id, |range| {
             range.is_suspended = true;
             range.settings.suspended |= range.status().empty || range.cursor.starts_with(b"etcd");
             Ok(range.status())
@@ -195,8 +197,8 @@ impl Destination for FakeKeyspace {
         .await
     }
 
-    async fn resume(&self, place: &Place) -> Result<FillResponse> {
-        self.at(place.range_id, |range| {
+    async fn resume(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse> {
+        self.at(keyspace_ref.range_id, |range| {
             (range.is_suspended, range.cursor) = (false, Bytes::new());
             range.settings.suspended = false;
             Ok(range.status())
@@ -204,8 +206,8 @@ impl Destination for FakeKeyspace {
         .await
     }
 
-    async fn advance(&self, place: &Place, _: u64) -> Result<FillResponse> {
-        self.at(place.range_id, |range| {
+    async fn advance(&self, keyspace_ref: &KeyspaceRef, _: u64) -> Result<FillResponse> {
+        self.at(keyspace_ref.range_id, |range| {
             (range.revision, range.compacted) = (FLOOR, FLOOR);
             Ok(range.status())
         })

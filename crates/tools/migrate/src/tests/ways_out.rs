@@ -11,7 +11,7 @@ use super::files::import_file;
 use super::{FakeEtcd, Fault, SECOND, World, assert_says};
 use crate::copy::{Existing, State, existing};
 use crate::cursor::{Cursor, Stage};
-use crate::limits::Offenders;
+use crate::limits::Violations;
 use crate::{Destination, ExportOptions, Exported, Result, abort, export, plan_follow, resume};
 
 const NO_ETCD: Option<&FakeEtcd> = None;
@@ -105,10 +105,10 @@ async fn abort_yields_to_a_resume_in_flight() {
     let world = switched().await;
     world.etcd.state.borrow_mut().down = None;
     world.etcd.state.borrow_mut().alarms.clear();
-    let place = world.keyspace.find().await.unwrap().unwrap();
+    let keyspace_ref = world.keyspace.find().await.unwrap().unwrap();
     let late = async {
         sleep(5 * SECOND).await;
-        world.keyspace.resume(&place).await.unwrap();
+        world.keyspace.resume(&keyspace_ref).await.unwrap();
     };
     assert_says(tokio::join!(abort(&world.keyspace, Some(&world.etcd)), late).0, "taken over");
     world.assert_equal();
@@ -263,8 +263,8 @@ async fn plan_warns_if_only_etcd_has_users() {
 #[test]
 fn revision_that_the_cluster_would_refuse_is_an_offender() {
     for (revision, is_accepted) in [((1 << 53) - 2, true), ((1 << 53) - 1, false)] {
-        let mut offenders = Offenders::default();
-        offenders.version(&KeyVersion { key: "k".into(), revision, ..<_>::default() });
-        assert_eq!(offenders.verdict("").is_ok(), is_accepted);
+        let mut violations = Violations::default();
+        violations.version(&KeyVersion { key: "k".into(), revision, ..<_>::default() });
+        assert_eq!(violations.into_result("").is_ok(), is_accepted);
     }
 }
