@@ -1,4 +1,4 @@
-//! Reads the archives that earlier releases of Holdfast returned as snapshots.
+//! Reads the archive format that earlier releases of Holdfast returned for etcd's snapshot request.
 //!
 //! ```text
 //! magic     "HFETCDKS"                                  8 bytes
@@ -28,7 +28,7 @@ const VERSION: u32 = 1;
 pub(crate) const START_BYTES: usize = 8 + 4;
 /// Size of the length and the checksum of a record.
 pub(crate) const FRAME_BYTES: usize = 4 + 8;
-/// Longest body of a record. A part was ended at 1 MiB, which its last entry could exceed.
+/// Maximum size of a record's body. A part was closed at 1 MiB, which its last entry could exceed.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, PartialEq, Message)]

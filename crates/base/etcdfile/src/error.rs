@@ -1,4 +1,4 @@
-//! The errors of reading and writing.
+//! The errors of reading and writing etcd snapshot files.
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub enum Error {
     /// The content does not match the final SHA-256.
     #[error("the snapshot does not match its SHA-256; copy or save it again")]
     HashMismatch,
-    /// The content contradicts the format.
+    /// The content violates the format.
     #[error("the snapshot is corrupt: {0}; use another one")]
     Corrupt(String),
     /// The file may be valid, but this release cannot read it.
@@ -43,12 +43,7 @@ impl From<holdfast_bolt::Error> for Error {
 pub enum WriteError {
     /// A key cannot be part of the snapshot.
     #[error("cannot write key \"{}\" to the snapshot: {what}", key.escape_ascii())]
-    Key {
-        /// The key.
-        key: bytes::Bytes,
-        /// The reason.
-        what: &'static str,
-    },
+    Key { key: bytes::Bytes, what: &'static str },
     /// The number of values differs from the number of keys in the last `Step::Fetch`.
     #[error("the snapshot needs {wanted} values, got {given}")]
     ValueCount {

@@ -1,4 +1,4 @@
-//! Runs the reader on changed copies of real snapshots (environment: `ROUNDS`).
+//! Fuzzes the reader with mutated copies of real snapshots (environment: `ROUNDS`).
 //!
 //! The SHA-256 is removed and the checksums of an archive are corrected; otherwise they would
 //! reject every change before it reaches the code under test.

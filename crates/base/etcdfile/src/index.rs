@@ -1,4 +1,7 @@
-//! The first pass of writing: all that a snapshot says about its keys, except for the values.
+//! The first pass of writing an etcd snapshot: collects the metadata of all keys, without values.
+//!
+//! Keys arrive in key order, but the file stores them by revision and must state its size first.
+//! The index sorts them, and the [`Writer`] then requests the values in the order of the file.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +30,7 @@ pub struct Index {
     last_key: Vec<u8>,
 }
 
-/// One key.
+/// One key: its revision, the size of its value, and the location of its metadata in `heads`.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub revision: u64,

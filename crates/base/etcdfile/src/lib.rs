@@ -38,7 +38,7 @@
 //!
 //! # Writing
 //! The writer does no I/O. The caller reads all live keys twice, at one revision: first in the
-//! order of the keys, and then in batches that the writer asks for.
+//! order of the keys, and then in batches that the writer requests.
 //! ```
 //! use bytes::Bytes;
 //! use holdfast_etcdfile::{Batch, Index, Step, Wanted, WriteError};

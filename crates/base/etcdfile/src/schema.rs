@@ -1,4 +1,5 @@
-//! The buckets of etcd and their records. Numbers are big-endian.
+//! The buckets (named B+ trees) in etcd's bbolt database, and their records. Numbers are
+//! big-endian.
 //!
 //! ```text
 //! bucket      key                                      value
@@ -50,7 +51,7 @@ pub(crate) const HASH_BYTES: u64 = 32;
 /// Size of a key of the bucket `key`, unless it is that of a deletion.
 pub(crate) const POSITION_BYTES: usize = 17;
 
-/// The place of a change in the history: a key of the bucket `key`.
+/// The position of a change in the history: a key of the bucket `key`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
     pub revision: u64,
@@ -90,9 +91,12 @@ pub(crate) fn version(position: &[u8], value: Vec<u8>) -> Result<Option<KeyVersi
     if value.is_empty() {
         return Ok(None);
     }
-    let decoded = KeyValue::decode(Bytes::from(value)).ok().and_then(|stored| match is_deletion {
-        true => Some(KeyVersion { key: stored.key, revision, ..KeyVersion::default() }),
-        false => live_version(stored).filter(|version| version.revision == revision),
+    let decoded = KeyValue::decode(Bytes::from(value)).ok().and_then(|stored| {
+        if is_deletion {
+            Some(KeyVersion { key: stored.key, revision, ..KeyVersion::default() })
+        } else {
+            live_version(stored).filter(|version| version.revision == revision)
+        }
     });
     match decoded.filter(|version| !version.key.is_empty() && revision > 0) {
         Some(version) => Ok(Some(KeyVersion { ordinal, ..version })),

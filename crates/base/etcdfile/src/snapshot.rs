@@ -1,4 +1,7 @@
-//! Reads a snapshot of either format.
+//! Reads the keys, leases and users of an etcd snapshot file.
+//!
+//! The file is either a bbolt database, as `etcdctl snapshot save` writes it, or an archive of an
+//! earlier release of Holdfast. Either can be followed by its SHA-256.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use crate::{Error, Source};
 const ALIGNMENT_BYTES: u64 = 512;
 /// Size of the reads that compute the hash.
 const HASHED_BYTES_MAX: u64 = 1 << 20;
-/// Longest version of etcd that is reported.
+/// Maximum length of an etcd version string that is reported.
 const VERSION_BYTES_MAX: usize = 32;
 
 /// The format of a snapshot.
@@ -76,7 +79,6 @@ impl Snapshot {
         }
     }
 
-    /// The format of the file.
     pub fn format(&self) -> Format {
         match self.content {
             Content::Bolt(_) => Format::Bolt,
@@ -216,13 +218,13 @@ enum State {
 }
 
 impl Versions {
-    /// Each round consumes a record of the file.
+    /// Each iteration consumes a record of the file, so the loop terminates.
     fn read(&mut self) -> Result<Option<KeyVersion>, Error> {
         loop {
             match &mut self.state {
                 State::Unopened(database) => {
                     let keys = database.bucket(schema::KEY.as_bytes())?;
-                    // A whole position could skip a malformed key that sorts before it.
+                    // Seek by revision only: a full position could skip a malformed key before it.
                     let from = self.from.to_be_bytes();
                     self.state = State::Bolt(keys.ok_or(Error::NotSnapshot)?.records(&from));
                 }

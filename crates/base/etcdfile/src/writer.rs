@@ -1,8 +1,9 @@
-//! The second pass of writing: asks for the values in the order of the file, and emits its bytes.
+//! The second pass of writing an etcd snapshot: requests the values in the order of the file, and
+//! emits its bytes. The first pass has built an [`Index`] of the keys.
 //!
-//! The file has the live keys under their revisions, the leases, the users and roles, empty buckets
-//! for members and alarms, and both compaction marks at the revision of the snapshot. It states no
-//! version of etcd, so that every version accepts it.
+//! The file has the live keys under their revisions, the leases, the users and roles, and empty
+//! buckets for members and alarms. Its scheduled and finished compaction revisions both equal the
+//! revision of the snapshot. It states no version of etcd, so that every version accepts it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +18,7 @@ use sha2::{Digest, Sha256};
 use crate::schema::{self, HASH_BYTES, Lease, POSITION_BYTES, Position, Role, User};
 use crate::{Index, WriteError};
 
-/// The limits of one [`Step::Fetch`]. It has at least one key, whatever they are.
+/// The limits of one [`Step::Fetch`]. A fetch has at least one key regardless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// The number of keys.
@@ -29,7 +30,6 @@ pub struct Batch {
 /// A key whose value the writer needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The key.
     pub key: Bytes,
     /// The revision that wrote the value.
     pub revision: u64,
@@ -119,7 +119,7 @@ impl Writer {
         self.remaining_bytes
     }
 
-    /// Returns the next step. It asks for the same keys again until their values are supplied.
+    /// Returns the next step. It requests the same keys again until their values are supplied.
     pub fn step(&mut self, batch: Batch) -> Step {
         let bytes = if !self.ready.is_empty() {
             self.digest.update(&self.ready);
@@ -177,7 +177,7 @@ impl Writer {
         keys
     }
 
-    /// Makes the complete pages ready, which after the last key are all the rest.
+    /// Moves the complete pages to `ready`. After the last key, it also finishes the file.
     fn collect_pages(&mut self) -> Result<(), WriteError> {
         let Some(mut file) = self.file.take() else { return Ok(()) };
         if self.written < self.index.entries.len() {
@@ -212,7 +212,7 @@ fn closing_key(index: &Index) -> Option<Vec<u8>> {
 fn earlier_buckets(auth: &EtcdAuth) -> Vec<(&'static str, Records)> {
     let settings = Records::from([
         (schema::AUTH_ENABLED.into(), vec![auth.enabled.into()]),
-        // etcd starts at 1, and takes a token of revision 0 for that of nobody.
+        // etcd starts at 1, and treats a token of revision 0 as unauthenticated.
         (schema::AUTH_REVISION.into(), auth.revision.max(1).to_be_bytes().into()),
     ]);
     let roles = auth.roles.iter().map(|one| (one.name.clone().into(), Role::new(one)));
