@@ -1,4 +1,4 @@
-//! The walk through the tree of a bucket.
+//! Iterates over the B+ tree of a bbolt bucket in key order, and checks that order as it proceeds.
 
 use std::fmt;
 
@@ -11,7 +11,6 @@ use crate::{Bucket, Error};
 pub struct Record {
     /// The key, which is not empty.
     pub key: Vec<u8>,
-    /// The value.
     pub value: Vec<u8>,
     /// Whether the value is the header of a nested bucket.
     pub is_bucket: bool,
@@ -26,9 +25,9 @@ pub struct Cursor {
     path: Vec<(Page, usize)>,
     has_started: bool,
     /// The last key of a leaf, or empty. All further keys, also those of branches, must be higher.
-    passed: Vec<u8>,
+    last_leaf_key: Vec<u8>,
     /// The last key of a branch that was followed. No further key may be lower.
-    floor: Vec<u8>,
+    lower_bound: Vec<u8>,
     /// A tree has each page once. Without this bound, branches that share their children could
     /// make the work exponential in the size of the file.
     pages_left: u64,
@@ -42,12 +41,12 @@ impl Cursor {
             from: from.to_vec(),
             path: Vec::new(),
             has_started: false,
-            passed: Vec::new(),
-            floor: Vec::new(),
+            last_leaf_key: Vec::new(),
+            lower_bound: Vec::new(),
         }
     }
 
-    /// Each round consumes an element or leaves a page, so `pages_left` bounds the loop.
+    /// Each iteration consumes an element or leaves a page, so `pages_left` bounds the loop.
     fn advance(&mut self) -> Result<Option<Record>, Error> {
         if !std::mem::replace(&mut self.has_started, true) {
             self.enter(self.bucket.root_page()?)?;
@@ -60,20 +59,20 @@ impl Cursor {
             *next += 1;
             let pages = &self.bucket.pages;
             let key = page.bytes(pages, &element.key)?;
-            if key <= self.passed || key < self.floor {
+            if key <= self.last_leaf_key || key < self.lower_bound {
                 return Err(Error::Corrupt { page: page.id, what: "its keys are out of order" });
             }
             match &element.content {
                 Content::Child(child) => {
                     let child = Page::read(pages, *child)?;
-                    self.floor = key;
+                    self.lower_bound = key;
                     self.enter(child)?;
                 }
-                _ if key < self.from => self.passed = key,
-                Content::Value(place) | Content::Bucket(place) => {
-                    self.passed.clone_from(&key);
+                _ if key < self.from => self.last_leaf_key = key,
+                Content::Value(range) | Content::Bucket(range) => {
+                    self.last_leaf_key.clone_from(&key);
                     let is_bucket = matches!(element.content, Content::Bucket(_));
-                    return Ok(Some(Record { key, value: page.bytes(pages, place)?, is_bucket }));
+                    return Ok(Some(Record { key, value: page.bytes(pages, range)?, is_bucket }));
                 }
             }
         }

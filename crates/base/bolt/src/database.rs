@@ -1,4 +1,6 @@
-//! An open file and its buckets.
+//! Opens a bbolt file for reading, and looks up its *buckets*, each a B+ tree of keys and values.
+//!
+//! The file begins with two *meta pages*, of which the newer valid one points to the root tree.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use crate::format::{BUCKET_BYTES, Fields, META_BYTES, Meta, PAGE_SHIFTS};
 use crate::page::{Content, Page, Pages};
 use crate::{Cursor, Error, Record, Source};
 
-/// Most levels of a tree. A branch has at least two children, so no file needs more.
+/// Maximum depth of a tree. A branch has at least two children, so no file needs more.
 pub(crate) const DEPTH_MAX: usize = 48;
 
 /// A bbolt file as of its last complete transaction. Clones share the source.

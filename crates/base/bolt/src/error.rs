@@ -1,4 +1,4 @@
-//! The errors of reading and writing.
+//! The errors of reading and writing bbolt files.
 
 use std::io;
 
@@ -18,12 +18,12 @@ pub enum Error {
         /// Its size.
         given: u64,
     },
-    /// A page contradicts the format.
+    /// A page violates the format.
     #[error("page {page} is corrupt: {what}")]
     Corrupt {
         /// The ID of the page, or 0 for the page of an inline bucket.
         page: u64,
-        /// The contradiction.
+        /// A description of the violation.
         what: &'static str,
     },
     /// A value is longer than [`VALUE_BYTES_MAX`].

@@ -1,4 +1,4 @@
-//! The layout of a file. Numbers are little-endian, as on amd64 and arm64.
+//! The layout of a bbolt file. Numbers are little-endian, as on amd64 and arm64.
 //!
 //! ```text
 //! file      pages of one size; pages 0 and 1 are meta pages
@@ -110,7 +110,7 @@ pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-/// Numbers that are decoded one after another.
+/// A reader of consecutive little-endian numbers.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl Fields<'_> {

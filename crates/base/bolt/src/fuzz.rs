@@ -1,4 +1,4 @@
-//! Runs the reader on changed copies of valid files (environment: `ROUNDS`).
+//! Fuzzes the reader with mutated copies of valid files (environment: `ROUNDS`).
 //!
 //! Changes keep pages in their places and favor their headers and elements. The checksums of the
 //! meta pages are corrected afterward, or they would reject every change to those.

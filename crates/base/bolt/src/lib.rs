@@ -1,5 +1,8 @@
 //! Reads and writes bbolt files, the format of etcd's database.
 //!
+//! A file consists of fixed-size pages. It holds named *buckets*, each a B+ tree of keys and
+//! values. Two *meta pages* at the start point to the tree that lists the buckets.
+//!
 //! Owns: pages, meta pages, the B+ trees of buckets.
 //! Must never know: what the buckets mean, async.
 //! Invariants:

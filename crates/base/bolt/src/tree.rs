@@ -1,7 +1,8 @@
-//! Packs ascending records into the pages of one tree. A page is emitted once it is full, so
-//! children precede their parents.
+//! Bulk-loads one B+ tree of a bbolt file from records in ascending order. A page is emitted once
+//! it is full, so children precede their parents.
 //!
-//! Planning and writing run this same code. While planning, elements have lengths but no bytes.
+//! The writer runs this code twice: first to plan the file's layout, then to produce its bytes.
+//! While planning, elements have lengths but no bytes.
 
 use crate::format::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, META_PAGES};
 
@@ -112,7 +113,6 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Adds a record.
     pub(crate) fn push(&mut self, element: Element, output: &mut Output) {
         self.push_at(0, element, output);
     }
@@ -137,8 +137,8 @@ impl Tree {
             self.levels.push(Level::default());
         }
         let level = &mut self.levels[height];
-        // When bbolt deletes keys, it assumes that every branch has two children. So a full branch
-        // leaves its last one to the next branch, which may not get more than one other.
+        // When bbolt deletes keys, it assumes that every branch has at least two children. So a
+        // full branch moves its last child to the next branch, which may receive only one more.
         let is_branch = height > 0;
         if level.is_full_before(&element) && (!is_branch || level.elements.len() > 2) {
             let mut full = std::mem::take(level);
