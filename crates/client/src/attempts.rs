@@ -1,15 +1,20 @@
 //! The retry rules: whether a failed attempt may be followed by another.
 //!
-//! This module alone decides what may be retried:
-//! * a read, always;
-//! * a mutation whose attempt was provably not proposed, always;
-//! * a mutation whose attempt may have been proposed, only if the range recognises it (session,
-//!   lock owner), and then under the same name;
-//! * anything else ends as unknown. A later refusal does not undo an earlier attempt.
+//! A *call* is one operation of the application, and an *attempt* is one request that is sent to a
+//! node for it. This module alone decides what may be retried:
+//! * A read is always retried.
+//! * A write is retried if its attempt was provably not proposed to Raft.
+//! * A write that may have been proposed is retried only if the range can deduplicate it. The retry
+//!   then has the same session and sequence number, or the same lock owner.
+//! * Any other write fails with an unknown outcome. The rejection of a later attempt does not prove
+//!   that an earlier one had no effect.
 //!
-//! Errors reach a client as the status of a call, inside an answer (an item of a batch, a renewal)
-//! and as the end of a stream. All of them are judged here, because all of them answer the same two
-//! questions: whether the request was executed, and which node to ask next.
+//! For example, a put times out on node 1. It has a session, so it is sent to node 2, which denies
+//! the permission. The caller gets [`Error::Unknown`], because the first attempt may have run.
+//!
+//! An error arrives as a gRPC status, inside a response (for a batch item or a renewal), or at the
+//! end of a stream. All three are classified here, because the same two decisions follow from them:
+//! whether the request was executed, and which node to try next.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,39 +25,40 @@ use holdfast_model::{NodeId, Revision, millis};
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Code;
 
-use crate::call::{Ended, Kind, Limit, Plan, Prefer};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer};
 use crate::error::{Error, error_of_failure, error_of_info, error_of_status};
 use crate::map::Range;
 use crate::pauses::Pauses;
 use crate::transport::{Connection, Dial, Failure, Traffic};
 
-/// Pauses between attempts.
+/// The backoff between attempts.
 pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(4), Duration::from_millis(200));
-/// No attempt begins with less time left than this. It would hardly be answered in time, and a
-/// known outcome would become unknown.
+/// No attempt starts with less time left than this. Its response would probably be late, which
+/// would turn a known outcome into an unknown one.
 pub(crate) const ATTEMPT_MIN: Duration = Duration::from_millis(20);
-/// Time limit of the first attempt if another may follow. It doubles with each time-out, including
-/// those the server reports: a limit that is too short for one attempt would be too short for all.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Longest such limit of a mutation in a range whose last mutation was slow.
-const PATIENCE_SLOW_MAX: Duration = Duration::from_secs(4);
-/// The first limit of a read that any replica answers by itself, without a round among them.
-const PATIENCE_NEAREST: Duration = Duration::from_millis(250);
-/// Added to an attempt's time per MiB sent.
-const PATIENCE_PER_MIB: Duration = Duration::from_millis(500);
-/// The same if half of the call's time is left for further attempts. A link of 8 Mbit/s between
-/// nodes takes more than a second for a MiB, and as long again for a value that is sent again.
-const PATIENCE_PER_MIB_MAX: Duration = Duration::from_millis(1_500);
-/// Pause after a node has waited in vain for a suspended range. It also keeps the last attempt from
-/// beginning so late that it times out, which would make the outcome unknown.
+/// Timeout of the first attempt if a retry may follow. It doubles after each timeout, including
+/// those that the server reports: a timeout that is too short for one attempt is too short for all.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Upper bound of the first timeout of a write to a range whose previous write was slow.
+const SLOW_TIMEOUT_MAX: Duration = Duration::from_secs(4);
+/// First timeout of a follower read, which a replica serves without contacting the others.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(250);
+/// Added to the timeout for each MiB of the request.
+const TIMEOUT_PER_MIB: Duration = Duration::from_millis(500);
+/// Used instead while the timeout stays within half of the remaining time. On a link of 8 Mbit/s
+/// between nodes, a MiB takes more than a second, and twice that if the value is sent again.
+const TIMEOUT_PER_MIB_MAX: Duration = Duration::from_millis(1_500);
+/// Delay after a node has waited in vain for a suspended range (one that rejects all clients, as
+/// during a restore). It also keeps the last attempt from starting so late that it times out, which
+/// would make the outcome unknown.
 const SUSPENDED_PAUSE: Duration = Duration::from_millis(200);
-/// Bound on the attempts of a call. Even with the shortest pauses, a minute does not reach it.
+/// Maximum number of attempts of a call. Even the shortest delays do not reach it in a minute.
 pub(crate) const ATTEMPTS_MAX: u32 = 1_000;
 
-/// The step after a failed attempt.
+/// The decision after a failed attempt: retry after a delay, or fail the call.
 pub(crate) enum Next {
     Again(Duration),
-    End(Ended),
+    End(CallError),
 }
 
 /// The outcome of an attempt, according to the error that ended it.
@@ -62,14 +68,15 @@ pub(crate) enum Verdict {
     Again,
     /// It may have been executed.
     Unknown,
-    /// It is refused permanently; `by_outcome`: the refusal is the operation's own result.
+    /// It is rejected permanently. `by_outcome` is set if the error is the result of executing the
+    /// operation, so that it also settles any earlier attempt.
     Refused { by_outcome: bool },
     /// It was not executed, because the range does not know the session, or no longer does.
     Expired,
 }
 
 impl Verdict {
-    /// Judges a typed error; `is_known`: this client's map has a range for the request.
+    /// Classifies a typed error. `is_known` is set if the cached map has a range for the request.
     pub(crate) fn of(info: &ErrorInfo, is_known: bool) -> Self {
         if info.outcome_unknown && info.bound > 0 {
             // It ran at that revision, and no retry will return its results.
@@ -93,8 +100,8 @@ impl Verdict {
             | ErrorCode::Behind
             | ErrorCode::Deadline => Self::Again,
             _ if info.retryable => Self::Again,
-            // The state machine gives these answers, with or without a session: they are
-            // the operation's outcome.
+            // The state machine returns these errors, with or without a session, so they are the
+            // operation's outcome.
             ErrorCode::NotANumber
             | ErrorCode::LeaseNotFound
             | ErrorCode::LockNotHeld
@@ -111,12 +118,13 @@ pub(crate) struct Attempts {
     pub(crate) limit: Limit,
     kind: Kind,
     pub(crate) waits: bool,
-    /// Time limit of the first attempt, if another may follow.
+    /// Timeout of the first attempt, if a retry may follow.
     first: Duration,
     pub(crate) count: u32,
     /// Grows with each attempt, including one that is followed by the next at once.
     pauses: Pauses,
     timeouts: u32,
+    /// Whether a leader hint has already been followed without a delay.
     hinted: bool,
     /// The node that the next attempt avoids if there is another one.
     avoided: Option<Arc<Connection>>,
@@ -128,10 +136,10 @@ pub(crate) struct Attempts {
     pub(crate) misrouted_by: Option<Revision>,
     /// Whether an earlier attempt may have been executed.
     is_unknown: bool,
-    /// The reason to give if time runs out.
+    /// The error to report if the deadline passes.
     last: Option<Error>,
-    /// The node that gave this reason, if it said that it may be cut off from its peers.
-    told_by: Option<Arc<Connection>>,
+    /// The node that returned `last`, if its error suggests that it is partitioned from its peers.
+    reported_by: Option<Arc<Connection>>,
 }
 
 impl Attempts {
@@ -141,7 +149,7 @@ impl Attempts {
             limit: plan.limit,
             kind: plan.kind,
             waits: plan.waits,
-            first: if plan.prefer == Prefer::Nearest { PATIENCE_NEAREST } else { PATIENCE },
+            first: if plan.prefer == Prefer::Nearest { FOLLOWER_TIMEOUT } else { FIRST_TIMEOUT },
             count: 0,
             pauses: PAUSES.at_once(),
             timeouts: 0,
@@ -152,7 +160,7 @@ impl Attempts {
             misrouted_by: None,
             is_unknown: false,
             last: None,
-            told_by: None,
+            reported_by: None,
         }
     }
 
@@ -164,22 +172,22 @@ impl Attempts {
     /// Allows a mutation twice the latency of the last one in `range`. With slow syncs, every call
     /// would otherwise abandon its first attempts, and the later ones would queue behind them.
     pub(crate) fn adapt_to(&mut self, range: &Range) {
-        if self.kind == Kind::Recognised && self.count == 0 {
+        if self.kind == Kind::Deduplicated && self.count == 0 {
             let last = Duration::from_millis(range.state.mutation_ms.load(Ordering::Relaxed));
-            self.first = self.first.max(last.saturating_mul(2).min(PATIENCE_SLOW_MAX));
+            self.first = self.first.max(last.saturating_mul(2).min(SLOW_TIMEOUT_MAX));
         }
     }
 
-    /// Notes that an attempt in `range` has succeeded after `latency`.
+    /// Records the latency of a successful attempt in `range`.
     pub(crate) fn note_latency(&self, range: &Range, latency: Duration) {
         if self.kind != Kind::Read && !self.waits {
             range.state.mutation_ms.store(millis(latency), Ordering::Relaxed);
         }
     }
 
-    /// Time limit of the next attempt, whose request has `bytes`; `is_only`: no other follows,
-    /// because only one node may answer.
-    pub(crate) fn patience(&self, bytes: usize, is_only: bool) -> Duration {
+    /// Returns the timeout of the next attempt, whose request has `bytes` bytes. `is_only` is set
+    /// if only one node may serve the request, so that no retry follows.
+    pub(crate) fn time_limit(&self, bytes: usize, is_only: bool) -> Duration {
         let left = self.limit.deadline.remaining();
         // An attempt that must not be followed by another gets all the time that is left.
         if self.kind == Kind::Once || self.waits || is_only {
@@ -187,8 +195,8 @@ impl Attempts {
         }
         let mib = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         let with = |per_mib: Duration| self.first.saturating_add(per_mib.saturating_mul(mib));
-        let longest = with(PATIENCE_PER_MIB_MAX).min(left / 2);
-        left.min(self.doubled(with(PATIENCE_PER_MIB)).max(longest))
+        let longest = with(TIMEOUT_PER_MIB_MAX).min(left / 2);
+        left.min(self.doubled(with(TIMEOUT_PER_MIB)).max(longest))
     }
 
     /// `first`, doubled with each time-out so far.
@@ -196,19 +204,19 @@ impl Attempts {
         first.saturating_mul(2u32.saturating_pow(self.timeouts.min(8)))
     }
 
-    /// Judges an attempt at `asked` that gave no answer.
+    /// Decides what follows an attempt that has failed at the node `contacted`.
     pub(crate) fn judge(
         &mut self,
         failure: &Failure,
         range: Option<&Range>,
-        asked: &Arc<Connection>,
+        contacted: &Arc<Connection>,
     ) -> Next {
         self.begin_next();
-        if is_cut_off(failure) {
-            self.leave(asked);
+        if may_be_partitioned(failure) {
+            self.leave(contacted);
         }
-        let error = error_of_failure(failure, asked);
-        self.note(&error, failure, asked);
+        let error = error_of_failure(failure, contacted);
+        self.note(&error, failure, contacted);
         match failure {
             Failure::NotSent(_) => self.retry(Duration::ZERO),
             Failure::Broken(_) => self.unknown(error),
@@ -217,7 +225,7 @@ impl Attempts {
                 self.unknown(error)
             }
             Failure::Status(status) => match holdfast_wire::error_info(status) {
-                Some(info) => self.judge_info(&info, error, range, asked),
+                Some(info) => self.judge_info(&info, error, range, contacted),
                 None => match error {
                     // Data that cannot be read now cannot be read in the next attempt either.
                     error if status.code() == Code::DataLoss && self.kind == Kind::Read => {
@@ -230,16 +238,16 @@ impl Attempts {
         }
     }
 
-    /// Judges a request for several ranges that got no answer from `asked`. Returns the pause after
-    /// which this range is tried alone. If the request was refused, there is none: nothing was
-    /// executed, and the reason may concern another range only.
+    /// Handles the failure of a request that covered several ranges. Returns the delay after which
+    /// this range is retried alone. After a permanent rejection there is no delay: nothing was
+    /// executed, and the error may concern only another range.
     pub(crate) fn judge_shared(
         &mut self,
         failure: &Failure,
         range: Option<&Range>,
-        asked: &Arc<Connection>,
+        contacted: &Arc<Connection>,
     ) -> Option<Duration> {
-        match self.judge(failure, range, asked) {
+        match self.judge(failure, range, contacted) {
             Next::Again(pause) => Some(pause),
             Next::End(_) => None,
         }
@@ -250,12 +258,12 @@ impl Attempts {
         info: &ErrorInfo,
         error: Error,
         range: Option<&Range>,
-        asked: &Connection,
+        contacted: &Connection,
     ) -> Next {
-        let news = self.heed(info, range, asked);
+        let is_new_leader = self.apply_hints(info, range, contacted);
         self.count_late([info].into_iter());
         match Verdict::of(info, range.is_some()) {
-            Verdict::Again if news => Next::Again(Duration::ZERO),
+            Verdict::Again if is_new_leader => Next::Again(Duration::ZERO),
             Verdict::Again if info.suspended => self.retry(SUSPENDED_PAUSE),
             Verdict::Again => self.retry(Duration::from_millis(info.retry_after_ms)),
             Verdict::Unknown => self.unknown(error),
@@ -264,32 +272,32 @@ impl Attempts {
         }
     }
 
-    /// Judges the errors inside an answer some of whose items are to be sent again; returns the
-    /// pause before that. The caller keeps the outcome of each item.
+    /// Handles the errors of the batch items that will be resent, and returns the delay before the
+    /// retry. The caller tracks the outcome of each item.
     pub(crate) fn judge_items<'e>(
         &mut self,
         errors: impl Iterator<Item = &'e ErrorInfo>,
         range: Option<&Range>,
-        asked: &Arc<Connection>,
+        contacted: &Arc<Connection>,
     ) -> Duration {
         self.begin_next();
-        let mut news = false;
-        let mut advice = Duration::ZERO;
+        let mut is_new_leader = false;
+        let mut retry_after = Duration::ZERO;
         let errors: Vec<_> = errors.collect();
         let is_late = self.count_late(errors.iter().copied());
         range.into_iter().for_each(|range| range.state.is_late.store(is_late, Ordering::Relaxed));
         for info in errors {
-            if is_cut_off_by(info) {
-                self.leave(asked);
+            if suggests_partition(info) {
+                self.leave(contacted);
             }
-            news |= self.heed(info, range, asked);
-            advice = advice.max(Duration::from_millis(info.retry_after_ms));
+            is_new_leader |= self.apply_hints(info, range, contacted);
+            retry_after = retry_after.max(Duration::from_millis(info.retry_after_ms));
         }
-        if news { Duration::ZERO } else { self.pause(advice) }
+        if is_new_leader { Duration::ZERO } else { self.pause(retry_after) }
     }
 
-    /// Counts an attempt as timed out if one of its errors reports a passed deadline: nodes answer
-    /// a moment before the client gives up. Returns whether one does.
+    /// Counts the attempt as timed out if one of its errors reports an exceeded deadline, and
+    /// returns whether one does. Nodes respond shortly before the client's own timeout.
     fn count_late<'e>(&mut self, mut errors: impl Iterator<Item = &'e ErrorInfo>) -> bool {
         let is_late = errors.any(|info| info.deadline_passed);
         self.timeouts += u32::from(is_late);
@@ -300,27 +308,33 @@ impl Attempts {
         self.count += 1;
         self.pauses.grow();
         self.avoided = None;
-        // The node may be gone for good; refresh the map after every eighth failure.
+        // The node may be permanently gone, so refresh the map after every eighth failure.
         self.wants_map = self.count.is_multiple_of(8);
         self.misrouted_by = None;
     }
 
-    /// Records what an error says about the leader and the replicas. Returns whether it names a
-    /// leader other than the one known so far, which can then be asked at once.
-    fn heed(&mut self, info: &ErrorInfo, range: Option<&Range>, asked: &Connection) -> bool {
+    /// Updates the routing state from an error. Returns whether the error names a new leader, which
+    /// can be tried without a delay.
+    fn apply_hints(
+        &mut self,
+        info: &ErrorInfo,
+        range: Option<&Range>,
+        contacted: &Connection,
+    ) -> bool {
         match info.code() {
             // The node is healthy, and another keyspace may have taken over the name.
             ErrorCode::NotReady if info.suspended => self.wants_map = true,
-            ErrorCode::NotReady => asked.suspect(),
+            ErrorCode::NotReady => contacted.suspect(),
             ErrorCode::NotLeader => {
                 let Some(range) = range else { return false };
                 let before = range.leader().map(|peer| peer.node);
                 range.hint(info.leader_node_id);
-                let news = info.leader_node_id != 0 && before != Some(NodeId(info.leader_node_id));
+                let is_new_leader =
+                    info.leader_node_id != 0 && before != Some(NodeId(info.leader_node_id));
                 // Only once per call: two nodes that each name the other as leader
                 // would send us in circles.
-                let is_first = news && !self.hinted;
-                self.hinted |= news;
+                let is_first = is_new_leader && !self.hinted;
+                self.hinted |= is_new_leader;
                 return is_first;
             }
             ErrorCode::NotHere | ErrorCode::UnknownKeyspace => {
@@ -335,35 +349,39 @@ impl Attempts {
         false
     }
 
-    /// Records why the attempt at `asked` failed, unless an earlier reason says more.
-    fn note(&mut self, error: &Error, failure: &Failure, asked: &Arc<Connection>) {
-        let is_silent = !matches!(failure, Failure::Status(_));
+    /// Records why the attempt failed, unless an earlier error is more informative.
+    fn note(&mut self, error: &Error, failure: &Failure, contacted: &Arc<Connection>) {
+        let is_unreachable = !matches!(failure, Failure::Status(_));
         let knew_more = match self.last {
-            // A replica that cannot prove its freshness says more than an unreachable one.
+            // A replica that cannot prove its freshness is more informative than an unreachable
+            // one.
             Some(Error::TooStale { .. }) => matches!(error, Error::Unavailable(_)),
-            // A node that knows no leader says more than one that is silent.
-            _ => is_silent && self.told_by.as_ref().is_some_and(|node| !Arc::ptr_eq(node, asked)),
+            // A node that reports having no leader is more informative than an unreachable one.
+            _ => {
+                is_unreachable
+                    && self.reported_by.as_ref().is_some_and(|node| !Arc::ptr_eq(node, contacted))
+            }
         };
         if !knew_more {
             self.last = Some(error.clone());
-            self.told_by = self.avoided.clone().filter(|_| !is_silent);
+            self.reported_by = self.avoided.clone().filter(|_| !is_unreachable);
         }
     }
 
     /// Handles an attempt that was not executed and may be repeated.
-    fn retry(&self, advice: Duration) -> Next {
-        Next::Again(self.pause(advice))
+    fn retry(&self, retry_after: Duration) -> Next {
+        Next::Again(self.pause(retry_after))
     }
 
-    fn pause(&self, advice: Duration) -> Duration {
-        self.pauses.next().max(advice)
+    fn pause(&self, retry_after: Duration) -> Duration {
+        self.pauses.next().max(retry_after)
     }
 
-    /// Records that no node answers, so nothing was sent; returns the pause before the next.
+    /// Records that nothing was sent because no node is reachable. Returns the next delay.
     pub(crate) fn unsent(&mut self, error: Error) -> Duration {
-        // An avoided node was not asked, so the reason to avoid it still holds.
+        // An avoided node was not contacted, so its error still applies.
         if self.avoided.is_none() {
-            (self.last, self.told_by) = (Some(error), None);
+            (self.last, self.reported_by) = (Some(error), None);
         }
         self.begin_next();
         self.pause(Duration::ZERO)
@@ -373,7 +391,7 @@ impl Attempts {
     fn unknown(&mut self, error: Error) -> Next {
         match self.kind {
             Kind::Read => self.retry(Duration::ZERO),
-            Kind::Recognised => {
+            Kind::Deduplicated => {
                 self.is_unknown = true;
                 self.retry(Duration::ZERO)
             }
@@ -382,15 +400,15 @@ impl Attempts {
         }
     }
 
-    /// Handles an attempt that was refused for good; `by_outcome` as in [`Verdict::Refused`].
+    /// Handles a permanent rejection. For `by_outcome`, see [`Verdict::Refused`].
     fn refused(&mut self, error: Error, by_outcome: bool) -> Next {
-        let is_undone = by_outcome || !self.is_unknown || defect!(REFUSAL_DECIDES_UNKNOWN);
-        Next::End(if is_undone { error } else { as_unknown(&error) }.into())
+        let is_certain = by_outcome || !self.is_unknown || defect!(REFUSAL_DECIDES_UNKNOWN);
+        Next::End(if is_certain { error } else { as_unknown(&error) }.into())
     }
 
     fn expired(&mut self, error: Error) -> Next {
         let error = if self.is_unknown { as_unknown(&error) } else { error };
-        Next::End(Ended { error, session_expired: true })
+        Next::End(CallError { error, session_expired: true })
     }
 
     /// Whether `connection` leads to the node that failed last and may fail again in the same way.
@@ -398,13 +416,13 @@ impl Attempts {
         self.avoided.as_ref().is_some_and(|avoided| Arc::ptr_eq(avoided, connection))
     }
 
-    /// Returns and clears whether an unanswered attempt may have been executed. Asked once per
-    /// answer; from then on the items of the answer keep it.
-    pub(crate) fn take_doubt(&mut self) -> bool {
+    /// Returns whether an attempt without a response may have been executed, and clears that flag.
+    /// A batch calls this once per response, and then tracks the flag for each item.
+    pub(crate) fn take_unknown(&mut self) -> bool {
         std::mem::take(&mut self.is_unknown)
     }
 
-    /// Whether an unanswered attempt leaves the outcome in doubt.
+    /// Whether the call is a write, so that a missing response makes its outcome unknown.
     pub(crate) fn may_change(&self) -> bool {
         self.kind != Kind::Read
     }
@@ -419,11 +437,11 @@ impl Attempts {
         self.avoided = Some(connection.clone());
     }
 
-    /// Makes the next attempt avoid the node that has just failed at `asked`, even if a load
-    /// balancer has that address.
-    pub(crate) fn leave(&mut self, asked: &Arc<Connection>) {
-        self.avoid(asked);
-        asked.redial(*self.dial.get_or_insert_with(|| asked.dial(Traffic::Calls)));
+    /// Makes the next attempt avoid the node that has just failed. Its address may belong to a load
+    /// balancer, so this also reconnects.
+    pub(crate) fn leave(&mut self, contacted: &Arc<Connection>) {
+        self.avoid(contacted);
+        contacted.redial(*self.dial.get_or_insert_with(|| contacted.dial(Traffic::Calls)));
     }
 
     /// Waits briefly if the connection of the last attempt is being replaced.
@@ -439,7 +457,8 @@ impl Attempts {
         self.pauses = PAUSES.at_once();
     }
 
-    pub(crate) fn end_of_time(&mut self) -> Error {
+    /// Returns the error to report when the deadline has passed.
+    pub(crate) fn deadline_error(&mut self) -> Error {
         let deadline = self.limit.total;
         match self.last.take() {
             Some(error) if self.is_unknown => as_unknown(&error),
@@ -449,16 +468,16 @@ impl Attempts {
         }
     }
 
-    /// The error of a call for which there is no range, or no longer one; `error` says why.
+    /// Returns the error of a call whose range was not found. `error` gives the reason.
     pub(crate) fn end_without_range(&self, error: Error) -> Error {
         if self.is_unknown { as_unknown(&error) } else { error }
     }
 
-    /// The error of a call that only the asked node may answer, so that its failure is final.
+    /// Returns the error of a call in direct mode, where the first failure is final.
     pub(crate) fn end_direct(&self, failure: &Failure) -> Error {
         let unknown_unless_read = |error: Error| match self.kind {
             Kind::Read => error,
-            Kind::Recognised | Kind::Once => as_unknown(&error),
+            Kind::Deduplicated | Kind::Once => as_unknown(&error),
         };
         let deadline = self.limit.total;
         match failure {
@@ -479,20 +498,21 @@ impl Attempts {
     }
 }
 
-/// Whether the call may have been carried out although it ended with `error`, whose status has no
-/// typed detail. It is then not that of a Holdfast server, but of a proxy, or of a task that died.
+/// Whether the request may have been executed despite `error`, whose status has no typed detail.
+/// Such a status comes from a proxy or from a task that died, not from a Holdfast handler.
 pub(crate) fn is_open(error: &Error) -> bool {
     matches!(error, Error::Unavailable(_) | Error::Overloaded { .. } | Error::Internal(_))
 }
 
-/// Whether the asked node may be cut off from its peers, which then elect a leader without it: it
-/// did not answer, took all the time it was given, knows no leader, or lost one during the call.
-pub(crate) fn is_cut_off(failure: &Failure) -> bool {
+/// Whether the contacted node may be partitioned from its peers, which then elect a leader without
+/// it. The signs are: it did not respond, used its whole timeout, knows no leader, or lost the
+/// leader during the request.
+pub(crate) fn may_be_partitioned(failure: &Failure) -> bool {
     let Failure::Status(status) = failure else { return true };
-    holdfast_wire::error_info(status).is_some_and(|info| is_cut_off_by(&info))
+    holdfast_wire::error_info(status).is_some_and(|info| suggests_partition(&info))
 }
 
-fn is_cut_off_by(info: &ErrorInfo) -> bool {
+fn suggests_partition(info: &ErrorInfo) -> bool {
     match info.code() {
         ErrorCode::NotLeader => info.leader_node_id == 0,
         ErrorCode::NotReady if info.suspended => false,
@@ -527,22 +547,22 @@ mod tests {
     #[test]
     fn an_attempt_that_may_be_repeated_is_cut_short_and_the_next_one_less() {
         let mut read = attempts(Prefer::Leader, Kind::Read);
-        assert_eq!(read.patience(0, false), PATIENCE);
+        assert_eq!(read.time_limit(0, false), FIRST_TIMEOUT);
         read.timeouts = 2;
-        assert_eq!(read.patience(0, false), PATIENCE * 4);
-        assert_eq!(attempts(Prefer::Nearest, Kind::Read).patience(0, false), PATIENCE_NEAREST);
+        assert_eq!(read.time_limit(0, false), FIRST_TIMEOUT * 4);
+        assert_eq!(attempts(Prefer::Nearest, Kind::Read).time_limit(0, false), FOLLOWER_TIMEOUT);
     }
 
     #[test]
     fn a_value_is_not_sent_again_while_a_slow_link_carries_it_unless_time_is_short() {
-        let mut write = attempts(Prefer::Leader, Kind::Recognised);
+        let mut write = attempts(Prefer::Leader, Kind::Deduplicated);
         for mib in [1_u32, 10] {
             // 8 Mbit/s, and a quarter for everything else.
             let carried = Duration::from_secs_f64(1.25 * f64::from(mib << 20) / 1e6);
-            assert!(write.patience((mib << 20) as usize, false) > carried, "{mib} MiB");
+            assert!(write.time_limit((mib << 20) as usize, false) > carried, "{mib} MiB");
         }
         write.limit = Limit::after(Duration::from_secs(5));
-        assert_eq!(write.patience(4 << 20, false), PATIENCE + 4 * PATIENCE_PER_MIB);
+        assert_eq!(write.time_limit(4 << 20, false), FIRST_TIMEOUT + 4 * TIMEOUT_PER_MIB);
     }
 
     #[test]
@@ -553,26 +573,26 @@ mod tests {
             deadline_passed: true,
             ..ErrorInfo::default()
         };
-        let mut write = attempts(Prefer::Leader, Kind::Recognised);
+        let mut write = attempts(Prefer::Leader, Kind::Deduplicated);
         for n in 1..=3 {
             write.count_late([&late, &late].into_iter());
-            assert_eq!(write.patience(0, false), PATIENCE * 2u32.pow(n));
+            assert_eq!(write.time_limit(0, false), FIRST_TIMEOUT * 2u32.pow(n));
         }
         write.count_late([&ErrorInfo::default()].into_iter());
-        assert_eq!(write.patience(1 << 20, false), (PATIENCE + PATIENCE_PER_MIB) * 8);
+        assert_eq!(write.time_limit(1 << 20, false), (FIRST_TIMEOUT + TIMEOUT_PER_MIB) * 8);
     }
 
     #[test]
     fn an_attempt_that_must_not_be_repeated_gets_all_the_time() {
-        let once = attempts(Prefer::Leader, Kind::Once).patience(0, false);
+        let once = attempts(Prefer::Leader, Kind::Once).time_limit(0, false);
         assert!(once > Duration::from_secs(50), "{once:?}");
-        let direct = attempts(Prefer::Nearest, Kind::Read).patience(0, true);
+        let direct = attempts(Prefer::Nearest, Kind::Read).time_limit(0, true);
         assert!(direct > Duration::from_secs(50), "{direct:?}");
     }
 
     #[test]
     fn a_refusal_never_undoes_an_attempt_that_may_have_happened() {
-        let mut write = attempts(Prefer::Leader, Kind::Recognised);
+        let mut write = attempts(Prefer::Leader, Kind::Deduplicated);
         assert!(matches!(write.unknown(Error::Unavailable("x".into())), Next::Again(_)));
         let Next::End(ended) = write.refused(Error::DiskFull("x".into()), false) else {
             panic!("a refusal ends the call")
@@ -588,7 +608,7 @@ mod tests {
         Connection::new(
             address,
             Environment::default(),
-            PATIENCE,
+            FIRST_TIMEOUT,
             Token::default(),
             Home::default(),
         )
@@ -596,7 +616,7 @@ mod tests {
 
     /// Returns the reason that the caller gets if time runs out now.
     fn reason(mut attempts: Attempts) -> String {
-        match attempts.end_of_time() {
+        match attempts.deadline_error() {
             Error::Deadline { last, .. } => last,
             other => panic!("{other}"),
         }
@@ -614,8 +634,8 @@ mod tests {
         let nobody = || Error::Unavailable("no node is reachable".to_owned());
         let after = |failures: &[(&Failure, &Arc<Connection>)]| {
             let mut write = attempts(Prefer::Leader, Kind::Once);
-            for (failure, asked) in failures {
-                assert!(matches!(write.judge(failure, None, asked), Next::Again(_)));
+            for (failure, contacted) in failures {
+                assert!(matches!(write.judge(failure, None, contacted), Next::Again(_)));
             }
             write
         };

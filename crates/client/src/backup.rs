@@ -1,4 +1,8 @@
-//! The requests that backups and restores consist of, with the messages of the wire protocol.
+//! The low-level requests of backups and restores, which use the messages of the wire protocol.
+//!
+//! A backup takes a *cut*: one read point per range, which together form a consistent state. Each
+//! range keeps a *mark* at its point, which retains that revision's data. A restore *fills* ranges:
+//! it suspends them so that they reject clients, imports records, and resumes them.
 
 use std::time::Duration;
 
@@ -7,7 +11,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use crate::attempts::{Attempts, as_unknown};
-use crate::call::{Answer, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Kind, Limit, Plan, Prefer, ResponseMessage, Target};
 use crate::client::Client;
 use crate::error::Error;
 use crate::map::Routes;
@@ -15,7 +19,7 @@ use crate::method::{self, Method};
 
 /// Minimum time limit of a request that reads a page or changes something, including retries.
 const TOTAL_MIN: Duration = Duration::from_secs(30);
-/// Time limit of the first attempt of such a request. A page may wait for its turn at a node.
+/// Timeout of the first attempt of such a request. A node may queue the read of a page.
 const ATTEMPT_FIRST: Duration = Duration::from_secs(5);
 
 impl Client {
@@ -83,7 +87,7 @@ impl Backups {
     pub async fn cut(&self, request: v1::CutRequest) -> Result<v1::CutResponse, Error> {
         // A cut whose response is lost is of no use, and the next one releases its marks.
         let plan = self.plan(Target::Anyone, Prefer::Leader, Kind::Read);
-        // The node waits for a keyspace before it leaves that out.
+        // With `all_available`, the node waits for an unavailable keyspace before skipping it.
         self.call(&method::CLUSTER_CUT, &request, Plan { waits: request.all_available, ..plan })
             .await
     }
@@ -146,11 +150,11 @@ impl Backups {
         let error = match created.await {
             Ok(created) => {
                 self.refresh_map().await;
-                return Ok(created.answer);
+                return Ok(created.response);
             }
             Err(ended) => ended.error,
         };
-        if !matches!(error, Error::AlreadyExists(_)) || !attempts.take_doubt() {
+        if !matches!(error, Error::AlreadyExists(_)) || !attempts.take_unknown() {
             return Err(error);
         }
         let keyspaces = self.current_map().await.map_err(|error| as_unknown(&error))?.keyspaces;
@@ -245,12 +249,12 @@ impl Backups {
         range: u64,
     ) -> Result<v1::FillResponse, Error> {
         let target = self.target(|routes| routes.range(RangeId(range)).map(|range| range.id()));
-        let plan = self.plan(target.await, Prefer::Leader, Kind::Recognised);
+        let plan = self.plan(target.await, Prefer::Leader, Kind::Deduplicated);
         self.call(method, request, plan).await
     }
 
-    /// Returns the range that `find` finds in the map. Otherwise any node will do: it forwards the
-    /// request, or gives the reason why it cannot.
+    /// Returns the range that `find` selects from the map. If there is none, the target is any
+    /// node, which forwards the request or reports why it cannot.
     async fn target(&self, find: impl Fn(&Routes) -> Option<RangeId>) -> Target<'static> {
         let cached = || find(&self.client.inner.cache.routes());
         if cached().is_none() && !self.client.inner.config.direct {
@@ -261,11 +265,11 @@ impl Backups {
 
     async fn refresh_map(&self) {
         let cache = &self.client.inner.cache;
-        // The map only says which node to ask first.
+        // A failure is harmless: the map only selects the node to try first.
         let _ = cache.refresh(cache.version(), self.client.limit().deadline).await;
     }
 
-    async fn change<Q: Message, S: Answer>(
+    async fn change<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
@@ -273,19 +277,19 @@ impl Backups {
         self.call(method, request, self.change_plan()).await
     }
 
-    async fn inspect<Q: Message, S: Answer>(
+    async fn inspect<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
     ) -> Result<S, Error> {
         let plan = self.plan(Target::Anyone, Prefer::Endpoint, Kind::Read);
         let plan = Plan { limit: self.client.limit(), ..plan };
-        let answer = self.client.inner.call(method, request, plan).await;
-        answer.map_err(|ended| explained(ended.error, method.path))
+        let response = self.client.inner.call(method, request, plan).await;
+        response.map_err(|ended| explained(ended.error, method.path))
     }
 
     fn change_plan(&self) -> Plan<'static> {
-        self.plan(Target::Anyone, Prefer::Leader, Kind::Recognised)
+        self.plan(Target::Anyone, Prefer::Leader, Kind::Deduplicated)
     }
 
     fn plan(&self, target: Target<'static>, prefer: Prefer, kind: Kind) -> Plan<'static> {
@@ -293,7 +297,7 @@ impl Backups {
         Plan { target, prefer, kind, limit, waits: false }
     }
 
-    async fn call<Q: Message, S: Answer>(
+    async fn call<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
@@ -301,7 +305,7 @@ impl Backups {
     ) -> Result<S, Error> {
         let mut attempts = Attempts::new(&plan).beginning_with(ATTEMPT_FIRST);
         match self.client.inner.attempt(method, request, plan.target, &mut attempts).await {
-            Ok(answered) => Ok(answered.answer),
+            Ok(reply) => Ok(reply.response),
             Err(ended) => Err(explained(ended.error, method.path)),
         }
     }

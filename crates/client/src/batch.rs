@@ -1,4 +1,8 @@
-//! Batches: many keys of any ranges, independent of each other, with one status each.
+//! Batches: independent reads or writes of many keys in any ranges, with one result per key.
+//!
+//! This module has the public API and executes batch reads. [`crate::chunks`] groups the keys into
+//! requests, and [`crate::items`] executes batch writes. A *shared* request carries the keys of
+//! several ranges that have the same leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +15,11 @@ use holdfast_wire::v1::{self, ErrorCode};
 use prost::Message;
 
 use crate::attempts::{Attempts, Verdict};
-use crate::call::{Answered, Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, Reply, Target};
 use crate::chunks::{Chunk, Request, send_all, share, unanswered};
 use crate::client::{Client, check_deadline};
 use crate::error::{Error, error_of_info};
-use crate::items::{Unwritten, item_of, place_of};
+use crate::items::{Unwritten, item_of, position_of};
 use crate::map::Range;
 use crate::method;
 use crate::operation::{Operation, check_expiry};
@@ -24,7 +28,7 @@ use crate::read::{fit_points, prefer};
 use crate::transport::{Connection, Failure};
 use crate::types::{Condition, Entry, Staleness};
 
-/// Minimum number of ranges that are read at the same time after they did not fit into an answer.
+/// Minimum concurrency for rereading the ranges whose values did not fit into a shared response.
 const LONG_AT_ONCE_MIN: usize = 2;
 
 impl Client {
@@ -101,8 +105,8 @@ impl BatchGet {
         let place = |index: usize| self.keys.get(index).map_or(0, |key| position(key));
         let cost = |index: usize| self.keys.get(index).map_or(0, Bytes::len);
         let chunks = self.client.chunks(self.keys.len(), place, cost, limit).await?;
-        // Reads that any replica answers are spread over all of them, and a direct client asks its
-        // first endpoint only.
+        // Only reads from leaders share requests. Follower reads are spread over all replicas, and
+        // a direct client uses only its first endpoint.
         let is_direct = self.client.inner.config.direct;
         let is_for_leaders = prefer(&self.read) == Prefer::Leader && !is_direct;
         let requests = share(chunks, limit, |_| is_for_leaders).into_iter();
@@ -134,7 +138,7 @@ impl BatchGet {
         let mut done = Vec::with_capacity(unread.keys.len());
         while !unread.keys.is_empty() {
             if let Some(pause) = unread.pause
-                && !inner.rest(&unread.attempts, pause).await
+                && !inner.wait_before_retry(&unread.attempts, pause).await
             {
                 unread.give_up(&mut done);
                 break;
@@ -142,15 +146,15 @@ impl BatchGet {
             let request = self.request(std::slice::from_ref(&unread));
             let method = &method::BATCH_GET;
             match inner.attempt(method, &request, target, &mut unread.attempts).await {
-                Ok(Answered { answer, asked, range }) => {
-                    let items = answer.items.into_iter();
+                Ok(Reply { response, contacted, range }) => {
+                    let items = response.items.into_iter();
                     let range = range.as_deref();
-                    unread.take(items, range, &asked, false, &mut done);
+                    unread.take(items, range, &contacted, false, &mut done);
                     if inner.config.direct {
                         unread.give_up(&mut done);
                     }
                 }
-                Err(Ended { error, .. }) => {
+                Err(CallError { error, .. }) => {
                     let keys = unread.keys.drain(..);
                     done.extend(keys.map(|(index, _)| (index, Err(error.clone()))));
                 }
@@ -159,19 +163,19 @@ impl BatchGet {
         done
     }
 
-    /// Reads the keys of several ranges from the node that leads them. Those without an answer are
-    /// then read range by range.
+    /// Reads the keys of several ranges from the node that leads them. Keys without a result are
+    /// then retried range by range.
     async fn read_shared(&self, node: &Arc<Connection>, mut all: Vec<Unread>) -> Vec<Read> {
         let request = self.request(&all);
         let attempts = all.first().map(|unread| &unread.attempts);
-        let patience = attempts.map(|a| a.patience(request.encoded_len(), false));
-        let answer: Result<v1::BatchGetResponse, Failure> =
-            node.unary(method::BATCH_GET.path, &request, patience.unwrap_or_default()).await;
-        let mut answer = answer.map(|answer| answer.items.into_iter());
+        let time_limit = attempts.map(|a| a.time_limit(request.encoded_len(), false));
+        let response: Result<v1::BatchGetResponse, Failure> =
+            node.unary(method::BATCH_GET.path, &request, time_limit.unwrap_or_default()).await;
+        let mut response = response.map(|response| response.items.into_iter());
         let mut done = Vec::new();
         for unread in &mut all {
             let range = unread.range.clone();
-            match &mut answer {
+            match &mut response {
                 Ok(items) => {
                     let own = items.take(unread.keys.len());
                     unread.take(own, range.as_deref(), node, true, &mut done);
@@ -184,8 +188,8 @@ impl BatchGet {
         }
         let before = all.len();
         all.retain(|unread| !unread.keys.is_empty());
-        // As many at a time as the answer had room for: the node would otherwise have the values of
-        // all of them in memory at once.
+        // Reread only as many ranges at a time as fitted into the response. Otherwise the node
+        // would hold the values of all of them in memory at once.
         let at_once = (before - all.len()).max(LONG_AT_ONCE_MIN);
         let (long, others): (Vec<_>, Vec<_>) = all.into_iter().partition(Unread::is_too_long);
         let long = long.into_iter().map(|unread| self.read_range(unread));
@@ -211,7 +215,7 @@ awaitable!(BatchGet => Vec<Result<BatchGetAnswer, Error>>, send);
 
 type Read = (usize, Result<BatchGetAnswer, Error>);
 
-/// Keys of one range that have no answer yet.
+/// Keys of one range that have no result yet.
 struct Unread {
     range: Option<Arc<Range>>,
     /// The position of the first key.
@@ -224,21 +228,21 @@ struct Unread {
 }
 
 impl Unread {
-    /// Moves the keys with a final answer to `done`. If the request was shared, only success is
-    /// final, because the other ranges may have taken the room for the answers.
+    /// Moves the keys with a final result to `done`. If the request was shared, only success is
+    /// final, because the other ranges may have used up the size limit of the response.
     fn take(
         &mut self,
         mut items: impl Iterator<Item = v1::BatchGetItem>,
         range: Option<&Range>,
-        asked: &Arc<Connection>,
+        contacted: &Arc<Connection>,
         is_shared: bool,
         done: &mut Vec<Read>,
     ) {
         let mut refused = Vec::new();
         for (index, _) in std::mem::take(&mut self.keys) {
             let info = match items.next().map(read_item) {
-                Some(Ok(answer)) => {
-                    done.push((index, Ok(answer)));
+                Some(Ok(response)) => {
+                    done.push((index, Ok(response)));
                     continue;
                 }
                 Some(Err(info)) => info,
@@ -259,24 +263,23 @@ impl Unread {
                 Verdict::Refused { .. } | Verdict::Expired => done.push((index, Err(error))),
             }
         }
-        self.pause =
-            (!refused.is_empty()).then(|| self.attempts.judge_items(refused.iter(), range, asked));
+        self.pause = (!refused.is_empty())
+            .then(|| self.attempts.judge_items(refused.iter(), range, contacted));
     }
 
-    /// Whether the last answer had no room for the values.
+    /// Whether the values did not fit into the last response.
     fn is_too_long(&self) -> bool {
         self.keys.iter().all(|(_, error)| matches!(error, Some(Error::TooLarge { .. })))
     }
 
     /// Gives each key the error of its last attempt.
     fn give_up(&mut self, done: &mut Vec<Read>) {
-        let late = self.attempts.end_of_time();
+        let late = self.attempts.deadline_error();
         let keys = self.keys.drain(..);
         done.extend(keys.map(|(index, last)| (index, Err(last.unwrap_or_else(|| late.clone())))));
     }
 }
 
-/// Returns the answer of an item, or its error.
 fn read_item(item: v1::BatchGetItem) -> Result<BatchGetAnswer, v1::ErrorInfo> {
     if let Some(info) = refusal(item.status.as_ref()) {
         return Err(info);
@@ -398,7 +401,7 @@ impl Batch {
         let Self { client, items } = self;
         let count = items.len();
         let limit = client.limit();
-        let place = |index: usize| items.get(index).map_or(0, place_of);
+        let place = |index: usize| items.get(index).map_or(0, position_of);
         let cost = |index: usize| items.get(index).map_or(0, Message::encoded_len);
         let chunks = client.chunks(count, place, cost, limit).await?;
         let requests = share(chunks, limit, |chunk| client.may_share(chunk, &items));

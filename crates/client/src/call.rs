@@ -1,4 +1,9 @@
-//! One call: attempts until there is an answer, a refusal or the deadline has passed.
+//! The retry loop of unary requests: find the range, choose a node, send, and retry.
+//!
+//! A *call* is one operation of the application. It consists of *attempts*, each of which is one
+//! request to one node, and finishes with a response, a permanent error or its deadline.
+//! [`crate::attempts`] decides whether a failed attempt is retried. A *position* is the hash of a
+//! key, and each range owns an interval of positions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,36 +35,37 @@ pub(crate) enum Target<'a> {
     Anyone,
 }
 
-/// The replica that should answer.
+/// The node that should serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Prefer {
     Leader,
     Nearest,
-    /// The followers in turn, and the leader only if none of them is healthy.
+    /// The followers in round-robin order, and the leader only if none of them is healthy.
     Follower,
     /// The endpoints, which the user has chosen, before the addresses that nodes advertise.
     Endpoint,
 }
 
-/// The reaction to an attempt with an unknown outcome.
+/// Whether an attempt with an unknown outcome may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// It changes nothing: retry.
     Read,
-    /// The range recognises the operation: retry under the same name.
-    Recognised,
+    /// The range deduplicates the operation, or it is idempotent: resend it unchanged.
+    Deduplicated,
     /// The range would execute it a second time: give up.
     Once,
 }
 
-/// The way a call is made.
+/// The routing and retry options of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan<'a> {
     pub(crate) target: Target<'a>,
     pub(crate) prefer: Prefer,
     pub(crate) kind: Kind,
     pub(crate) limit: Limit,
-    /// Whether the server waits on purpose (a lock): an attempt may then last as long as the call.
+    /// Whether the server blocks on purpose, as for a lock. An attempt may then last until the
+    /// deadline of the call.
     pub(crate) waits: bool,
 }
 
@@ -76,42 +82,43 @@ impl Limit {
     }
 }
 
-/// The reason why a call ended without an answer.
+/// The error with which a call has failed.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct CallError {
     pub(crate) error: Error,
     /// Whether the range does not know the session, or no longer does.
     pub(crate) session_expired: bool,
 }
 
-impl From<Error> for Ended {
+impl From<Error> for CallError {
     fn from(error: Error) -> Self {
         Self { error, session_expired: false }
     }
 }
 
-/// An answer whose header names the leader.
-pub(crate) trait Answer: Message + Default {
+/// A response message. Its header, if it has one, identifies the leader.
+pub(crate) trait ResponseMessage: Message + Default {
     fn header(&self) -> Option<&v1::Header>;
 
-    /// The error that the answer carries in place of a result; it is judged like the call's own.
+    /// Returns the error that the response carries instead of a result. It is handled like an error
+    /// status.
     fn refusal(&self) -> Option<&v1::ErrorInfo> {
         None
     }
 }
 
-/// An answer, the node that gave it and the range it is about.
+/// A response, with the node that sent it and the range that it concerns.
 #[derive(Debug)]
-pub(crate) struct Answered<S> {
-    pub(crate) answer: S,
-    pub(crate) asked: Arc<Connection>,
+pub(crate) struct Reply<S> {
+    pub(crate) response: S,
+    pub(crate) contacted: Arc<Connection>,
     pub(crate) range: Option<Arc<Range>>,
 }
 
-/// The node that has answered, and the range that was asked.
-type Asked = (Arc<Connection>, Option<Arc<Range>>);
+/// The node that responded, and the range to which the request was routed.
+type Responder = (Arc<Connection>, Option<Arc<Range>>);
 
-/// The messages of a call, whatever their types are.
+/// The request and response of a call, with their types erased.
 trait Messages: Send + Sync {
     /// Returns the length of the encoded request.
     fn request_bytes(&self) -> usize;
@@ -119,23 +126,22 @@ trait Messages: Send + Sync {
     /// Returns the request as it is sent.
     fn request(&self) -> Bytes;
 
-    /// Decodes an answer and keeps it.
-    fn receive(&mut self, answer: Bytes) -> Result<(), Failure>;
+    /// Decodes and stores a response.
+    fn receive(&mut self, response: Bytes) -> Result<(), Failure>;
 
-    /// Returns the header of the answer.
     fn header(&self) -> Option<&v1::Header>;
 
-    /// Returns the error that the answer carries in place of a result.
+    /// Returns the error that the response carries instead of a result.
     fn refusal(&self) -> Option<&v1::ErrorInfo>;
 }
 
-/// The messages of a call; the answer is empty until it is received.
+/// The typed messages of a call. The response is empty until it is received.
 struct Typed<'a, Q, S> {
     request: &'a Q,
-    answer: S,
+    response: S,
 }
 
-impl<Q: Message, S: Answer> Messages for Typed<'_, Q, S> {
+impl<Q: Message, S: ResponseMessage> Messages for Typed<'_, Q, S> {
     fn request_bytes(&self) -> usize {
         self.request.encoded_len()
     }
@@ -144,23 +150,23 @@ impl<Q: Message, S: Answer> Messages for Typed<'_, Q, S> {
         transport::frame(self.request)
     }
 
-    fn receive(&mut self, answer: Bytes) -> Result<(), Failure> {
-        self.answer = transport::decode(answer)?;
+    fn receive(&mut self, response: Bytes) -> Result<(), Failure> {
+        self.response = transport::decode(response)?;
         Ok(())
     }
 
     fn header(&self) -> Option<&v1::Header> {
-        self.answer.header()
+        self.response.header()
     }
 
     fn refusal(&self) -> Option<&v1::ErrorInfo> {
-        self.answer.refusal()
+        self.response.refusal()
     }
 }
 
 macro_rules! answers {
     ($($name:ident),*) => {
-        $(impl Answer for v1::$name {
+        $(impl ResponseMessage for v1::$name {
             fn header(&self) -> Option<&v1::Header> {
                 self.header.as_ref()
             }
@@ -190,7 +196,7 @@ answers!(
     LockInspectResponse
 );
 
-impl Answer for v1::LeaseKeepAliveResponse {
+impl ResponseMessage for v1::LeaseKeepAliveResponse {
     fn header(&self) -> Option<&v1::Header> {
         self.header.as_ref()
     }
@@ -202,7 +208,7 @@ impl Answer for v1::LeaseKeepAliveResponse {
 
 macro_rules! headerless {
     ($($name:ident),*) => {
-        $(impl Answer for v1::$name {
+        $(impl ResponseMessage for v1::$name {
             fn header(&self) -> Option<&v1::Header> {
                 None
             }
@@ -248,79 +254,80 @@ impl Inner {
     ///
     /// # Errors
     /// [`Error::Unknown`] if a mutation may have been executed; [`Error::Deadline`] if it was not;
-    /// otherwise the refusal of the range or the node.
-    pub(crate) async fn call<Q: Message, S: Answer>(
+    /// otherwise the error with which the range or the node rejected the request.
+    pub(crate) async fn call<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
         plan: Plan<'_>,
-    ) -> Result<S, Ended> {
+    ) -> Result<S, CallError> {
         let mut attempts = Attempts::new(&plan);
-        let answered = self.attempt(method, request, plan.target, &mut attempts).await;
-        answered.map(|answered| answered.answer)
+        let reply = self.attempt(method, request, plan.target, &mut attempts).await;
+        reply.map(|reply| reply.response)
     }
 
-    /// Makes attempts until one is answered, continuing from the state in `attempts`. If items of
-    /// the answer failed, the caller passes their errors to [`Attempts::judge_items`].
-    pub(crate) async fn attempt<Q: Message, S: Answer>(
+    /// Makes attempts until one gets a response, continuing from the state in `attempts`. If items
+    /// of the response failed, the caller passes their errors to [`Attempts::judge_items`].
+    pub(crate) async fn attempt<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
         target: Target<'_>,
         attempts: &mut Attempts,
-    ) -> Result<Answered<S>, Ended> {
-        let mut messages = Typed { request, answer: S::default() };
-        let (asked, range) = self.attempt_any(method.path, &mut messages, target, attempts).await?;
-        Ok(Answered { answer: messages.answer, asked, range })
+    ) -> Result<Reply<S>, CallError> {
+        let mut messages = Typed { request, response: S::default() };
+        let (contacted, range) =
+            self.attempt_any(method.path, &mut messages, target, attempts).await?;
+        Ok(Reply { response: messages.response, contacted, range })
     }
 
-    /// Does the same for any messages, in a box: it is compiled once, and not again in every crate
-    /// that calls the API. Leaves the response in `messages`.
+    /// The type-erased body of [`Inner::attempt`]. The future is boxed so that it is compiled once,
+    /// and not in every crate that uses the API. Stores the response in `messages`.
     fn attempt_any<'a>(
         &'a self,
         path: &'static str,
         messages: &'a mut dyn Messages,
         target: Target<'a>,
         attempts: &'a mut Attempts,
-    ) -> BoxFuture<'a, Result<Asked, Ended>> {
+    ) -> BoxFuture<'a, Result<Responder, CallError>> {
         Box::pin(async move {
             loop {
                 let range = self.resolve(target, attempts.limit).await;
                 let range = range.map_err(|error| attempts.end_without_range(error))?;
-                let Some(mut asked) = self.choose(range.as_deref(), attempts) else {
+                let Some(mut node) = self.choose(range.as_deref(), attempts) else {
                     return Err(Error::Unavailable("no endpoint is configured".to_owned()).into());
                 };
-                // If any node will do, choose one that answers.
+                // A write that any node can take goes to one that has just responded.
                 if matches!(target, Target::Anyone) && attempts.may_change() && !self.config.direct
                 {
                     let is_good = |connection: &Arc<Connection>| !attempts.avoids(connection);
-                    match self.cache.answering(attempts.limit.deadline, is_good).await {
-                        Ok(answering) => asked = answering,
-                        // Sent to a node that does not answer, it would have an unknown outcome.
+                    match self.cache.first_responder(attempts.limit.deadline, is_good).await {
+                        Ok(responder) => node = responder,
+                        // A write to an unresponsive node would have an unknown outcome.
                         Err(error @ Error::Unavailable(_)) => {
                             let pause = attempts.unsent(error);
-                            if !self.rest(attempts, pause).await {
-                                return Err(attempts.end_of_time().into());
+                            if !self.wait_before_retry(attempts, pause).await {
+                                return Err(attempts.deadline_error().into());
                             }
                             continue;
                         }
-                        // Send it anyway: the node's answer will give the reason.
+                        // Send it anyway: the node's response will give the reason.
                         Err(_) => {}
                     }
                 }
-                let asked = self.route(asked, range.as_deref(), attempts, Traffic::Calls).await;
+                let node = self.route(node, range.as_deref(), attempts, Traffic::Calls).await;
                 range.iter().for_each(|range| attempts.adapt_to(range));
-                let patience = attempts.patience(messages.request_bytes(), self.config.direct);
-                let due = Deadline::after(patience);
-                let answer = asked.ask(path, &|| messages.request(), patience).await;
-                let failure = match answer.and_then(|answer| messages.receive(answer)) {
+                let timeout = attempts.time_limit(messages.request_bytes(), self.config.direct);
+                let due = Deadline::after(timeout);
+                let response = node.ask(path, &|| messages.request(), timeout).await;
+                let failure = match response.and_then(|response| messages.receive(response)) {
                     Ok(()) => {
                         if let (Some(range), Some(header)) = (&range, messages.header()) {
-                            attempts.note_latency(range, patience.saturating_sub(due.remaining()));
+                            attempts.note_latency(range, timeout.saturating_sub(due.remaining()));
                             self.learn(range, header, path);
                         }
                         match messages.refusal() {
-                            None => return Ok((asked, range)),
+                            None => return Ok((node, range)),
                             Some(info) => Failure::Status(holdfast_wire::status_of(info.clone())),
                         }
                     }
@@ -329,8 +336,8 @@ impl Inner {
                 if self.config.direct {
                     return Err(attempts.end_direct(&failure).into());
                 }
-                tracing::debug!(path, node = asked.address(), %failure, "an attempt failed");
-                let pause = match attempts.judge(&failure, range.as_deref(), &asked) {
+                tracing::debug!(path, node = node.address(), %failure, "an attempt failed");
+                let pause = match attempts.judge(&failure, range.as_deref(), &node) {
                     Next::End(ended) => return Err(ended),
                     Next::Again(pause) => pause,
                 };
@@ -339,15 +346,15 @@ impl Inner {
                         .check_not_replaced()
                         .map_err(|end| attempts.end_without_range(end))?;
                 }
-                if !self.rest(attempts, pause).await {
-                    return Err(attempts.end_of_time().into());
+                if !self.wait_before_retry(attempts, pause).await {
+                    return Err(attempts.deadline_error().into());
                 }
             }
         })
     }
 
     /// Waits before the next attempt; returns `false` if there is no time for one.
-    pub(crate) async fn rest(&self, attempts: &Attempts, pause: Duration) -> bool {
+    pub(crate) async fn wait_before_retry(&self, attempts: &Attempts, pause: Duration) -> bool {
         let pause = self.jitter(pause);
         let deadline = attempts.limit.deadline;
         self.renew_map(attempts, deadline).await;
@@ -410,18 +417,18 @@ impl Inner {
                     Err(missing) => missing,
                 }
             };
-            // Only now: the map that came last may have the range.
+            // The time is checked after the lookup, because the latest map may have the range.
             if round > 0 && !pauses.wait_within(limit.deadline, &self.environment).await {
                 break;
             }
             let refreshed = match (&missing, target) {
-                // One node may be behind its peers or cut off from them, so its word is not enough.
+                // One node may be stale or partitioned, so its map cannot prove the absence.
                 (Missing::Keyspace, Target::Position(name, _)) => {
                     match self.cache.look_for(name, limit.deadline).await {
                         Ok(()) if self.cache.routes().ranges(name).is_none() => {
                             return Err(self.missing(name));
                         }
-                        asked => asked,
+                        contacted => contacted,
                     }
                 }
                 _ => self.cache.refresh(seen, limit.deadline).await,
@@ -436,12 +443,13 @@ impl Inner {
         Err(Error::Deadline { deadline: limit.total, last })
     }
 
-    /// The error for a keyspace that the map lacks. The map of a user leaves out the keyspaces in
-    /// which it may do nothing.
+    /// Returns the error for a keyspace that the map lacks. A user's map omits the keyspaces for
+    /// which the user has no permissions.
     fn missing(&self, keyspace: &str) -> Error {
-        match self.cache.routes().map.is_partial {
-            true => Error::PermissionDenied(format!("no access to keyspace {keyspace:?}")),
-            false => Error::UnknownKeyspace(format!("{keyspace:?} does not exist")),
+        if self.cache.routes().map.is_partial {
+            Error::PermissionDenied(format!("no access to keyspace {keyspace:?}"))
+        } else {
+            Error::UnknownKeyspace(format!("{keyspace:?} does not exist"))
         }
     }
 
@@ -478,23 +486,23 @@ impl Inner {
             return Some(peer.connection.clone());
         }
         let count = range.replicas.len();
-        let turn = self.cache.pool.next_turn();
-        let in_turn = (0..count).filter_map(|i| range.replicas.get((turn + i) % count));
+        let cursor = self.cache.pool.next_cursor();
+        let round_robin = (0..count).filter_map(|i| range.replicas.get((cursor + i) % count));
         if attempts.prefer == Prefer::Follower {
             let leader = range.leader().map(|peer| peer.node);
-            let mut followers = in_turn.clone().filter(|peer| Some(peer.node) != leader);
+            let mut followers = round_robin.clone().filter(|peer| Some(peer.node) != leader);
             if let Some(follower) = followers.find(is_good) {
                 return Some(follower.connection.clone());
             }
         }
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
-        let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
+        let found = round_robin.clone().find(is_good).or_else(|| round_robin.clone().find(healthy));
         // Any node of the cluster forwards the request, and may reach replicas that we cannot.
         let endpoints = self.cache.pool.seeds_for(Some(range));
         let mut endpoints = endpoints.filter(|seed| seed.reachability.is_confirmed());
         let endpoint = || endpoints.find(|seed| !seed.is_suspect() && !attempts.avoids(seed));
         let found = found.map(|peer| &peer.connection).or_else(endpoint);
-        let own = || in_turn.map(|peer| &peer.connection).find(|replica| !replica.is_foreign());
+        let own = || round_robin.map(|peer| &peer.connection).find(|replica| !replica.is_foreign());
         found.or_else(own).cloned().or_else(|| self.cache.rotation().into_iter().next())
     }
 

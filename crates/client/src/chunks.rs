@@ -1,10 +1,11 @@
-//! The requests into which a batch is cut.
+//! Groups the items of a batch into requests.
 //!
-//! The items are sorted by range. Ranges that one node leads then share a request: a range gets
-//! only a few items of a batch over many ranges, and a request costs more than those.
+//! The items are first grouped by range into *chunks*. Chunks whose ranges have the same leader
+//! then *share* a request, because in a batch over many ranges each range gets only a few items,
+//! and the overhead of a request would dominate.
 //!
-//! A shared request is sent once. Items that it leaves without a final answer go on range by range,
-//! so whatever concerns retries, sessions and leaders has to be right for a single range only.
+//! A shared request is sent only once. Items that have no final result afterwards are retried range
+//! by range, so the logic for retries, sessions and leaders only has to handle a single range.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +23,14 @@ use crate::map::{Peer, Range};
 use crate::reachability::Urgency;
 use crate::transport::{Connection, Traffic};
 
-/// Maximum number of items in one request; a range remembers 1,024 unanswered ones per client.
+/// Maximum number of items in one request. A range allows 1,024 writes in flight per client.
 const REQUEST_ITEMS: usize = 250;
 /// Bytes after which a request is closed; one item may be larger.
 const REQUEST_BYTES: usize = SCAN_PAGE_BYTES_MAX;
 /// Maximum number of requests of one batch in flight at once.
-const REQUESTS_UNDER_WAY: usize = 32;
-/// Minimum time limit of a batch whose ranges share requests: a request that gets no answer takes a
-/// second, and then each range needs time of its own.
+const REQUESTS_IN_FLIGHT_MAX: usize = 32;
+/// Minimum remaining time for sharing requests. A shared request takes a second to time out, and
+/// then each range needs time for its own retry.
 const SHARING_TIME_MIN: Duration = Duration::from_millis(1_500);
 
 /// Items of one range, at most as many as fit into a request.
@@ -43,7 +44,7 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    fn has_room(&self, items: usize, bytes: usize) -> bool {
+    fn fits(&self, items: usize, bytes: usize) -> bool {
         self.items.len() + items <= REQUEST_ITEMS && self.bytes + bytes <= REQUEST_BYTES
     }
 
@@ -110,7 +111,7 @@ impl Client {
             let new = || Chunk { range: range.cloned(), ..Chunk::default() };
             let chunk = by_range.entry(id).or_insert_with(new);
             let bytes = cost(index);
-            if !chunk.items.is_empty() && !chunk.has_room(1, bytes) {
+            if !chunk.items.is_empty() && !chunk.fits(1, bytes) {
                 chunks.push(std::mem::replace(chunk, new()));
             }
             chunk.items.push(index);
@@ -157,10 +158,10 @@ pub(crate) fn share(
         let (connection, others) = open.entry(node).or_insert_with(|| (connection, Vec::new()));
         let items: usize = others.iter().map(|other| other.items.len()).sum();
         let bytes: usize = others.iter().map(|other| other.bytes).sum();
-        if chunk.has_room(items, bytes) {
+        if chunk.fits(items, bytes) {
             others.push(chunk);
         } else if chunk.items.len() < items {
-            // The smaller of the two waits for more company.
+            // Send the larger group, and keep the smaller one open for more chunks.
             let full = std::mem::replace(others, vec![chunk]);
             requests.extend(Request::of(connection.clone(), full));
         } else {
@@ -171,8 +172,9 @@ pub(crate) fn share(
     requests
 }
 
-/// Sends `requests`, at most [`REQUESTS_UNDER_WAY`] at a time, and at once what they leave behind.
-/// Returns the results in the order of the `count` items.
+/// Sends `requests`, at most [`REQUESTS_IN_FLIGHT_MAX`] at a time. The follow-up requests that
+/// `send` returns are exempt from that limit. Returns the results in the order of the `count`
+/// items.
 pub(crate) async fn send_all<R, T, F>(
     count: usize,
     requests: Vec<R>,
@@ -183,17 +185,17 @@ where
 {
     let mut waiting = requests.into_iter();
     let mut results: Vec<Option<Result<T, Error>>> = (0..count).map(|_| None).collect();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        while under_way.len() < REQUESTS_UNDER_WAY
+        while in_flight.len() < REQUESTS_IN_FLIGHT_MAX
             && let Some(request) = waiting.next()
         {
-            under_way.push(send(request));
+            in_flight.push(send(request));
         }
-        let Some((answered, left)) = under_way.next().await else { break };
-        // Items that are left behind keep their numbers, and a range has room for few. Behind
-        // requests that wait for such room they might never get their turn.
-        under_way.extend(left.into_iter().map(&send));
+        let Some((answered, left)) = in_flight.next().await else { break };
+        // Follow-up items keep their sequence numbers, of which a range allows only a limited
+        // number in flight. Queued behind requests that wait for free numbers, they could starve.
+        in_flight.extend(left.into_iter().map(&send));
         for (index, result) in answered {
             if let Some(slot) = results.get_mut(index) {
                 *slot = Some(result);
@@ -203,7 +205,7 @@ where
     results.into_iter().map(|result| result.unwrap_or_else(|| Err(unanswered()))).collect()
 }
 
-/// The error of an item that an answer does not mention.
+/// Returns the error of an item that is missing from a response.
 pub(crate) fn unanswered() -> Error {
     Error::Malformed("the response is missing an item".to_owned())
 }

@@ -45,8 +45,8 @@ impl Client {
             key.freeze()
         };
         let first = usize::try_from(self.inner.environment.entropy.u64() & 0xffff).unwrap_or(0);
-        let turn = Arc::new(AtomicUsize::new(first));
-        Ok(Counter { client: self.clone(), keys: (0..shards).map(key).collect(), turn })
+        let cursor = Arc::new(AtomicUsize::new(first));
+        Ok(Counter { client: self.clone(), keys: (0..shards).map(key).collect(), cursor })
     }
 }
 
@@ -56,7 +56,7 @@ impl Client {
 pub struct Counter {
     client: Client,
     keys: Arc<[Bytes]>,
-    turn: Arc<AtomicUsize>,
+    cursor: Arc<AtomicUsize>,
 }
 
 impl Counter {
@@ -65,8 +65,8 @@ impl Counter {
     /// # Errors
     /// See [`crate::Increment::send`].
     pub async fn add(&self, delta: i64) -> Result<IncrementAnswer, Error> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % self.keys.len();
-        let key = self.keys.get(turn).cloned().unwrap_or_default();
+        let cursor = self.cursor.fetch_add(1, Ordering::Relaxed) % self.keys.len();
+        let key = self.keys.get(cursor).cloned().unwrap_or_default();
         self.client.increment(key, delta).await
     }
 

@@ -1,7 +1,9 @@
-//! The route of a request whose node cannot be reached at the address that it advertises.
+//! Fallback routing for a request whose node is unreachable at its advertised address.
 //!
-//! Behind NAT, a port forward or a load balancer, only the endpoints may work. Every node forwards
-//! requests, so any address that leads to the cluster will do, at the cost of one more hop.
+//! Behind NAT, a port forward or a load balancer, only the *endpoints* (the addresses that the user
+//! configured) may work. Every node forwards requests, so any address that leads to the cluster
+//! will do, at the cost of one more hop. A background *probe* connects to an advertised address and
+//! checks the cluster id. Until the probe succeeds, the address is *doubtful*.
 //!
 //! Invariants:
 //! * No request is sent to an advertised address before a probe has confirmed it. A request is
@@ -30,9 +32,10 @@ impl Inner {
         traffic: Traffic,
     ) -> Arc<Connection> {
         attempts.wait_for_redial().await;
-        let routed = match chosen.is_doubtful() {
-            true => self.detour(chosen, range, attempts, traffic).await,
-            false => chosen,
+        let routed = if chosen.is_doubtful() {
+            self.detour(chosen, range, attempts, traffic).await
+        } else {
+            chosen
         };
         attempts.dial = Some(routed.dial(traffic));
         routed

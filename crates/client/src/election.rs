@@ -1,4 +1,7 @@
-//! Leader election: a queue for a single slot, whose holder publishes a name.
+//! Leader election for applications, built on a [`FairQueue`] with a single slot.
+//!
+//! The candidate that holds the slot is the leader, and stores its value in the slot's key. The
+//! revision of that write is its fencing token. Observers read the key and then watch it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,13 +10,13 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use holdfast_model::Revision;
 
-use crate::begun::Begun;
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::fair_queue::{FairQueue, HeldSlot, PAUSES, QueueKeys};
 use crate::guard::Guard;
 use crate::options::with_deadline;
 use crate::pauses::Pauses;
+use crate::spawned::SpawnedAttempt;
 use crate::types::{Entry, ReadLevel};
 use crate::watch::{EventKind, Watch};
 
@@ -107,7 +110,7 @@ impl Election {
     /// # Errors
     /// Returns the same errors as any read.
     pub async fn leader(&self) -> Result<Option<Leader>, Error> {
-        Ok(self.look().await?.0)
+        Ok(self.read_leader().await?.0)
     }
 
     /// Waits without a time limit for a leader whose fencing token differs from `seen`. Pass 0 to
@@ -140,8 +143,8 @@ impl Election {
     pub fn observe(&self) -> Leaders {
         let election = self.clone();
         let pending = VecDeque::new();
-        let (beginning, watch) = (None, None);
-        Leaders { election, beginning, watch, pending, told: None, pauses: PAUSES }
+        let (starting, watch) = (None, None);
+        Leaders { election, starting, watch, pending, last_token: None, pauses: PAUSES }
     }
 
     fn keys(&self) -> Result<QueueKeys, Error> {
@@ -153,7 +156,7 @@ impl Election {
     }
 
     /// Returns the current leader and the revision of this state.
-    async fn look(&self) -> Result<(Option<Leader>, Revision), Error> {
+    async fn read_leader(&self) -> Result<(Option<Leader>, Revision), Error> {
         let keys = self.keys()?;
         let answer = self.reader().get(keys.slot(0)).send().await;
         let answer = answer.map_err(|error| keys.explain(error))?;
@@ -162,7 +165,7 @@ impl Election {
 
     /// Returns the current leader, and a watch of those after it.
     async fn follow(&self) -> Result<Followed, Error> {
-        let (leader, at) = self.look().await?;
+        let (leader, at) = self.read_leader().await?;
         let watch = self.client.watch(self.keys()?.slot(0)).from_revision(Revision(at.0 + 1));
         Ok((leader, watch.start().await?))
     }
@@ -175,12 +178,12 @@ type Followed = (Option<Leader>, Watch);
 #[derive(Debug)]
 pub struct Leaders {
     election: Election,
-    /// The look at the current leader that is under way. It also returns the next `pauses`.
-    beginning: Option<Begun<(Pauses, Result<Followed, Error>)>>,
+    /// The read of the current leader that is in flight. It also returns the advanced backoff.
+    starting: Option<SpawnedAttempt<(Pauses, Result<Followed, Error>)>>,
     watch: Option<Watch>,
     pending: VecDeque<Option<Leader>>,
     /// Token of the last returned leader, 0 for a vacancy; `None` before the first.
-    told: Option<u64>,
+    last_token: Option<u64>,
     pauses: Pauses,
 }
 
@@ -197,12 +200,12 @@ impl Leaders {
         loop {
             while let Some(leader) = self.pending.pop_front() {
                 let token = leader.as_ref().map_or(0, |leader| leader.fencing_token);
-                if self.told != Some(token) {
-                    self.told = Some(token);
+                if self.last_token != Some(token) {
+                    self.last_token = Some(token);
                     return Ok(leader);
                 }
             }
-            match self.more().await {
+            match self.receive().await {
                 Ok(()) => {}
                 // Skips leaders that history no longer contains, and reads the current state.
                 Err(Error::Compacted { .. } | Error::FutureRevision { .. }) => self.watch = None,
@@ -229,27 +232,28 @@ impl Leaders {
         Box::pin(stream::unfold(Some(self), step))
     }
 
-    async fn more(&mut self) -> Result<(), Error> {
+    async fn receive(&mut self) -> Result<(), Error> {
         let Some(watch) = &mut self.watch else {
-            let beginning = self.beginning.get_or_insert_with(|| {
+            let starting = self.starting.get_or_insert_with(|| {
                 let election = self.election.clone();
                 let mut pauses = self.pauses;
-                Begun::new(async move {
+                SpawnedAttempt::new(async move {
                     pauses.wait(&election.client.inner.environment).await;
                     (pauses, election.follow().await)
                 })
             });
-            let ended = beginning.result().await;
-            self.beginning = None;
-            let (pauses, begun) = ended?;
+            let ended = starting.result().await;
+            self.starting = None;
+            let (pauses, followed) = ended?;
             self.pauses = pauses;
-            let (leader, watch) = begun?;
+            let (leader, watch) = followed?;
             self.watch = Some(watch);
             self.pending.push_back(leader);
             return Ok(());
         };
         let batch = watch.next().await?;
-        // Only now does the watch work: it may end as soon as it was started, every time.
+        // Reset the backoff only after an event, because a watch may keep failing right after it
+        // starts.
         self.pauses = PAUSES;
         for event in batch.events {
             self.pending.push_back(match event.kind {

@@ -1,4 +1,4 @@
-//! The errors of calls, and how to react to them.
+//! The SDK's error type, its classification, and its conversion from gRPC errors.
 
 use std::time::Duration;
 
@@ -80,10 +80,10 @@ pub enum Error {
     #[error("not a number: {0}")]
     NotANumber(String),
     /// The client is not authenticated, because its token is missing, invalid or expired.
-    #[error("{}", told("unauthenticated", "not authenticated", .0))]
+    #[error("{}", with_details("unauthenticated", "not authenticated", .0))]
     Unauthenticated(String),
     /// The user does not have permission for this request.
-    #[error("{}", told("permission denied", "permission denied", .0))]
+    #[error("{}", with_details("permission denied", "permission denied", .0))]
     PermissionDenied(String),
     /// This version of the server does not support the request.
     #[error("not offered by this server: {0}")]
@@ -94,7 +94,7 @@ pub enum Error {
     #[error("unavailable: {0}")]
     Unavailable(String),
     /// The cluster has reached a resource limit. Nothing was changed. Send fewer requests.
-    #[error("{}", told("overloaded", "overloaded", message))]
+    #[error("{}", with_details("overloaded", "overloaded", message))]
     Overloaded {
         /// A description of the limit that was reached.
         message: String,
@@ -127,7 +127,7 @@ pub enum Error {
     ///
     /// The client does not send the write again. Read the affected keys before you decide whether
     /// to repeat it.
-    #[error("{}", told("outcome unknown", "outcome unknown", .0))]
+    #[error("{}", with_details("outcome unknown", "outcome unknown", .0))]
     Unknown(String),
     /// A watch or scan was interrupted and cannot resume without a gap. Start a new one.
     #[error("stream lost: {0}")]
@@ -138,17 +138,17 @@ pub enum Error {
 
     // Damage.
     /// The server reported a bug or corrupt data.
-    #[error("{}", told("internal error of the server", "internal error", .0))]
+    #[error("{}", with_details("internal error of the server", "internal error", .0))]
     Internal(String),
     /// The response cannot be decoded. The server has an incompatible version or a bug.
     #[error("malformed answer: {0}")]
     Malformed(String),
 }
 
-/// Returns the text of an error: its name and the details that a server gave. These may begin with
-/// `said`, which means the same as the name and is left out.
-fn told(name: &str, said: &str, details: &str) -> String {
-    match details.strip_prefix(said) {
+/// Formats an error as its name and the server's details. If the details begin with `synonym`,
+/// which means the same as the name, that prefix is omitted.
+fn with_details(name: &str, synonym: &str, details: &str) -> String {
+    match details.strip_prefix(synonym) {
         Some("") => name.to_owned(),
         Some(rest) if rest.starts_with(": ") => format!("{name}{rest}"),
         _ => format!("{name}: {details}"),
@@ -262,25 +262,26 @@ pub(crate) fn error_of_status(status: &Status) -> Error {
     }
 }
 
-/// Converts the failure of an attempt at `asked`.
-pub(crate) fn error_of_failure(failure: &Failure, asked: &Connection) -> Error {
+/// Converts the failure of an attempt at the node `contacted`.
+pub(crate) fn error_of_failure(failure: &Failure, contacted: &Connection) -> Error {
     match failure {
         Failure::Status(status) => match holdfast_wire::error_info(status) {
             Some(info) => error_of_info(&info),
             None => error_of_status(status),
         },
         Failure::NotSent(why) | Failure::Broken(why) => Error::Unavailable(why.clone()),
-        Failure::TimedOut => Error::Unavailable(format!("{}: {failure}", asked.address())),
+        Failure::TimedOut => Error::Unavailable(format!("{}: {failure}", contacted.address())),
     }
 }
 
 /// Describes the best staleness bound that a replica could prove.
 fn best_bound(bound: Duration) -> String {
-    match bound >= Duration::from_millis(u64::MAX) {
-        true => "no replica can prove a staleness bound without a quorum; read without a maximum \
-                 staleness to accept data of any age"
-            .to_owned(),
-        false => format!("the best available staleness bound is {bound:?}"),
+    if bound >= Duration::from_millis(u64::MAX) {
+        "no replica can prove a staleness bound without a quorum; read without a maximum \
+         staleness to accept data of any age"
+            .to_owned()
+    } else {
+        format!("the best available staleness bound is {bound:?}")
     }
 }
 
@@ -313,7 +314,7 @@ mod tests {
             error_of_info(&ErrorInfo { message: message.to_owned(), ..info(code) }).to_string()
         };
         // Programs know errors by these beginnings.
-        for (code, message, told) in [
+        for (code, message, with_details) in [
             (ErrorCode::PermissionDenied, "permission denied", "permission denied"),
             (ErrorCode::PermissionDenied, "ask anna", "permission denied: ask anna"),
             (ErrorCode::Unauthenticated, "not authenticated: who?", "unauthenticated: who?"),
@@ -324,7 +325,7 @@ mod tests {
             (ErrorCode::OutcomeUnknown, "no answer", "outcome unknown: no answer"),
             (ErrorCode::Internal, "internal error: a bug", "internal error of the server: a bug"),
         ] {
-            assert_eq!(text(code, message), told);
+            assert_eq!(text(code, message), with_details);
         }
     }
 

@@ -1,17 +1,24 @@
 //! A fair queue for a number of slots, stored in ordinary keys. Semaphores and elections use it.
 //!
+//! A *party* is a client that waits for a slot or holds one. Its *place* is the key that marks its
+//! position in the queue.
+//!
 //! ```text
 //! semaphore/{NAME}/places/<lease id>   the number of slots    one per party
 //! semaphore/{NAME}/slots/<number>      the party's value      one per party that holds a slot
 //! ```
 //!
-//! All keys share a `{tag}` and therefore a range. Both keys of a party are bound to its lease, so
-//! they are deleted in one revision when it leaves or stops renewing the lease. The order of
-//! arrival is the order of the places' create revisions. A party that has fewer places before its
-//! own than there are slots takes a free slot, in a transaction that checks that its own place
-//! exists and that the slot is free; the revision of that transaction is the fencing token. The
-//! number of places before a party's own can only fall, so no party overtakes another, and there is
-//! a free slot for every party whose turn it is.
+//! All keys share a `{tag}` and therefore a range. Both keys of a party are attached to its lease,
+//! so they are deleted in one revision when it leaves or stops renewing the lease. The queue is
+//! ordered by the create revisions of the places.
+//!
+//! A party takes a free slot once there are fewer places before its own than there are slots. It
+//! uses a transaction that checks that its place exists and that the slot is free. The revision of
+//! that transaction is the fencing token. The number of places before a party can only fall, so no
+//! party overtakes another, and every eligible party finds a free slot.
+//!
+//! For example, A, B and C join a queue with two slots. A and B take slots 0 and 1, and C watches
+//! for deletions. When A's lease is revoked, C has one place before its own, and takes slot 0.
 //!
 //! The parties must agree on the number of slots: one that finds another number in a
 //! place before its own leaves the queue. No other key records the number, so an empty
@@ -35,7 +42,7 @@ use crate::lease::{KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
 use crate::pauses::Pauses;
 use crate::streams::shared_position;
-use crate::tenure::BEATS_PER_TTL;
+use crate::tenure::RENEWALS_PER_TTL;
 use crate::types::{Entry, ReadLevel};
 
 /// Maximum number of slots of a queue.
@@ -50,12 +57,12 @@ const VALUE_BYTES_MAX: usize = 1_024;
 /// Time after which a party may try again to join a full queue.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a party that stops waiting tries to revoke its lease before it returns.
-const GIVE_UP_MIN: Duration = Duration::from_millis(250);
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Pauses between attempts at a queue or an election; after a success the next follows at once.
 pub(crate) const PAUSES: Pauses =
     Pauses::new(Duration::from_millis(5), Duration::from_millis(500)).at_once();
 /// Longest time without events before the queue is read again, unless the TTL is longer.
-const QUIET_MAX: Duration = Duration::from_secs(600);
+const REREAD_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// The common prefix of a queue's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,8 +155,8 @@ enum QueuePosition {
     Gone,
     /// These parties are ahead of it.
     Behind(BTreeSet<LeaseId>),
-    /// It is its turn, and it may take this slot.
-    Turn(u32),
+    /// It is eligible, and may take this slot.
+    Eligible(u32),
 }
 
 impl View {
@@ -195,11 +202,11 @@ impl View {
             return Err(Error::Overloaded { message, retry_after: FULL_PAUSE });
         }
         let holders: BTreeSet<_> = self.slots.values().filter_map(|slot| slot.lease).collect();
-        // The parties whose turn it is take the free slots in order, so that they do not collide.
+        // Eligible parties take the free slots in queue order, so that they do not collide.
         let turn = before.iter().filter(|(_, other, _)| !holders.contains(other)).count();
         let free = (0..slots).filter(|number| !self.slots.contains_key(number)).nth(turn);
         Ok(match free {
-            Some(slot) if rank < slots as usize => QueuePosition::Turn(slot),
+            Some(slot) if rank < slots as usize => QueuePosition::Eligible(slot),
             _ => QueuePosition::Behind(before.iter().map(|(_, other, _)| *other).collect()),
         })
     }
@@ -230,16 +237,16 @@ impl FairQueue {
         let deadline = Deadline::after(patience);
         let late = |last: &str| Error::Deadline { deadline: patience, last: last.to_owned() };
         loop {
-            let claim = deadline.limit(self.join()).await;
-            let claim =
-                claim.unwrap_or_else(|_| Err(late("no response while joining the queue")))?;
-            let turn = deadline.limit(self.wait_for_turn(&claim)).await;
+            let ticket = deadline.limit(self.join()).await;
+            let ticket =
+                ticket.unwrap_or_else(|_| Err(late("no response while joining the queue")))?;
+            let turn = deadline.limit(self.wait_for_turn(&ticket)).await;
             match turn.unwrap_or_else(|_| Err(late(SLOTS_HELD))) {
-                Ok(Some((slot, token))) => return Ok(self.hold(claim, slot, token)),
+                Ok(Some((slot, token))) => return Ok(self.hold(ticket, slot, token)),
                 // The lease expired: join again at the end of the queue.
                 Ok(None) => {}
                 Err(error) => {
-                    claim.give_up().await;
+                    ticket.give_up().await;
                     return Err(error);
                 }
             }
@@ -262,22 +269,22 @@ impl FairQueue {
         let deadline = Deadline::after(total);
         let late = |Elapsed| Error::Deadline { deadline: total, last: "no response".to_owned() };
         while pauses.wait_within(deadline, &self.client.inner.environment).await {
-            let claim = deadline.limit(self.join()).await.map_err(late)??;
-            let mut view = deadline.limit(self.look()).await.map_err(late)??;
-            match view.position_of(claim.lease.id(), self.slots)? {
+            let ticket = deadline.limit(self.join()).await.map_err(late)??;
+            let mut view = deadline.limit(self.read_queue()).await.map_err(late)??;
+            match view.position_of(ticket.lease.id(), self.slots)? {
                 QueuePosition::Gone => {}
                 QueuePosition::Behind(_) => {
-                    view.places.retain(|(_, lease, _)| *lease != claim.lease.id());
-                    claim.give_up().await;
+                    view.places.retain(|(_, lease, _)| *lease != ticket.lease.id());
+                    ticket.give_up().await;
                     return Ok(Err(view));
                 }
-                QueuePosition::Turn(slot) => {
-                    let seized = deadline.limit(self.seize(&claim, slot)).await;
+                QueuePosition::Eligible(slot) => {
+                    let seized = deadline.limit(self.take_slot(&ticket, slot)).await;
                     match seized.map_err(|elapsed| as_unknown(&late(elapsed)))?? {
-                        Some(token) => return Ok(Ok(self.hold(claim, slot, token))),
+                        Some(token) => return Ok(Ok(self.hold(ticket, slot, token))),
                         // Another party saw the queue differently and took the slot. There
                         // may still be a free one.
-                        None => claim.give_up().await,
+                        None => ticket.give_up().await,
                     }
                 }
             }
@@ -290,7 +297,7 @@ impl FairQueue {
     ///
     /// # Errors
     /// As for any read.
-    pub(crate) async fn look(&self) -> Result<View, Error> {
+    pub(crate) async fn read_queue(&self) -> Result<View, Error> {
         let mut scan = self.client.scan(self.keys.base.clone()).start()?;
         let mut view = View::default();
         for _ in 0..=(PARTIES_MAX + SLOTS_MAX as usize) / SCAN_PAGE_KEYS_MAX {
@@ -320,13 +327,13 @@ impl FairQueue {
         Ok(())
     }
 
-    /// Waits for the turn of `claim` and takes a slot; returns `None` if its lease has ended.
-    async fn wait_for_turn(&self, claim: &Claim) -> Result<Option<(u32, u64)>, Error> {
+    /// Waits for the turn of `ticket` and takes a slot; returns `None` if its lease has ended.
+    async fn wait_for_turn(&self, ticket: &QueueTicket) -> Result<Option<(u32, u64)>, Error> {
         let mut pauses = PAUSES;
-        // The lease bounds this loop: without answers it is lost after its TTL.
-        while !claim.alive.is_lost() {
+        // The lease bounds this loop: without responses, it is lost after its TTL.
+        while !ticket.alive.is_lost() {
             pauses.wait(&self.client.inner.environment).await;
-            match self.step(claim).await {
+            match self.step(ticket).await {
                 Ok(SlotAttempt::Taken(slot, token)) => return Ok(Some((slot, token))),
                 Ok(SlotAttempt::Gone) => break,
                 Ok(SlotAttempt::Again) => pauses = PAUSES,
@@ -340,9 +347,9 @@ impl FairQueue {
         Ok(None)
     }
 
-    async fn step(&self, claim: &Claim) -> Result<SlotAttempt, Error> {
-        let view = self.look().await?;
-        let position = match view.position_of(claim.lease.id(), self.slots) {
+    async fn step(&self, ticket: &QueueTicket) -> Result<SlotAttempt, Error> {
+        let view = self.read_queue().await?;
+        let position = match view.position_of(ticket.lease.id(), self.slots) {
             Ok(position) => position,
             Err(error) => return Ok(SlotAttempt::Refused(error)),
         };
@@ -350,11 +357,11 @@ impl FairQueue {
             QueuePosition::Gone => Ok(SlotAttempt::Gone),
             QueuePosition::Behind(before) => {
                 tokio::select! {
-                    () = claim.alive.lost() => Ok(SlotAttempt::Gone),
-                    step = self.wait(claim, before, view.revision) => step,
+                    () = ticket.alive.lost() => Ok(SlotAttempt::Gone),
+                    step = self.wait(ticket, before, view.revision) => step,
                 }
             }
-            QueuePosition::Turn(slot) => Ok(match self.seize(claim, slot).await? {
+            QueuePosition::Eligible(slot) => Ok(match self.take_slot(ticket, slot).await? {
                 Some(token) => SlotAttempt::Taken(slot, token),
                 None => SlotAttempt::Again,
             }),
@@ -362,14 +369,14 @@ impl FairQueue {
     }
 
     /// Appends a place to the queue.
-    async fn join(&self) -> Result<Claim, Error> {
+    async fn join(&self) -> Result<QueueTicket, Error> {
         let lease = self.client.grant_lease(self.keys.base.clone(), self.ttl).await?;
-        let claim = Claim { alive: lease.keep_claim(), lease, is_open: true };
-        let key = self.keys.place(claim.lease.id());
+        let ticket = QueueTicket { alive: lease.keep_claim(), lease, is_open: true };
+        let key = self.keys.place(ticket.lease.id());
         let slots = self.slots.to_string();
-        match self.client.put(key, slots).lease(claim.lease.id()).await {
+        match self.client.put(key, slots).lease(ticket.lease.id()).await {
             // If the lease has already ended, the next read of the queue shows it.
-            Ok(_) | Err(Error::LeaseNotFound(_)) => Ok(claim),
+            Ok(_) | Err(Error::LeaseNotFound(_)) => Ok(ticket),
             Err(error) => Err(error),
         }
     }
@@ -377,7 +384,7 @@ impl FairQueue {
     /// Waits until enough parties have left that it may be this party's turn.
     async fn wait(
         &self,
-        claim: &Claim,
+        ticket: &QueueTicket,
         mut before: BTreeSet<LeaseId>,
         seen: Revision,
     ) -> Result<SlotAttempt, Error> {
@@ -386,15 +393,16 @@ impl FairQueue {
         loop {
             // The node that serves the watch may have fallen behind its peers, so the queue itself
             // is read again if no event arrives for a long time.
-            let look = Deadline::after(self.client.inner.jitter(self.quiet(before.len())));
-            let batch = match look.limit(watch.next()).await {
+            let reread_at =
+                Deadline::after(self.client.inner.jitter(self.reread_interval(before.len())));
+            let batch = match reread_at.limit(watch.next()).await {
                 Ok(Ok(batch)) => batch,
                 Ok(Err(error)) => return Err(error),
                 Err(Elapsed) => return Ok(SlotAttempt::Again),
             };
             for event in batch.events {
                 match self.keys.parse(&event.entry.key) {
-                    Some(QueueKey::Place(lease)) if lease == claim.lease.id() => {
+                    Some(QueueKey::Place(lease)) if lease == ticket.lease.id() => {
                         return Ok(SlotAttempt::Gone);
                     }
                     Some(QueueKey::Place(lease)) => drop(before.remove(&lease)),
@@ -410,21 +418,21 @@ impl FairQueue {
     /// Time for which a party behind `before` others waits for an event before it reads the queue
     /// again: one TTL for each party that must leave first, and one more. So the next in line
     /// notices soon, and a long queue is not read all the time.
-    fn quiet(&self, before: usize) -> Duration {
+    fn reread_interval(&self, before: usize) -> Duration {
         let waits_for = before.saturating_sub(self.slots as usize) + 2;
         let ttls = u32::try_from(waits_for).unwrap_or(u32::MAX);
-        self.ttl.saturating_mul(ttls).min(QUIET_MAX.max(self.ttl))
+        self.ttl.saturating_mul(ttls).min(REREAD_INTERVAL_MAX.max(self.ttl))
     }
 
-    /// Returns the handle of a slot that `claim` has taken. It is lost with its lease or its key.
-    fn hold(&self, mut claim: Claim, slot: u32, token: u64) -> HeldSlot {
-        let lease = claim.lease.id();
+    /// Returns the handle of a slot that `ticket` has taken. It is lost with its lease or its key.
+    fn hold(&self, mut ticket: QueueTicket, slot: u32, token: u64) -> HeldSlot {
+        let lease = ticket.lease.id();
         let key = Bytes::from(self.keys.slot(slot));
         let guard = Guard::of_slot(key.clone(), token, lease);
         let read = self.client.get(key.clone()).level(ReadLevel::Linearizable);
-        let pause = claim.lease.ttl() / BEATS_PER_TTL;
+        let pause = ticket.lease.ttl() / RENEWALS_PER_TTL;
         // A read that fails proves nothing. If the range is unavailable, the renewals fail too.
-        claim.alive = claim.lease.keep_claim_unless(async move {
+        ticket.alive = ticket.lease.keep_claim_unless(async move {
             loop {
                 sleep(pause).await;
                 if let Ok(found) = read.clone().await
@@ -435,12 +443,12 @@ impl FairQueue {
                 }
             }
         });
-        HeldSlot { claim, slot, guard }
+        HeldSlot { ticket, slot, guard }
     }
 
     /// Takes `slot`; returns `None` if it is occupied or the party's place is gone.
-    async fn seize(&self, claim: &Claim, slot: u32) -> Result<Option<u64>, Error> {
-        let lease = claim.lease.id();
+    async fn take_slot(&self, ticket: &QueueTicket, slot: u32) -> Result<Option<u64>, Error> {
+        let lease = ticket.lease.id();
         let slot = self.keys.slot(slot);
         let taking = self
             .client
@@ -466,23 +474,23 @@ enum SlotAttempt {
     Again,
 }
 
-/// A place in the queue; dropping it gives the place up in the background.
+/// A party's place in the queue, with its lease. Dropping it leaves the queue in the background.
 #[derive(Debug)]
-struct Claim {
+struct QueueTicket {
     lease: Lease,
     alive: KeepAlive,
     is_open: bool,
 }
 
-impl Claim {
-    /// Leaves the queue, waiting at most [`GIVE_UP_MIN`] for the range to confirm it.
+impl QueueTicket {
+    /// Leaves the queue, waiting at most [`LEAVE_TIMEOUT`] for the range to confirm it.
     async fn give_up(mut self) {
-        let gone = self.lease.clone().revoke_within(GIVE_UP_MIN).await;
+        let gone = self.lease.clone().revoke_within(LEAVE_TIMEOUT).await;
         self.is_open = !matches!(gone, Ok(_) | Err(Error::LeaseNotFound(_)));
     }
 }
 
-impl Drop for Claim {
+impl Drop for QueueTicket {
     fn drop(&mut self) {
         if self.is_open {
             self.lease.client().inner.clean_up(self.lease.clone().give_up());
@@ -493,28 +501,28 @@ impl Drop for Claim {
 /// A slot that is held; released when dropped.
 #[derive(Debug)]
 pub(crate) struct HeldSlot {
-    claim: Claim,
+    ticket: QueueTicket,
     pub(crate) slot: u32,
     pub(crate) guard: Guard,
 }
 
 impl HeldSlot {
     pub(crate) fn is_lost(&self) -> bool {
-        self.claim.alive.is_lost()
+        self.ticket.alive.is_lost()
     }
 
     pub(crate) fn remaining(&self) -> Duration {
-        self.claim.alive.remaining()
+        self.ticket.alive.remaining()
     }
 
     pub(crate) async fn lost(&self) {
-        self.claim.alive.lost().await;
+        self.ticket.alive.lost().await;
     }
 
     pub(crate) async fn release(mut self) -> Result<(), Error> {
-        match self.claim.lease.clone().revoke().await {
+        match self.ticket.lease.clone().revoke().await {
             Ok(_) | Err(Error::LeaseNotFound(_)) => {
-                self.claim.is_open = false;
+                self.ticket.is_open = false;
                 Ok(())
             }
             Err(error) => Err(error),
@@ -591,8 +599,8 @@ mod tests {
     fn nobody_whose_turn_it_is_chooses_the_slot_of_another() {
         let view = view(&["3", "3", "3", "3"], &[(1, 2)]);
         let position = |lease| view.position_of(LeaseId(lease), 3).unwrap();
-        assert_eq!(position(1), QueuePosition::Turn(0));
-        assert_eq!(position(3), QueuePosition::Turn(2));
+        assert_eq!(position(1), QueuePosition::Eligible(0));
+        assert_eq!(position(3), QueuePosition::Eligible(2));
         let before = [1, 2, 3].map(LeaseId).into();
         assert_eq!(position(4), QueuePosition::Behind(before));
         assert_eq!(position(9), QueuePosition::Gone);
@@ -603,7 +611,7 @@ mod tests {
     fn who_comes_later_does_not_overtake() {
         // Slot 0 is free, and the first party in the queue has not taken it yet.
         let view = view(&["1", "1"], &[]);
-        assert_eq!(view.position_of(LeaseId(1), 1).unwrap(), QueuePosition::Turn(0));
+        assert_eq!(view.position_of(LeaseId(1), 1).unwrap(), QueuePosition::Eligible(0));
         let before = [LeaseId(1)].into();
         assert_eq!(view.position_of(LeaseId(2), 1).unwrap(), QueuePosition::Behind(before));
     }
@@ -611,7 +619,7 @@ mod tests {
     #[test]
     fn who_counts_otherwise_than_those_before_goes_away() {
         let view = view(&["3", "5"], &[]);
-        assert_eq!(view.position_of(LeaseId(1), 3).unwrap(), QueuePosition::Turn(0));
+        assert_eq!(view.position_of(LeaseId(1), 3).unwrap(), QueuePosition::Eligible(0));
         let refused = view.position_of(LeaseId(2), 5);
         assert!(matches!(refused, Err(Error::FailedPrecondition(_))), "{refused:?}");
     }

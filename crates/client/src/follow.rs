@@ -1,4 +1,4 @@
-//! Whole states of a prefix: a snapshot scan, repeated after each change.
+//! Follows a prefix as a series of consistent states, by repeating a snapshot scan on each change.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use holdfast_runtime::Deadline;
 
-use crate::begun::Begun;
 use crate::client::Client;
 use crate::error::Error;
 use crate::scan::ScanBuilder;
+use crate::spawned::SpawnedAttempt;
 use crate::types::Entry;
 use crate::watch::WatchBuilder;
 
@@ -52,7 +52,7 @@ pub struct Follow {
     changes: Option<WatchBuilder>,
     /// The next scan does not start before this time.
     pause: Deadline,
-    reading: Option<Begun<Result<State, Error>>>,
+    reading: Option<SpawnedAttempt<Result<State, Error>>>,
 }
 
 impl Follow {
@@ -66,7 +66,7 @@ impl Follow {
         let mut scans = 1;
         loop {
             let reading = self.reading.get_or_insert_with(|| {
-                Begun::new(next_state(self.scan.clone(), self.changes.take(), self.pause))
+                SpawnedAttempt::new(next_state(self.scan.clone(), self.changes.take(), self.pause))
             });
             let state = reading.result().await;
             (self.reading, self.pause) = (None, Deadline::after(SCAN_PAUSE));

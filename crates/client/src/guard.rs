@@ -80,8 +80,8 @@ impl FromStr for Guard {
     }
 }
 
-/// Returns the position of the range that has the session of a write to `key`, and the condition
-/// that the write sends.
+/// Returns the hash position of the *home* of a write to `key`, and the condition to send. The home
+/// is the range in whose session the write runs: that of the guard, or else that of the key.
 pub(crate) fn home_and_condition(
     key: &[u8],
     guard: Option<Guard>,

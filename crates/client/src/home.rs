@@ -1,8 +1,10 @@
-//! The cluster that a client belongs to: that of the first map it receives.
+//! Pins a client to one cluster, its *home*: the cluster of the first map that it receives.
 //!
-//! Invariant: once the cluster is known, every request names it, and only requests for the map
-//! without a token are sent over a connection whose node has not been asked for its cluster. See
-//! [`holdfast_wire::cluster_id`].
+//! An address may later lead to another cluster, which must not get this client's requests.
+//!
+//! Invariant: once the cluster is known, every request carries its id in a header. A connection
+//! whose node has not been asked for its cluster id is used only to request the map without a
+//! token. See [`holdfast_wire::cluster_id`].
 
 use std::sync::{Arc, OnceLock};
 
@@ -31,7 +33,7 @@ impl Home {
         self.0.get().map(|(cluster, _)| *cluster)
     }
 
-    /// Names the cluster in the headers of a request, if it is known.
+    /// Adds the cluster id to the headers of a request, if it is known.
     pub(crate) fn name_in(&self, headers: &mut HeaderMap) {
         if let Some((_, value)) = self.0.get() {
             headers.insert(&CLUSTER_HEADER, value.clone());
@@ -39,18 +41,18 @@ impl Home {
     }
 }
 
-/// Turns a request for the map into the question which cluster a node belongs to.
+/// Turns a request for the map into a query for the node's cluster id.
 pub(crate) fn ask_in(headers: &mut HeaderMap) {
     headers.insert(&CLUSTER_HEADER, header_value(cluster_id::NO_CLUSTER));
 }
 
-/// Returns the cluster that the answer to that question names. `None` for a node that belongs to
-/// none yet, or runs an earlier release and does not accept this caller: it serves no data either.
+/// Returns the cluster id from the response to that query. Returns `None` if the node belongs to no
+/// cluster yet, or runs an earlier release and rejects this caller. Such a node serves no data.
 ///
 /// # Errors
-/// The reason why there is no answer.
-pub(crate) fn cluster_in(answer: Result<Bytes, Failure>) -> Result<Option<ClusterId>, Failure> {
-    let status = match answer.and_then(decode::<v1::MapResponse>) {
+/// The failure of the query.
+pub(crate) fn cluster_in(response: Result<Bytes, Failure>) -> Result<Option<ClusterId>, Failure> {
+    let status = match response.and_then(decode::<v1::MapResponse>) {
         Ok(map) => return Ok(ClusterId::from_bytes(&map.cluster_id).filter(|id| id.0 != 0)),
         Err(Failure::Status(status)) => status,
         Err(failure) => return Err(failure),

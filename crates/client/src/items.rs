@@ -1,7 +1,11 @@
-//! Items of a batch of writes, each of which runs exactly once.
+//! Executes the items of a batch write, each exactly once.
 //!
-//! Items are numbered in the session of their range. If that has split since the batch was planned,
-//! items without a number are sorted again. Items with a number keep it, and nodes route them.
+//! Each item gets a sequence number in the session of its range, and keeps it through all retries,
+//! so that the range can deduplicate it. A [`Ticket`] holds the numbers of one range's items. The
+//! first attempt may be a request that is shared with other ranges (see [`crate::chunks`]).
+//!
+//! If a range has split since the batch was planned, items without a number are regrouped by range.
+//! Items with a number keep it, and the nodes route them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +18,7 @@ use prost::Message;
 
 use crate::attempts::{Attempts, Verdict, as_unknown};
 use crate::batch::{BatchAnswer, refusal};
-use crate::call::{Answered, Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, Reply, Target};
 use crate::chunks::{Chunk, Request, unanswered};
 use crate::client::Client;
 use crate::error::{Error, error_of_info};
@@ -27,38 +31,38 @@ use crate::transport::{Connection, Failure};
 
 type Written = (usize, Result<BatchAnswer, Error>);
 
-/// One item that has no final answer yet.
-pub(crate) struct Open {
+/// One item that has no final result yet.
+pub(crate) struct PendingItem {
     index: usize,
     item: v1::BatchWriteItem,
     /// Whether an attempt may have been executed.
     is_unknown: bool,
-    /// The error of its last refusal.
+    /// The error of its last attempt.
     last: Option<Error>,
 }
 
-/// Items of one range that have no final answer yet.
+/// Items of one range that have no final result yet.
 pub(crate) enum Unwritten {
     /// They have not been sent.
-    New(Option<Arc<Range>>, Vec<Open>),
-    /// They have their numbers, and usually one attempt that they shared with other ranges.
-    Tried(Box<Trial>),
+    New(Option<Arc<Range>>, Vec<PendingItem>),
+    /// They have sequence numbers, and usually were sent once in a shared request.
+    Numbered(Box<NumberedItems>),
 }
 
 impl Unwritten {
     /// Takes the items of `chunk` out of those of the batch.
     pub(crate) fn new(chunk: Chunk, items: &mut [Option<v1::BatchWriteItem>]) -> Self {
-        let open = chunk.items.into_iter().filter_map(|index| {
+        let pending = chunk.items.into_iter().filter_map(|index| {
             let item = items.get_mut(index)?.take()?;
-            Some(Open { index, item, is_unknown: false, last: None })
+            Some(PendingItem { index, item, is_unknown: false, last: None })
         });
-        Self::New(chunk.range, open.collect())
+        Self::New(chunk.range, pending.collect())
     }
 }
 
-/// Items of one range under the numbers that they keep through all attempts.
-pub(crate) struct Trial {
-    open: Vec<Open>,
+/// Items of one range, with the sequence numbers that they keep through all attempts.
+pub(crate) struct NumberedItems {
+    pending: Vec<PendingItem>,
     /// `None` if the client has no sessions.
     ticket: Option<Ticket>,
     attempts: Attempts,
@@ -67,26 +71,26 @@ pub(crate) struct Trial {
     expired: Expired,
 }
 
-/// Items that were provably not executed, and have no number.
-enum Left {
+/// Items that were provably not executed, and need new sequence numbers.
+enum Unexecuted {
     /// Their session has expired.
-    Expired(Vec<Open>),
+    Expired(Vec<PendingItem>),
     /// Their range has split.
-    Divided(Vec<Open>),
+    Split(Vec<PendingItem>),
 }
 
 impl Client {
-    /// Whether the items of a chunk may be sent together with those of other ranges: the range must
-    /// know this client already, and its answers must be short and come soon.
+    /// Whether the items of a chunk may share a request with other ranges. The range must already
+    /// have a session for this client, and its results must be small and prompt.
     pub(crate) fn may_share(&self, chunk: &Chunk, items: &[v1::BatchWriteItem]) -> bool {
         let mut chosen = chunk.items.iter().filter_map(|index| items.get(*index));
         let Some(range) = &chunk.range else { return false };
-        // All items keep their numbers until the last range has answered. If that took long again
-        // and again, other writes to these ranges would have to wait for numbers.
+        // All items keep their numbers until the slowest range has responded. If that were slow
+        // repeatedly, other writes to these ranges would have to wait for free numbers.
         let is_late = range.state.is_late.load(Ordering::Relaxed);
-        // An answer that is lost leaves its items unknown if the ranges do not recognise them.
+        // Without a session, a lost response would leave the outcome of the items unknown.
         let is_known = self.inner.config.sessions && range.state.has_session();
-        is_known && !is_late && chosen.all(has_short_answer)
+        is_known && !is_late && chosen.all(has_small_result)
     }
 
     /// Sends a request of a batch. Returns the results, and the requests that have to follow.
@@ -110,167 +114,186 @@ impl Client {
     ) -> (Vec<Written>, Vec<Request<Unwritten>>) {
         let mut done = Vec::new();
         let mut left = match unwritten {
-            Unwritten::New(Some(range), open) if !range.is_current() => Left::Divided(open),
-            Unwritten::New(_, open) => self.write_in_session(open, limit, &mut done).await,
-            Unwritten::Tried(trial) => Left::Expired(self.complete(*trial, limit, &mut done).await),
+            Unwritten::New(Some(range), pending) if !range.is_current() => {
+                Unexecuted::Split(pending)
+            }
+            Unwritten::New(_, pending) => self.write_in_session(pending, limit, &mut done).await,
+            Unwritten::Numbered(group) => {
+                Unexecuted::Expired(self.complete(*group, limit, &mut done).await)
+            }
         };
         let mut sessions = 1;
-        let open = loop {
+        let pending = loop {
             match left {
-                Left::Divided(open) => return (done, self.by_range(open)),
-                Left::Expired(open) if open.is_empty() || sessions == SESSIONS_MAX => break open,
-                Left::Expired(open) => left = self.write_in_session(open, limit, &mut done).await,
+                Unexecuted::Split(pending) => return (done, self.by_range(pending)),
+                Unexecuted::Expired(pending) if pending.is_empty() || sessions == SESSIONS_MAX => {
+                    break pending;
+                }
+                Unexecuted::Expired(pending) => {
+                    left = self.write_in_session(pending, limit, &mut done).await
+                }
             }
             sessions += 1;
         };
-        done.extend(open.into_iter().map(|mut item| {
+        done.extend(pending.into_iter().map(|mut item| {
             let error = item.last.take().unwrap_or_else(unanswered);
             item.end(error, false)
         }));
         (done, Vec::new())
     }
 
-    /// Returns a request for each range that has some of the items by now. They keep their order.
-    fn by_range(&self, open: Vec<Open>) -> Vec<Request<Unwritten>> {
+    /// Regroups the items by their current ranges, in order, and returns one request per range.
+    fn by_range(&self, pending: Vec<PendingItem>) -> Vec<Request<Unwritten>> {
         self.inner.cache.finish_installing();
         let routes = self.inner.cache.routes();
-        let mut parts: BTreeMap<Option<RangeId>, (_, Vec<Open>)> = BTreeMap::new();
-        for one in open {
-            let range = routes.range_at(&self.keyspace, place_of(&one.item)).ok();
+        let mut parts: BTreeMap<Option<RangeId>, (_, Vec<PendingItem>)> = BTreeMap::new();
+        for one in pending {
+            let range = routes.range_at(&self.keyspace, position_of(&one.item)).ok();
             let part = parts.entry(range.map(|range| range.id()));
             part.or_insert_with(|| (range.cloned(), Vec::new())).1.push(one);
         }
-        let request = |(range, open)| Request::Alone(Unwritten::New(range, open));
+        let request = |(range, pending)| Request::Alone(Unwritten::New(range, pending));
         parts.into_values().map(request).collect()
     }
 
     /// Writes the items of one range, each under one number through all attempts.
     async fn write_in_session(
         &self,
-        open: Vec<Open>,
+        pending: Vec<PendingItem>,
         limit: Limit,
         done: &mut Vec<Written>,
-    ) -> Left {
-        let target = self.target_of(&open);
-        let numbered = match self.inner.config.sessions {
-            true => self.inner.number_at(&self.keyspace, target, open.len(), limit).await,
-            false => Ok(None),
+    ) -> Unexecuted {
+        let target = self.target_of(&pending);
+        let numbered = if self.inner.config.sessions {
+            self.inner.number_at(&self.keyspace, target, pending.len(), limit).await
+        } else {
+            Ok(None)
         };
         match numbered {
-            Ok(Some((range, ticket))) if !has_all(&range, &open) => {
+            Ok(Some((range, ticket))) if !has_all(&range, &pending) => {
                 ticket.withdraw();
-                Left::Divided(open)
+                Unexecuted::Split(pending)
             }
             Ok(numbered) => {
-                let trial = Trial::new(open, numbered.map(|(_, ticket)| ticket), target, limit);
-                Left::Expired(self.complete(trial, limit, done).await)
+                let group =
+                    NumberedItems::new(pending, numbered.map(|(_, ticket)| ticket), target, limit);
+                Unexecuted::Expired(self.complete(group, limit, done).await)
             }
             Err(error) => {
-                done.extend(open.into_iter().map(|item| item.end(error.clone(), false)));
-                Left::Expired(Vec::new())
+                done.extend(pending.into_iter().map(|item| item.end(error.clone(), false)));
+                Unexecuted::Expired(Vec::new())
             }
         }
     }
 
-    /// Makes attempts until every item has its answer or the time is up. Returns the items that
-    /// were provably not executed because their session has expired.
-    async fn complete(&self, mut trial: Trial, limit: Limit, done: &mut Vec<Written>) -> Vec<Open> {
-        let target = self.target_of(&trial.open);
-        let tag = trial.ticket.as_ref().map(Ticket::tag);
-        while !trial.open.is_empty() {
-            if let Some(pause) = trial.pause
-                && !self.inner.rest(&trial.attempts, pause).await
+    /// Retries until every item has a result or the deadline passes. Returns the items that were
+    /// provably not executed because their session has expired.
+    async fn complete(
+        &self,
+        mut group: NumberedItems,
+        limit: Limit,
+        done: &mut Vec<Written>,
+    ) -> Vec<PendingItem> {
+        let target = self.target_of(&group.pending);
+        let tag = group.ticket.as_ref().map(Ticket::tag);
+        while !group.pending.is_empty() {
+            if let Some(pause) = group.pause
+                && !self.inner.wait_before_retry(&group.attempts, pause).await
             {
-                trial.give_up(limit, done);
+                group.give_up(limit, done);
                 break;
             }
-            let request = self.request_of(trial.items().collect(), tag.clone());
+            let request = self.request_of(group.items().collect(), tag.clone());
             let method = &method::BATCH_WRITE;
-            let answered = self.inner.attempt(method, &request, target, &mut trial.attempts).await;
-            trial.keep_doubt();
-            match answered {
-                Ok(Answered { answer, asked, range }) => {
-                    trial.take(answer.results.into_iter(), range.as_deref(), &asked, done);
+            let reply = self.inner.attempt(method, &request, target, &mut group.attempts).await;
+            group.mark_unknown();
+            match reply {
+                Ok(Reply { response, contacted, range }) => {
+                    group.take(response.results.into_iter(), range.as_deref(), &contacted, done);
                     if self.inner.config.direct {
-                        trial.give_up(limit, done);
+                        group.give_up(limit, done);
                     }
                 }
-                Err(ended) => trial.end(&ended, done),
+                Err(ended) => group.end(&ended, done),
             }
         }
-        if let (true, Some(ticket)) = (trial.expired.is_any, &trial.ticket) {
+        if let (true, Some(ticket)) = (group.expired.is_any, &group.ticket) {
             self.inner.sessions.expire(ticket.generation());
         }
-        trial.expired.undone
+        group.expired.unexecuted
     }
 
-    /// Sends the items of several ranges to the node that leads them. Items without a final answer
-    /// are then sent in requests for one range each, under the same numbers.
+    /// Sends the items of several ranges to the node that leads them. Items without a final result
+    /// are returned as one request per range, with the same sequence numbers.
     async fn write_shared(
         &self,
         node: &Arc<Connection>,
         all: Vec<Unwritten>,
         limit: Limit,
     ) -> (Vec<Written>, Vec<Request<Unwritten>>) {
-        let (mut trials, mut left, mut done) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut groups, mut left, mut done) = (Vec::new(), Vec::new(), Vec::new());
         for unwritten in all {
-            match self.try_now(unwritten, limit) {
-                Ok(trial) => trials.push(trial),
+            match self.try_number(unwritten, limit) {
+                Ok(group) => groups.push(group),
                 Err(unwritten) => left.push(Request::Alone(unwritten)),
             }
         }
-        let tickets = trials.iter().filter_map(|(_, trial)| trial.ticket.as_ref());
+        let tickets = groups.iter().filter_map(|(_, group)| group.ticket.as_ref());
         if let Some(tag) = Ticket::shared_tag(tickets) {
-            let items = trials.iter().flat_map(|(_, trial)| trial.items()).collect();
+            let items = groups.iter().flat_map(|(_, group)| group.items()).collect();
             let request = self.request_of(items, Some(tag));
-            let attempts = trials.first().map(|(_, trial)| &trial.attempts);
-            let patience = attempts.map(|a| a.patience(request.encoded_len(), false));
-            let answer: Result<v1::BatchWriteResponse, Failure> =
-                node.unary(method::BATCH_WRITE.path, &request, patience.unwrap_or_default()).await;
-            let mut answer = answer.map(|answer| answer.results.into_iter());
-            for (range, trial) in &mut trials {
+            let attempts = groups.first().map(|(_, group)| &group.attempts);
+            let time_limit = attempts.map(|a| a.time_limit(request.encoded_len(), false));
+            let response: Result<v1::BatchWriteResponse, Failure> = node
+                .unary(method::BATCH_WRITE.path, &request, time_limit.unwrap_or_default())
+                .await;
+            let mut response = response.map(|response| response.results.into_iter());
+            for (range, group) in &mut groups {
                 let range: &Range = range;
-                match &mut answer {
+                match &mut response {
                     Ok(results) => {
-                        let own = results.take(trial.open.len());
-                        trial.take(own, Some(range), node, &mut done);
+                        let own = results.take(group.pending.len());
+                        group.take(own, Some(range), node, &mut done);
                     }
                     Err(failure) => {
-                        trial.pause = trial.attempts.judge_shared(failure, Some(range), node);
-                        trial.keep_doubt();
+                        group.pause = group.attempts.judge_shared(failure, Some(range), node);
+                        group.mark_unknown();
                     }
                 }
             }
         }
-        let trials = trials.into_iter().map(|(_, trial)| trial).filter(|trial| !trial.is_over());
-        left.extend(trials.map(|trial| Request::Alone(Unwritten::Tried(Box::new(trial)))));
+        let groups = groups.into_iter().map(|(_, group)| group).filter(|group| !group.is_over());
+        left.extend(groups.map(|group| Request::Alone(Unwritten::Numbered(Box::new(group)))));
         (done, left)
     }
 
-    /// Numbers new items of a range that knows this client, if that takes no waiting.
-    fn try_now(
+    /// Assigns sequence numbers to new items, if their session is open and that needs no waiting.
+    fn try_number(
         &self,
         unwritten: Unwritten,
         limit: Limit,
-    ) -> Result<(Arc<Range>, Trial), Unwritten> {
-        let (range, open) = match unwritten {
-            Unwritten::New(Some(range), open) => (range, open),
+    ) -> Result<(Arc<Range>, NumberedItems), Unwritten> {
+        let (range, pending) = match unwritten {
+            Unwritten::New(Some(range), pending) => (range, pending),
             other => return Err(other),
         };
         let sessions = &self.inner.sessions;
         let session = sessions.of(&range);
         let is_open = session.is_open_in(&range) && range.state.session.unfenced().is_empty();
-        let ticket = is_open.then(|| sessions.begin_now(&session, open.len())).flatten();
+        let ticket = is_open.then(|| sessions.begin_now(&session, pending.len())).flatten();
         if ticket.is_none() || !range.is_current() {
             ticket.into_iter().for_each(Ticket::withdraw);
-            return Err(Unwritten::New(Some(range), open));
+            return Err(Unwritten::New(Some(range), pending));
         }
-        let target = self.target_of(&open);
-        Ok((range, Trial::new(open, ticket, target, limit)))
+        let target = self.target_of(&pending);
+        Ok((range, NumberedItems::new(pending, ticket, target, limit)))
     }
 
-    fn target_of(&self, open: &[Open]) -> Target<'_> {
-        Target::Position(&self.keyspace, open.first().map_or(0, |open| place_of(&open.item)))
+    fn target_of(&self, pending: &[PendingItem]) -> Target<'_> {
+        Target::Position(
+            &self.keyspace,
+            pending.first().map_or(0, |pending| position_of(&pending.item)),
+        )
     }
 
     fn request_of(
@@ -283,50 +306,55 @@ impl Client {
     }
 }
 
-impl Trial {
-    fn new(mut open: Vec<Open>, ticket: Option<Ticket>, target: Target<'_>, limit: Limit) -> Self {
+impl NumberedItems {
+    fn new(
+        mut pending: Vec<PendingItem>,
+        ticket: Option<Ticket>,
+        target: Target<'_>,
+        limit: Limit,
+    ) -> Self {
         let first = ticket.as_ref().map_or(0, |ticket| ticket.tag().seq);
-        open.iter_mut().zip(first..).for_each(|(open, seq)| open.item.seq = seq);
-        let kind = if ticket.is_some() { Kind::Recognised } else { Kind::Once };
+        pending.iter_mut().zip(first..).for_each(|(pending, seq)| pending.item.seq = seq);
+        let kind = if ticket.is_some() { Kind::Deduplicated } else { Kind::Once };
         let plan = Plan { target, prefer: Prefer::Leader, kind, limit, waits: false };
         let attempts = Attempts::new(&plan);
         let expired = Expired::default();
-        Self { open, ticket, attempts, pause: None, expired }
+        Self { pending, ticket, attempts, pause: None, expired }
     }
 
     fn items(&self) -> impl Iterator<Item = v1::BatchWriteItem> {
-        self.open.iter().map(|open| open.item.clone())
+        self.pending.iter().map(|pending| pending.item.clone())
     }
 
     /// Whether nothing is left to do, neither for an item nor for the session.
     fn is_over(&self) -> bool {
-        self.open.is_empty() && !self.expired.is_any
+        self.pending.is_empty() && !self.expired.is_any
     }
 
-    /// Moves the doubt that attempts without an answer have left to the items: these attempts may
-    /// have been executed, so a refusal from now on leaves the items unknown.
-    fn keep_doubt(&mut self) {
-        let is_doubtful = self.attempts.take_doubt();
-        self.open.iter_mut().for_each(|item| item.is_unknown |= is_doubtful);
+    /// Marks all pending items as possibly executed if an attempt got no response. A later
+    /// rejection then leaves their outcome unknown.
+    fn mark_unknown(&mut self) {
+        let is_doubtful = self.attempts.take_unknown();
+        self.pending.iter_mut().for_each(|item| item.is_unknown |= is_doubtful);
     }
 
-    /// Moves the items with a final answer to `done`; the others are to be sent again.
+    /// Moves the items with a final result to `done`. The others will be resent.
     fn take(
         &mut self,
         mut results: impl Iterator<Item = v1::BatchWriteResult>,
         range: Option<&Range>,
-        asked: &Arc<Connection>,
+        contacted: &Arc<Connection>,
         done: &mut Vec<Written>,
     ) {
         let mut errors = Vec::new();
-        for mut item in std::mem::take(&mut self.open) {
+        for mut item in std::mem::take(&mut self.pending) {
             let Some(result) = results.next() else {
                 item.is_unknown = true;
                 done.push(item.end(unanswered(), false));
                 continue;
             };
             let Some(info) = refusal(result.status.as_ref()) else {
-                self.ticket.iter_mut().for_each(Ticket::answer);
+                self.ticket.iter_mut().for_each(Ticket::record_response);
                 done.push((item.index, Ok(result.into())));
                 continue;
             };
@@ -336,41 +364,42 @@ impl Trial {
                 verdict @ (Verdict::Again | Verdict::Unknown) => {
                     item.is_unknown |= verdict == Verdict::Unknown;
                     item.last = Some(error);
-                    self.open.push(item);
+                    self.pending.push(item);
                     errors.push(info);
                 }
                 Verdict::Expired => done.extend(self.expired.take(item, error)),
                 Verdict::Refused { by_outcome } => done.push(item.end(error, by_outcome)),
             }
         }
-        self.pause = Some(self.attempts.judge_items(errors.iter(), range, asked));
+        self.pause = Some(self.attempts.judge_items(errors.iter(), range, contacted));
     }
 
     /// Ends all items with the error of a call that is not repeated.
-    fn end(&mut self, ended: &Ended, done: &mut Vec<Written>) {
-        for item in std::mem::take(&mut self.open) {
-            match ended.session_expired {
-                true => done.extend(self.expired.take(item, ended.error.clone())),
-                false => done.push(item.end(ended.error.clone(), false)),
+    fn end(&mut self, ended: &CallError, done: &mut Vec<Written>) {
+        for item in std::mem::take(&mut self.pending) {
+            if ended.session_expired {
+                done.extend(self.expired.take(item, ended.error.clone()));
+            } else {
+                done.push(item.end(ended.error.clone(), false));
             }
         }
     }
 
     /// Ends all items because there is no time for another attempt.
     fn give_up(&mut self, limit: Limit, done: &mut Vec<Written>) {
-        let late = self.attempts.end_of_time();
-        done.extend(self.open.drain(..).map(|item| item.end_of_time(&late, limit)));
+        let late = self.attempts.deadline_error();
+        done.extend(self.pending.drain(..).map(|item| item.deadline_error(&late, limit)));
     }
 }
 
-impl Open {
+impl PendingItem {
     fn end(self, error: Error, by_outcome: bool) -> Written {
-        let is_undone = by_outcome || !self.is_unknown;
-        (self.index, Err(if is_undone { error } else { as_unknown(&error) }))
+        let is_certain = by_outcome || !self.is_unknown;
+        (self.index, Err(if is_certain { error } else { as_unknown(&error) }))
     }
 
-    /// Ends an item for which there is no time left; `late`: the error if it never had one itself.
-    fn end_of_time(mut self, late: &Error, limit: Limit) -> Written {
+    /// Fails an item at the deadline. `late` is used if the item has no error of its own.
+    fn deadline_error(mut self, late: &Error, limit: Limit) -> Written {
         let error = match self.last.take() {
             None => late.clone(),
             Some(error @ (Error::Overloaded { .. } | Error::Unknown(_))) => error,
@@ -385,29 +414,29 @@ impl Open {
 struct Expired {
     is_any: bool,
     /// The items that were provably not executed.
-    undone: Vec<Open>,
+    unexecuted: Vec<PendingItem>,
 }
 
 impl Expired {
     /// Keeps an item that may be sent again in another session; ends any other with its error.
-    fn take(&mut self, mut item: Open, error: Error) -> Option<Written> {
+    fn take(&mut self, mut item: PendingItem, error: Error) -> Option<Written> {
         self.is_any = true;
         if item.is_unknown {
             return Some(item.end(error, false));
         }
         item.last = Some(error);
-        self.undone.push(item);
+        self.unexecuted.push(item);
         None
     }
 }
 
 /// Whether all items are in the span of `range`.
-fn has_all(range: &Range, open: &[Open]) -> bool {
-    open.iter().all(|one| range.descriptor.span.contains(place_of(&one.item)))
+fn has_all(range: &Range, pending: &[PendingItem]) -> bool {
+    pending.iter().all(|one| range.descriptor.span.contains(position_of(&one.item)))
 }
 
-/// Whether the answer to an item never contains an entry.
-fn has_short_answer(item: &v1::BatchWriteItem) -> bool {
+/// Whether the result of an item never contains an entry.
+fn has_small_result(item: &v1::BatchWriteItem) -> bool {
     use v1::batch_write_item::Operation as Item;
     let returns_previous = match &item.operation {
         Some(Item::Put(put)) => put.return_previous,
@@ -432,7 +461,7 @@ pub(crate) fn item_of(
     v1::BatchWriteItem { operation, condition, seq: 0 }
 }
 
-pub(crate) fn place_of(item: &v1::BatchWriteItem) -> u64 {
+pub(crate) fn position_of(item: &v1::BatchWriteItem) -> u64 {
     use v1::batch_write_item::Operation as Item;
     let key = match &item.operation {
         Some(Item::Put(put)) => &put.key,

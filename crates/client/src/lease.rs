@@ -16,10 +16,10 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{awaitable, with_deadline};
-use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed, time_to_give_back};
+use crate::tenure::{RENEWALS_PER_TTL, Renewed, Tenure, not_renewed, release_timeout};
 
 /// Pause after a failed renewal.
-const BEAT_MIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Requests a lease that expires `ttl` after its last renewal. The TTL must be between 1 s and
@@ -48,7 +48,7 @@ impl Client {
     /// Returns a handle for an existing lease, such as one that was granted to another client or
     /// before a restart.
     pub fn lease(&self, id: LeaseId) -> Lease {
-        let ends = KnownEnd::default();
+        let ends = KnownExpiry::default();
         Lease { client: self.clone(), id, ttl: Duration::ZERO, ends }
     }
 }
@@ -104,12 +104,12 @@ impl GrantLease {
             session: None,
         };
         let limit = client.limit();
-        let asked = client.inner.environment.clock.monotonic();
-        let answer = client.mutate(&method::LEASE_GRANT, request, place, limit).await?;
-        let id = LeaseId(answer.lease_id);
-        let ttl = Duration::from_millis(answer.ttl_ms);
-        let ends = KnownEnd::default();
-        ends.move_to(asked + ttl);
+        let sent_at = client.inner.environment.clock.monotonic();
+        let response = client.mutate(&method::LEASE_GRANT, request, place, limit).await?;
+        let id = LeaseId(response.lease_id);
+        let ttl = Duration::from_millis(response.ttl_ms);
+        let ends = KnownExpiry::default();
+        ends.move_to(sent_at + ttl);
         Ok(Lease { client, id, ttl, ends })
     }
 }
@@ -153,14 +153,14 @@ pub struct Lease {
     id: LeaseId,
     ttl: Duration,
     /// Shared by all clones, so that each learns of the renewals of the others.
-    ends: KnownEnd,
+    ends: KnownExpiry,
 }
 
 /// Monotonic time in milliseconds until which the lease certainly lives; 0 = unknown.
 #[derive(Clone, Debug, Default)]
-struct KnownEnd(Arc<AtomicU64>);
+struct KnownExpiry(Arc<AtomicU64>);
 
-impl KnownEnd {
+impl KnownExpiry {
     fn get(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
     }
@@ -205,7 +205,7 @@ impl Lease {
     }
 
     async fn renew_within(&self, limit: Limit) -> Result<Duration, Error> {
-        // The server answers renewals on a stream; a single renewal is a call like any other.
+        // The server handles renewals on a stream, but a single renewal works as a unary request.
         let request = v1::LeaseKeepAliveRequest {
             keyspace: self.client.wire_keyspace(),
             lease_id: self.id.0,
@@ -218,17 +218,17 @@ impl Lease {
             limit,
             waits: false,
         };
-        // The end is counted from before the request: the answer cannot guarantee more.
-        let asked = self.client.inner.environment.clock.monotonic();
-        let answer = self.client.inner.call(&method::LEASE_KEEP_ALIVE, &request, plan).await;
-        match answer.map_err(|ended| ended.error)?.ttl_ms {
+        // The expiry is counted from before the request, because the response guarantees no more.
+        let sent_at = self.client.inner.environment.clock.monotonic();
+        let response = self.client.inner.call(&method::LEASE_KEEP_ALIVE, &request, plan).await;
+        match response.map_err(|ended| ended.error)?.ttl_ms {
             0 => {
                 self.ends.forget();
                 Err(Error::LeaseNotFound(self.id.to_string()))
             }
             ttl_ms => {
                 let ttl = Duration::from_millis(ttl_ms);
-                self.ends.move_to(asked + ttl);
+                self.ends.move_to(sent_at + ttl);
                 Ok(ttl)
             }
         }
@@ -251,38 +251,38 @@ impl Lease {
     }
 
     /// As [`Lease::keep_alive`], but the lease counts as lost as soon as its known end has passed.
-    /// For claims that only one party may believe to hold.
+    /// For exclusive grants, which two clients must never believe to hold at the same time.
     pub(crate) fn keep_claim(&self) -> KeepAlive {
         self.keep_alive_until(self.ends.get(), true)
     }
 
-    /// As [`Lease::keep_claim`], but the claim is also lost when `loss` completes.
+    /// As [`Lease::keep_claim`], but the lease also counts as lost when `loss` completes.
     pub(crate) fn keep_claim_unless(
         &self,
         loss: impl Future<Output = ()> + Send + 'static,
     ) -> KeepAlive {
         let lease = self.clone();
         KeepAlive(Tenure::begin(&self.client, self.ends.get(), move |renewed| async move {
-            select(pin!(lease.beat(renewed, true)), pin!(loss)).await;
+            select(pin!(lease.run_renewals(renewed, true)), pin!(loss)).await;
         }))
     }
 
     fn keep_alive_until(&self, ends: Duration, is_known: bool) -> KeepAlive {
         let lease = self.clone();
-        let renewals = move |renewed| async move { lease.beat(renewed, is_known).await };
+        let renewals = move |renewed| async move { lease.run_renewals(renewed, is_known).await };
         KeepAlive(Tenure::begin(&self.client, ends, renewals))
     }
 
     /// Renews the lease until it has ended or must be assumed to have ended. The first renewal
     /// follows at once if the remaining time is unknown.
-    async fn beat(&self, renewed: Renewed, is_known: bool) {
+    async fn run_renewals(&self, renewed: Renewed, is_known: bool) {
         let reason = self.renew_until_lost(renewed, is_known).await;
         tracing::warn!(lease = %self.id, %reason, "lost a lease");
     }
 
     async fn renew_until_lost(&self, renewed: Renewed, is_known: bool) -> Error {
         let clock = &self.client.inner.environment.clock;
-        let mut pause = if is_known { renewed.left() / BEATS_PER_TTL } else { Duration::ZERO };
+        let mut pause = if is_known { renewed.left() / RENEWALS_PER_TTL } else { Duration::ZERO };
         loop {
             renewed.wait(pause).await;
             // Another clone may have renewed it.
@@ -297,9 +297,9 @@ impl Lease {
                 Ok(_) => {
                     // The end may become earlier: the first one may have been a guess.
                     renewed.ends_at(self.ends.get());
-                    pause = renewed.left() / BEATS_PER_TTL;
+                    pause = renewed.left() / RENEWALS_PER_TTL;
                 }
-                Err(error) => match renewed.pause_after(error, BEAT_MIN) {
+                Err(error) => match renewed.pause_after(error, RETRY_DELAY) {
                     Ok(next) => pause = next,
                     Err(error) => return error,
                 },
@@ -319,7 +319,7 @@ impl Lease {
 
     /// Revokes the lease of a holder that is gone.
     pub(crate) async fn give_up(self) {
-        let patience = time_to_give_back(self.ttl);
+        let patience = release_timeout(self.ttl);
         if let Err(error) = self.revoke_within(patience).await {
             tracing::debug!(%error, "a lease was left to its TTL");
         }
@@ -333,8 +333,8 @@ impl Lease {
         };
         let place = self.id.position();
         let limit = Limit::after(patience);
-        let answer = self.client.mutate(&method::LEASE_REVOKE, request, place, limit).await?;
-        Ok(answer.deleted)
+        let response = self.client.mutate(&method::LEASE_REVOKE, request, place, limit).await?;
+        Ok(response.deleted)
     }
 
     /// Returns the state of the lease, or `None` if it no longer exists. If `keys` is `true`, the
@@ -352,12 +352,12 @@ impl Lease {
             limit: self.client.limit(),
             waits: false,
         };
-        let answer = self.client.inner.call(&method::LEASE_TIME_TO_LIVE, &request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
-        Ok(answer.found.then(|| LeaseState {
-            granted: Duration::from_millis(answer.granted_ttl_ms),
-            remaining: Duration::from_millis(answer.remaining_ttl_ms),
-            keys: answer.keys,
+        let response = self.client.inner.call(&method::LEASE_TIME_TO_LIVE, &request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
+        Ok(response.found.then(|| LeaseState {
+            granted: Duration::from_millis(response.granted_ttl_ms),
+            remaining: Duration::from_millis(response.remaining_ttl_ms),
+            keys: response.keys,
         }))
     }
 }

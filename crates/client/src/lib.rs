@@ -72,7 +72,6 @@
 mod attempts;
 mod backup;
 mod batch;
-mod begun;
 mod call;
 mod chunks;
 mod client;
@@ -103,6 +102,7 @@ mod recovery;
 mod scan;
 mod semaphore;
 mod session;
+mod spawned;
 mod splits;
 mod streams;
 mod tenure;

@@ -20,13 +20,13 @@ use crate::guard::Guard;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
-use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed, time_to_give_back};
+use crate::tenure::{RENEWALS_PER_TTL, Renewed, Tenure, not_renewed, release_timeout};
 
 /// TTL of a lock that does not set one.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
-const BEAT_MIN: Duration = Duration::from_millis(100);
-/// Time after which a request that a release has overtaken is assumed to have arrived.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Time after which an acquire request that a release has overtaken is assumed to have arrived.
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(500);
 
 impl Client {
@@ -123,21 +123,21 @@ impl Lock {
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let limit = self.limit()?;
         let limit = self.patience.map_or(limit, |patience| Limit::after(patience.min(TTL_MAX)));
-        let mut claim = Claim::new(&self);
+        let mut acquisition = Acquisition::new(&self);
         loop {
-            if let Ok(grant) = claim.ask(&self, true, limit).await? {
-                match claim.confirm(grant, limit).await {
-                    Ok(ends) => return Ok(LockGuard::new(claim, grant.token, ends)),
-                    // It expired while the grant was on its way: queue again.
+            if let Ok(grant) = acquisition.acquire(&self, true, limit).await? {
+                match acquisition.confirm(grant, limit).await {
+                    Ok(ends) => return Ok(LockGuard::new(acquisition, grant.token, ends)),
+                    // The lock expired before the response arrived, so queue again.
                     Err(Error::LockNotHeld(_)) => {}
                     Err(error) => return Err(error),
                 }
             }
-            if limit.deadline.remaining() <= BEAT_MIN {
+            if limit.deadline.remaining() <= RETRY_DELAY {
                 let last = LOCK_HELD.to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last });
             }
-            sleep(self.client.inner.jitter(BEAT_MIN)).await;
+            sleep(self.client.inner.jitter(RETRY_DELAY)).await;
         }
     }
 
@@ -148,14 +148,14 @@ impl Lock {
     /// granted. It is then released in the background, or expires after its TTL.
     pub async fn try_acquire(self) -> Result<Result<LockGuard, LockState>, Error> {
         let limit = self.limit()?;
-        let mut claim = Claim::new(&self);
-        match claim.ask(&self, false, limit).await? {
+        let mut acquisition = Acquisition::new(&self);
+        match acquisition.acquire(&self, false, limit).await? {
             Ok(grant) => {
-                let ends = claim.confirm(grant, limit).await?;
-                Ok(Ok(LockGuard::new(claim, grant.token, ends)))
+                let ends = acquisition.confirm(grant, limit).await?;
+                Ok(Ok(LockGuard::new(acquisition, grant.token, ends)))
             }
             Err(state) => {
-                claim.is_open = false;
+                acquisition.needs_release = false;
                 Ok(Err(state))
             }
         }
@@ -178,9 +178,9 @@ impl Lock {
         };
         let keyspace = client.wire_keyspace();
         let request = v1::LockInspectRequest { keyspace, name, read: Some(read) };
-        let answer = client.inner.call(&method::LOCK_INSPECT, &request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
-        Ok(answer.state.map(LockState::from).unwrap_or_default())
+        let response = client.inner.call(&method::LOCK_INSPECT, &request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
+        Ok(response.state.map(LockState::from).unwrap_or_default())
     }
 
     fn limit(&self) -> Result<Limit, Error> {
@@ -189,10 +189,10 @@ impl Lock {
     }
 }
 
-/// One attempt to hold one lock. Each has its own random owner id, even if two tasks of a client
-/// compete; the id makes a repeated request harmless.
+/// One contender for a lock. Each has its own random owner id, even if two tasks of one client
+/// compete. The id makes retries idempotent.
 #[derive(Clone, Debug)]
-struct Party {
+struct Contender {
     client: Client,
     name: Bytes,
     owner: Bytes,
@@ -204,15 +204,15 @@ struct Party {
 struct Grant {
     token: u64,
     /// Monotonic time just before the request was sent.
-    asked: Duration,
+    sent_at: Duration,
 }
 
-impl Party {
+impl Contender {
     fn plan(&self, limit: Limit, waits: bool) -> Plan<'_> {
         Plan {
             target: Target::Position(&self.client.keyspace, position(&self.name)),
             prefer: Prefer::Leader,
-            kind: Kind::Recognised,
+            kind: Kind::Deduplicated,
             limit,
             waits,
         }
@@ -222,8 +222,8 @@ impl Party {
         self.client.inner.environment.clock.monotonic()
     }
 
-    /// Renews the grant and returns the monotonic time at which it ends, counted from before the
-    /// request: the answer cannot guarantee more.
+    /// Renews the grant and returns the monotonic time at which it expires. That is counted from
+    /// before the request, because the response guarantees no more.
     async fn renew(&self, token: u64, limit: Limit) -> Result<Duration, Error> {
         let request = v1::LockKeepAliveRequest {
             keyspace: self.client.wire_keyspace(),
@@ -231,14 +231,14 @@ impl Party {
             owner: self.owner.clone(),
             fencing_token: token,
         };
-        let asked = self.now();
+        let sent_at = self.now();
         let plan = self.plan(limit, false);
-        let answer = self.client.inner.call(&method::LOCK_KEEP_ALIVE, &request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
-        Ok(asked + Duration::from_millis(answer.ttl_ms))
+        let response = self.client.inner.call(&method::LOCK_KEEP_ALIVE, &request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
+        Ok(sent_at + Duration::from_millis(response.ttl_ms))
     }
 
-    /// Returns whether the party had a grant or a place in the queue.
+    /// Returns whether the contender held the lock or was queued for it.
     async fn release(&self, token: u64, limit: Limit) -> Result<bool, Error> {
         let request = v1::LockReleaseRequest {
             keyspace: self.client.wire_keyspace(),
@@ -247,20 +247,20 @@ impl Party {
             fencing_token: token,
         };
         let plan = self.plan(limit, false);
-        let answer = self.client.inner.call(&method::LOCK_RELEASE, &request, plan).await;
-        answer.map(|answer| answer.released).map_err(|ended| ended.error)
+        let response = self.client.inner.call(&method::LOCK_RELEASE, &request, plan).await;
+        response.map(|response| response.released).map_err(|ended| ended.error)
     }
 
-    /// Gives up whatever the party has. Returns whether it had something.
+    /// Releases the lock or leaves its queue. Returns whether there was anything to release.
     async fn withdraw(&self) -> bool {
-        let released = self.release(0, Limit::after(time_to_give_back(self.ttl))).await;
+        let released = self.release(0, Limit::after(release_timeout(self.ttl))).await;
         released.inspect_err(|error| tracing::debug!(%error, "a lock was left to its TTL"))
             == Ok(true)
     }
 
     /// Renews the lock until it is lost or must be assumed lost, and returns the reason.
-    async fn beat(&self, token: u64, renewed: Renewed) -> Error {
-        let mut pause = renewed.left() / BEATS_PER_TTL;
+    async fn run_renewals(&self, token: u64, renewed: Renewed) -> Error {
+        let mut pause = renewed.left() / RENEWALS_PER_TTL;
         loop {
             renewed.wait(pause).await;
             let left = renewed.left();
@@ -271,9 +271,9 @@ impl Party {
                 Ok(later) => {
                     renewed.until(later);
                     // Based on the remaining time, so that a slow renewal leaves time for the next.
-                    renewed.left() / BEATS_PER_TTL
+                    renewed.left() / RENEWALS_PER_TTL
                 }
-                Err(error) => match renewed.pause_after(error, BEAT_MIN) {
+                Err(error) => match renewed.pause_after(error, RETRY_DELAY) {
                     Ok(pause) => pause,
                     Err(error) => return error,
                 },
@@ -282,87 +282,90 @@ impl Party {
     }
 }
 
-/// A party that may hold the lock or wait for it; dropping it releases both in the background.
+/// A contender that may hold the lock or be queued. Dropping it undoes both in the background.
 #[derive(Debug)]
-struct Claim {
-    party: Party,
-    is_open: bool,
+struct Acquisition {
+    contender: Contender,
+    /// Whether the server may have a grant or a queue entry that must be released.
+    needs_release: bool,
     /// Whether its last request for the lock has no response, and so may still arrive.
-    is_asking: bool,
+    is_in_flight: bool,
 }
 
-impl Claim {
+impl Acquisition {
     fn new(lock: &Lock) -> Self {
         let owner = lock.client.inner.environment.entropy.u128().to_be_bytes();
-        let party = Party {
+        let contender = Contender {
             client: lock.client.clone(),
             name: lock.name.clone(),
             owner: Bytes::copy_from_slice(&owner),
             ttl: lock.ttl,
         };
-        Self { party, is_open: false, is_asking: false }
+        Self { contender, needs_release: false, is_in_flight: false }
     }
 
-    async fn ask(
+    async fn acquire(
         &mut self,
         lock: &Lock,
         wait: bool,
         limit: Limit,
     ) -> Result<Result<Grant, LockState>, Error> {
-        let party = &self.party;
+        let contender = &self.contender;
         let request = v1::LockAcquireRequest {
-            keyspace: party.client.wire_keyspace(),
-            name: party.name.clone(),
-            owner: party.owner.clone(),
+            keyspace: contender.client.wire_keyspace(),
+            name: contender.name.clone(),
+            owner: contender.owner.clone(),
             ttl_ms: millis(lock.ttl),
             wait,
             value: lock.value.clone(),
         };
-        let asked = party.now();
-        (self.is_open, self.is_asking) = (true, true);
-        let plan = party.plan(limit, wait);
-        let answer = party.client.inner.call(&method::LOCK_ACQUIRE, &request, plan).await;
-        self.is_asking = answer.is_err();
-        match answer {
-            Ok(answer) if answer.acquired => Ok(Ok(Grant { token: answer.fencing_token, asked })),
-            Ok(answer) => Ok(Err(answer.state.map(LockState::from).unwrap_or_default())),
+        let sent_at = contender.now();
+        (self.needs_release, self.is_in_flight) = (true, true);
+        let plan = contender.plan(limit, wait);
+        let response = contender.client.inner.call(&method::LOCK_ACQUIRE, &request, plan).await;
+        self.is_in_flight = response.is_err();
+        match response {
+            Ok(response) if response.acquired => {
+                Ok(Ok(Grant { token: response.fencing_token, sent_at }))
+            }
+            Ok(response) => Ok(Err(response.state.map(LockState::from).unwrap_or_default())),
             Err(ended) => {
                 // A refused request leaves neither a grant nor a place in the queue.
-                self.is_open = !ended.error.is_callers();
+                self.needs_release = !ended.error.is_callers();
                 Err(ended.error)
             }
         }
     }
 
-    /// Returns the time at which a fresh grant ends. If the server made the caller wait, the grant
-    /// may be older than its answer, so it is renewed first.
+    /// Returns the time at which a fresh grant expires. If the server made the caller wait, the
+    /// grant may be older than the response, so it is renewed first.
     ///
     /// # Errors
     /// [`Error::LockNotHeld`]: it has expired. [`Error::Unknown`]: it may last for its TTL.
     async fn confirm(&self, grant: Grant, limit: Limit) -> Result<Duration, Error> {
-        let ends = grant.asked + self.party.ttl;
-        if self.party.now() < grant.asked + self.party.ttl / BEATS_PER_TTL {
+        let ends = grant.sent_at + self.contender.ttl;
+        if self.contender.now() < grant.sent_at + self.contender.ttl / RENEWALS_PER_TTL {
             return Ok(ends);
         }
-        self.party.renew(grant.token, limit).await.map_err(|error| match error {
+        self.contender.renew(grant.token, limit).await.map_err(|error| match error {
             Error::LockNotHeld(_) | Error::Unknown(_) => error,
             error => Error::Unknown(format!("the lock was granted but not confirmed: {error}")),
         })
     }
 }
 
-impl Drop for Claim {
+impl Drop for Acquisition {
     fn drop(&mut self) {
-        if !self.is_open {
+        if !self.needs_release {
             return;
         }
-        let (party, is_asking) = (self.party.clone(), self.is_asking);
-        self.party.client.inner.clean_up(async move {
-            if !party.withdraw().await && is_asking {
+        let (contender, is_in_flight) = (self.contender.clone(), self.is_in_flight);
+        self.contender.client.inner.clean_up(async move {
+            if !contender.withdraw().await && is_in_flight {
                 // Usually the request was just canceled, so `Client::close` does not wait for this.
-                party.client.inner.clone().spawn(async move {
+                contender.client.inner.clone().spawn(async move {
                     sleep(OVERTAKEN_PAUSE).await;
-                    party.withdraw().await;
+                    contender.withdraw().await;
                 });
             }
         });
@@ -373,20 +376,20 @@ impl Drop for Claim {
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
-    claim: Claim,
+    acquisition: Acquisition,
     token: u64,
     tenure: Tenure,
 }
 
 impl LockGuard {
-    fn new(claim: Claim, token: u64, ends: Duration) -> Self {
-        let party = claim.party.clone();
+    fn new(acquisition: Acquisition, token: u64, ends: Duration) -> Self {
+        let contender = acquisition.contender.clone();
         let renewals = |renewed| async move {
-            let reason = party.beat(token, renewed).await;
-            tracing::warn!(name = %party.name.escape_ascii(), %reason, "lost a lock");
+            let reason = contender.run_renewals(token, renewed).await;
+            tracing::warn!(name = %contender.name.escape_ascii(), %reason, "lost a lock");
         };
-        let tenure = Tenure::begin(&claim.party.client, ends, renewals);
-        Self { claim, token, tenure }
+        let tenure = Tenure::begin(&acquisition.contender.client, ends, renewals);
+        Self { acquisition, token, tenure }
     }
 
     /// Returns the fencing token, which is greater than that of every previous grant of this lock.
@@ -399,7 +402,11 @@ impl LockGuard {
 
     /// Returns the guard with which a write requires that this grant still holds.
     pub fn guard(&self) -> Guard {
-        Guard::of_lock(self.claim.party.name.clone(), self.token, &self.claim.party.owner)
+        Guard::of_lock(
+            self.acquisition.contender.name.clone(),
+            self.token,
+            &self.acquisition.contender.owner,
+        )
     }
 
     /// Returns whether the lock is known to be lost, in which case another client may hold it.
@@ -426,9 +433,9 @@ impl LockGuard {
     /// # Errors
     /// Fails if the lock could not be released in time. It then expires after its TTL.
     pub async fn release(mut self) -> Result<(), Error> {
-        let limit = self.claim.party.client.limit();
-        self.claim.party.release(self.token, limit).await?;
-        self.claim.is_open = false;
+        let limit = self.acquisition.contender.client.limit();
+        self.acquisition.contender.release(self.token, limit).await?;
+        self.acquisition.needs_release = false;
         Ok(())
     }
 }

@@ -1,7 +1,11 @@
-//! The cached cluster map, prepared for routing.
+//! The cached cluster map, indexed for routing, and the client's pool of connections.
 //!
-//! A cached copy may be out of date: it only decides which node is asked first. The answers of
-//! nodes (leader hints, terms) correct it at once; the map stream corrects it soon after.
+//! The map lists the nodes, keyspaces and ranges. The cached copy may be stale, since it only
+//! selects the node to try first. Leader hints and terms in responses correct it immediately, and a
+//! background stream of map updates corrects it soon after.
+//!
+//! *Seeds* are the endpoints that the user configured. A range's *epoch* increases when it splits.
+//! A range is *hidden* if the map omits it because the user has no permissions for its keyspace.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -21,7 +25,7 @@ use holdfast_runtime::{BoxFuture, Deadline, Elapsed, Stop, sleep, timeout};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
 
-use crate::attempts::is_cut_off;
+use crate::attempts::may_be_partitioned;
 use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
 use crate::home::Home;
@@ -33,8 +37,8 @@ use crate::splits::anticipated;
 use crate::token::Token;
 use crate::transport::{Connection, Traffic};
 
-/// Time limit of one node's answer to a request for the map; then the next node is asked.
-const MAP_PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout of a request for the map, after which the next node is tried.
+const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which the nodes are asked for their maps before the endpoints are asked as well.
 const MAJORITY_HEAD_START: Duration = Duration::from_millis(100);
 /// Maximum number of hidden ranges whose state is kept. They look like dropped ones, which never
@@ -60,7 +64,7 @@ pub(crate) struct RangeState {
     pub(crate) seen_epoch: AtomicU64,
     /// This client's sessions in the range.
     pub(crate) session: RangeSessions,
-    /// Whether the range used up the time of its last part of a batch.
+    /// Whether the range's items in the last batch request exceeded their deadline.
     pub(crate) is_late: AtomicBool,
     /// The latency of the last attempt of a mutation that succeeded, milliseconds.
     pub(crate) mutation_ms: AtomicU64,
@@ -111,7 +115,7 @@ impl Range {
         self.replicas.iter().find(|peer| peer.node.0 == leader)
     }
 
-    /// Records the leader that an answer names, unless an answer of a later term was seen.
+    /// Records the leader from a response header, unless a later term has been seen.
     pub(crate) fn learn(&self, header: &v1::Header) {
         if header.leader_node_id == 0 || header.range_id != self.id().0 {
             return;
@@ -119,7 +123,7 @@ impl Range {
         if self.state.leader.load(Ordering::Relaxed) == header.leader_node_id {
             return;
         }
-        // Two answers may race here; the loser costs one extra hop, never a wrong result.
+        // Two responses may race here. That can cost one extra hop, but never a wrong result.
         if header.term >= self.state.term.load(Ordering::Relaxed) {
             self.state.term.store(header.term, Ordering::Relaxed);
             self.state.leader.store(header.leader_node_id, Ordering::Relaxed);
@@ -132,18 +136,18 @@ impl Range {
     }
 }
 
-/// One copy of the map.
+/// One version of the cluster map, indexed for routing.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// The published map. The ranges below may be ahead of it by splits: see [`crate::splits`].
     pub(crate) map: ClusterMap,
     /// Ranges by keyspace name, in ring order.
-    spaces: BTreeMap<String, Vec<Arc<Range>>>,
+    keyspaces_by_name: BTreeMap<String, Vec<Arc<Range>>>,
     by_id: BTreeMap<RangeId, Arc<Range>>,
     /// The state of ranges that a user's map no longer shows, and that may still execute writes of
     /// this client. If they come back, later writes must not overtake those.
     hidden: BTreeMap<RangeId, Arc<RangeState>>,
-    /// The number of maps so far that lacked a range in which an operation was unanswered.
+    /// The number of maps so far that dropped a range in which a write might still be executed.
     departures: u64,
     pub(crate) nodes: Vec<Peer>,
 }
@@ -167,7 +171,7 @@ impl Routes {
 
     /// The ranges of `keyspace` (empty = `default`), in ring order.
     pub(crate) fn ranges(&self, keyspace: &str) -> Option<&[Arc<Range>]> {
-        self.spaces.get(name_of(keyspace)).map(Vec::as_slice)
+        self.keyspaces_by_name.get(name_of(keyspace)).map(Vec::as_slice)
     }
 
     pub(crate) fn range_at(&self, keyspace: &str, position: u64) -> Result<&Arc<Range>, Missing> {
@@ -205,9 +209,9 @@ pub(crate) struct Pool {
     home: Home,
     seeds: Vec<Arc<Connection>>,
     by_address: Mutex<BTreeMap<String, Arc<Connection>>>,
-    /// The first turn, which is random.
+    /// The random initial value of `cursor`.
     start: usize,
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
 }
 
 impl Pool {
@@ -235,8 +239,8 @@ impl Pool {
         seeds.iter().for_each(|seed| seed.mark_as_endpoint());
         let start = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
         let by_address = Mutex::new(by_address);
-        let turn = AtomicUsize::new(start);
-        Self { environment, connect_timeout, token, home, seeds, by_address, start, turn }
+        let cursor = AtomicUsize::new(start);
+        Self { environment, connect_timeout, token, home, seeds, by_address, start, cursor }
     }
 
     /// Returns a pool with the same seeds, its own connections, and a copy of the token.
@@ -262,8 +266,8 @@ impl Pool {
         range: Option<&Range>,
     ) -> impl Iterator<Item = &Arc<Connection>> {
         let id = range.and_then(|range| usize::try_from(range.id().0).ok());
-        let turn = id.map_or_else(|| self.next_turn(), |id| id.wrapping_add(self.start));
-        self.seeds.iter().cycle().skip(turn % self.seeds.len().max(1)).take(self.seeds.len())
+        let cursor = id.map_or_else(|| self.next_cursor(), |id| id.wrapping_add(self.start));
+        self.seeds.iter().cycle().skip(cursor % self.seeds.len().max(1)).take(self.seeds.len())
     }
 
     /// Returns the connection to `address`, which all callers share.
@@ -284,9 +288,9 @@ impl Pool {
         });
     }
 
-    /// Returns a number that grows with every call, for choosing nodes in turn.
-    pub(crate) fn next_turn(&self) -> usize {
-        self.turn.fetch_add(1, Ordering::Relaxed)
+    /// Advances the round-robin cursor, and returns its previous value.
+    pub(crate) fn next_cursor(&self) -> usize {
+        self.cursor.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns every known connection, healthy ones first, starting with a different one each time.
@@ -299,8 +303,8 @@ impl Pool {
             }
         }
         if !all.is_empty() {
-            let turn = self.next_turn() % all.len();
-            all.rotate_left(turn);
+            let cursor = self.next_cursor() % all.len();
+            all.rotate_left(cursor);
         }
         all.sort_by_key(|connection| (connection.is_foreign(), connection.is_suspect()));
         all
@@ -315,7 +319,7 @@ pub(crate) struct MapCache {
     installed: AtomicU64,
     /// The number of rounds in which all nodes were asked for their maps.
     rounds: AtomicU64,
-    /// Held while nodes are asked. Contains the last round in which most of them answered.
+    /// Held while the map is fetched. Contains the last round in which a majority responded.
     refreshing: tokio::sync::Mutex<u64>,
     /// Held while a copy is compared with the current one and replaces it: an older copy must not
     /// win, and each range must have one state only.
@@ -375,12 +379,12 @@ impl MapCache {
         Ok(())
     }
 
-    /// Returns the connections that are worth asking for the map, the most promising first. Probes
-    /// those that are left out or passed over, so that they get their turn once they respond.
+    /// Returns the connections from which to fetch the map, the most promising first. Probes those
+    /// that are skipped, so that they are used again once they respond.
     fn sources(&self) -> Vec<Arc<Connection>> {
         let mut all = self.rotation();
-        for (turn, connection) in all.iter().enumerate() {
-            if connection.is_unreachable() || turn == 0 && connection.is_doubtful() {
+        for (index, connection) in all.iter().enumerate() {
+            if connection.is_unreachable() || index == 0 && connection.is_doubtful() {
                 connection.probe(Traffic::Calls, Urgency::WhenDue);
             }
         }
@@ -434,30 +438,30 @@ impl MapCache {
         self.installed.load(Ordering::Acquire)
     }
 
-    /// Asks the nodes in turn for the map until one sends it. Concurrent callers share one answer:
-    /// no node is asked if a copy was installed after version `seen`. In a box, as it is needed in
-    /// many places.
+    /// Tries one node after another until one returns the map. Concurrent callers share one fetch:
+    /// nothing is sent if a map was installed after version `seen`. The future is boxed because it
+    /// has many callers.
     ///
     /// # Errors
     /// [`Error::Unavailable`] after every node was asked once; [`Error::FailedPrecondition`] if
-    /// the cluster has not been founded.
+    /// the cluster has not been bootstrapped.
     pub(crate) fn refresh(
         &self,
         seen: u64,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let _turn = self.turn(deadline).await?;
+            let _guard = self.lock_refresh(deadline).await?;
             if self.version() > seen {
                 return Ok(());
             }
             let mut last = Error::Unavailable("no endpoint is configured".to_owned());
             for connection in self.sources() {
-                let patience = deadline.remaining().min(MAP_PATIENCE);
-                if patience.is_zero() {
+                let time_limit = deadline.remaining().min(MAP_TIMEOUT);
+                if time_limit.is_zero() {
                     break;
                 }
-                match self.ask(&connection, patience).await {
+                match self.fetch_from(&connection, time_limit).await {
                     Ok(map) => {
                         self.install(map);
                         return Ok(());
@@ -469,24 +473,24 @@ impl MapCache {
         })
     }
 
-    /// Returns the node that answers first, out of those that `pick` accepts.
+    /// Returns the node that responds first, out of those that `pick` accepts.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if none answers; otherwise the last error that one of them returned.
-    pub(crate) async fn answering(
+    /// [`Error::Unavailable`] if none responds; otherwise the last error that one of them returned.
+    pub(crate) async fn first_responder(
         &self,
         deadline: Deadline,
         pick: impl Fn(&Arc<Connection>) -> bool,
     ) -> Result<Arc<Connection>, Error> {
-        let patience = deadline.remaining().min(MAP_PATIENCE);
+        let time_limit = deadline.remaining().min(MAP_TIMEOUT);
         let mut last = Error::Unavailable("no node is reachable".to_owned());
-        let ask = |connection: Arc<Connection>| async move {
-            self.ask(&connection, patience).await.map(|map| (connection, map))
+        let fetch_from = |connection: Arc<Connection>| async move {
+            self.fetch_from(&connection, time_limit).await.map(|map| (connection, map))
         };
-        let mut asked: FuturesUnordered<_> =
-            self.sources().into_iter().filter(pick).map(ask).collect();
-        while let Some(answer) = asked.next().await {
-            match answer {
+        let mut in_flight: FuturesUnordered<_> =
+            self.sources().into_iter().filter(pick).map(fetch_from).collect();
+        while let Some(response) = in_flight.next().await {
+            match response {
                 Ok((connection, map)) => {
                     self.install(map);
                     return Ok(connection);
@@ -497,29 +501,29 @@ impl MapCache {
         Err(last)
     }
 
-    /// Installs a map that is recent enough to show whether `keyspace` exists: the newest of most
-    /// nodes, or one that a quorum has confirmed to an endpoint. Concurrent callers share a round,
-    /// but only one that begins after they called: the answers of an earlier round may be older
-    /// than what a caller has already seen.
+    /// Installs a map that is recent enough to show whether `keyspace` exists: the newest one among
+    /// a majority of the nodes, or one that an endpoint has confirmed with a quorum. Concurrent
+    /// callers share a round of requests, but only one that starts after they called. The responses
+    /// of an earlier round may be older than what a caller has already seen.
     ///
     /// # Errors
-    /// The refusal of most nodes; [`Error::Unavailable`] if neither map was to be had.
+    /// The error of a majority of the nodes, or [`Error::Unavailable`] if neither map arrived.
     pub(crate) async fn look_for(&self, keyspace: &str, deadline: Deadline) -> Result<(), Error> {
         let before = self.rounds.load(Ordering::Acquire);
-        let mut answered_last = self.turn(deadline).await?;
+        let mut completed_round = self.lock_refresh(deadline).await?;
         let routes = self.routes.load_full();
-        if *answered_last > before || routes.ranges(keyspace).is_some() {
+        if *completed_round > before || routes.ranges(keyspace).is_some() {
             return Ok(());
         }
         let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
-        let most = pin!(self.ask_most(&routes, keyspace, deadline));
+        let majority = pin!(self.fetch_from_majority(&routes, keyspace, deadline));
         let confirmed = pin!(async {
             sleep(MAJORITY_HEAD_START.min(deadline.remaining() / 4)).await;
-            self.ask_for_current(deadline).await
+            self.fetch_confirmed(deadline).await
         });
         // If some node has shown the keyspace, the rest of the time belongs to the request.
         let is_missing = || self.routes().ranges(keyspace).is_none();
-        let found = match select(most, confirmed).await {
+        let found = match select(majority, confirmed).await {
             Either::Left((Err(error), confirmed)) if error.is_retryable() && is_missing() => {
                 if confirmed.await {
                     Ok(())
@@ -529,16 +533,16 @@ impl MapCache {
             }
             Either::Left((found, _)) => found,
             Either::Right((true, _)) => Ok(()),
-            Either::Right((false, most)) => most.await,
+            Either::Right((false, majority)) => majority.await,
         };
         match found {
-            Ok(()) => *answered_last = round,
+            Ok(()) => *completed_round = round,
             // The map of an endpoint cannot disprove that the keyspace exists, but may show it.
             Err(Error::Unavailable(_)) if is_missing() => {
-                let is_unasked = |connection: &Arc<Connection>| {
+                let is_untried = |connection: &Arc<Connection>| {
                     !routes.nodes.iter().any(|peer| Arc::ptr_eq(&peer.connection, connection))
                 };
-                if let Err(error) = self.answering(deadline, is_unasked).await
+                if let Err(error) = self.first_responder(deadline, is_untried).await
                     && !error.is_retryable()
                 {
                     return Err(error);
@@ -551,14 +555,14 @@ impl MapCache {
 
     /// Asks the endpoints for a map that a quorum confirms; returns whether one was received. Nodes
     /// of version 0.1.0 do not offer that.
-    async fn ask_for_current(&self, deadline: Deadline) -> bool {
-        let patience = deadline.remaining().min(MAP_PATIENCE);
-        let mut asked = FuturesUnordered::new();
+    async fn fetch_confirmed(&self, deadline: Deadline) -> bool {
+        let time_limit = deadline.remaining().min(MAP_TIMEOUT);
+        let mut in_flight = FuturesUnordered::new();
         for seed in self.pool.seeds() {
-            asked.push(self.ask_with(method::CLUSTER_CURRENT_MAP.path, seed, patience));
+            in_flight.push(self.fetch_with(method::CLUSTER_CURRENT_MAP.path, seed, time_limit));
         }
-        while let Some(answer) = asked.next().await {
-            if let Ok(map) = answer {
+        while let Some(response) = in_flight.next().await {
+            if let Ok(map) = response {
                 self.install(map);
                 return true;
             }
@@ -566,29 +570,29 @@ impl MapCache {
         false
     }
 
-    /// Asks all nodes for their maps and installs the newest. Fails unless most have answered.
+    /// Fetches the maps of all nodes and installs the newest. Fails unless a majority responds.
     ///
-    /// A node that is cut off may show a dropped keyspace of that name. So a map with `keyspace`
-    /// ends the round only once most have answered, or after half of the time that was left.
-    async fn ask_most(
+    /// A partitioned node may still list a dropped keyspace of that name. So a map with `keyspace`
+    /// finishes the round only once a majority has responded, or after half of the remaining time.
+    async fn fetch_from_majority(
         &self,
         routes: &Routes,
         keyspace: &str,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let patience = deadline.remaining().min(MAP_PATIENCE);
+        let time_limit = deadline.remaining().min(MAP_TIMEOUT);
         // Nodes that advertise the same address, such as a load balancer's, get only one vote.
         let addresses: BTreeMap<&str, &Arc<Connection>> =
             routes.nodes.iter().map(|peer| (peer.connection.address(), &peer.connection)).collect();
-        let mut asked = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         for connection in addresses.into_values() {
-            asked.push(self.ask(connection, patience));
+            in_flight.push(self.fetch_from(connection, time_limit));
         }
-        let is_most = |count: usize| count * 2 > routes.nodes.len();
-        let (mut answered, mut refusals, mut newest) = (0, Vec::new(), None::<ClusterMap>);
+        let is_majority = |count: usize| count * 2 > routes.nodes.len();
+        let (mut responses, mut refusals, mut newest) = (0, Vec::new(), None::<ClusterMap>);
         let mut until = None;
-        while let Ok(Some(answer)) = until.unwrap_or(deadline).limit(asked.next()).await {
-            let map = match answer {
+        while let Ok(Some(response)) = until.unwrap_or(deadline).limit(in_flight.next()).await {
+            let map = match response {
                 Ok(map) if map.cluster == routes.map.cluster => map,
                 Err(error) if !error.is_retryable() => {
                     refusals.push(error);
@@ -596,10 +600,10 @@ impl MapCache {
                 }
                 _ => continue,
             };
-            answered += 1;
+            responses += 1;
             newest = newest.into_iter().chain([map]).max_by_key(|map| map.revision);
             if newest.as_ref().is_some_and(|map| map.keyspaces.contains_key(name_of(keyspace))) {
-                if is_most(answered) {
+                if is_majority(responses) {
                     break;
                 }
                 until.get_or_insert_with(|| Deadline::after(deadline.remaining() / 2));
@@ -608,44 +612,47 @@ impl MapCache {
         if let Some(map) = newest {
             self.install(map);
         }
-        if !is_most(answered) {
-            let refusal = is_most(refusals.len()).then(|| refusals.pop()).flatten();
+        if !is_majority(responses) {
+            let refusal = is_majority(refusals.len()).then(|| refusals.pop()).flatten();
             let nodes = routes.nodes.len();
-            let text = format!("only {answered} of {nodes} nodes returned the cluster map");
+            let text = format!("only {responses} of {nodes} nodes returned the cluster map");
             return Err(refusal.unwrap_or(Error::Unavailable(text)));
         }
         Ok(())
     }
 
-    /// Waits for the right to ask nodes for the map; see `refreshing`.
-    async fn turn(&self, deadline: Deadline) -> Result<tokio::sync::MutexGuard<'_, u64>, Error> {
+    /// Locks `refreshing`, so that only one caller fetches the map at a time.
+    async fn lock_refresh(
+        &self,
+        deadline: Deadline,
+    ) -> Result<tokio::sync::MutexGuard<'_, u64>, Error> {
         let late = |Elapsed| Error::Unavailable("no cluster map arrived in time".to_owned());
         deadline.limit(self.refreshing.lock()).await.map_err(late)
     }
 
-    async fn ask(
+    async fn fetch_from(
         &self,
         connection: &Arc<Connection>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<ClusterMap, Error> {
-        self.ask_with(method::CLUSTER_MAP.path, connection, patience).await
+        self.fetch_with(method::CLUSTER_MAP.path, connection, time_limit).await
     }
 
-    async fn ask_with(
+    async fn fetch_with(
         &self,
         path: &'static str,
         connection: &Arc<Connection>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<ClusterMap, Error> {
         let dial = connection.dial(Traffic::Calls);
-        let answer = connection.unary(path, &v1::MapRequest::default(), patience).await;
-        let answer: v1::MapResponse = answer.map_err(|failure| {
-            if is_cut_off(&failure) {
+        let response = connection.unary(path, &v1::MapRequest::default(), time_limit).await;
+        let response: v1::MapResponse = response.map_err(|failure| {
+            if may_be_partitioned(&failure) {
                 connection.redial(dial);
             }
             error_of_failure(&failure, connection)
         })?;
-        let map = ClusterMap::try_from(answer).map_err(|e| Error::Malformed(e.to_string()))?;
+        let map = ClusterMap::try_from(response).map_err(|e| Error::Malformed(e.to_string()))?;
         if map.cluster == ClusterId::default() {
             return Err(Error::FailedPrecondition(
                 "the cluster has not been bootstrapped".to_owned(),
@@ -681,18 +688,18 @@ impl MapCache {
 
     /// Follows the map stream of one node until it ends.
     async fn follow_one(&self, connection: &Connection) {
-        let opened = timeout(MAP_PATIENCE, connection.grpc());
+        let opened = timeout(MAP_TIMEOUT, connection.grpc());
         let Ok(Ok(mut grpc)) = opened.await else { return };
         let path = http::uri::PathAndQuery::from_static(method::WATCH_MAP);
         let codec = holdfast_wire::Codec::<v1::MapRequest, v1::MapResponse>::default();
         let request = tonic::Request::new(v1::MapRequest { differences: true });
-        let Ok(Ok(answer)) =
-            timeout(MAP_PATIENCE, grpc.server_streaming(request, path, codec)).await
+        let Ok(Ok(response)) =
+            timeout(MAP_TIMEOUT, grpc.server_streaming(request, path, codec)).await
         else {
             connection.suspect();
             return;
         };
-        let mut stream = answer.into_inner();
+        let mut stream = response.into_inner();
         // Differences refer to this stream's map. The installed one may be from another node.
         let mut map = ClusterMap::default();
         while let Ok(Some(message)) = stream.message().await {
@@ -733,7 +740,7 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         .filter(|node| !node.client_address.is_empty())
         .map(|node| Peer { node: node.id, connection: pool.get(&node.client_address) })
         .collect();
-    // A learner may lack everything but the first entries, so it answers nothing.
+    // Learners are skipped, because they may lack almost all data and serve no requests.
     let has_voter = |range: &RangeDescriptor, node| {
         range.replica_on(node).is_some_and(|replica| replica.role == ReplicaRole::Voter)
     };
@@ -755,8 +762,8 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
             // A recovery has undone a split. The next planned one needs evidence of its own.
             state.seen_epoch.store(0, Ordering::Relaxed);
         }
-        let news = known.is_none_or(|range| range.descriptor.leader != descriptor.leader);
-        if let (true, Some(leader)) = (news, descriptor.leader) {
+        let is_new_leader = known.is_none_or(|range| range.descriptor.leader != descriptor.leader);
+        if let (true, Some(leader)) = (is_new_leader, descriptor.leader) {
             state.leader.store(leader.0, Ordering::Relaxed);
         }
         let replicas = peers(descriptor);
@@ -775,21 +782,21 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
             child.state.session.inherit(&parent.state.session, parent.descriptor.epoch);
         }
     }
-    let mut spaces = BTreeMap::new();
+    let mut keyspaces_by_name = BTreeMap::new();
     for keyspace in map.keyspaces.values() {
         let of_it = by_id.values().filter(|range| range.descriptor.keyspace == keyspace.id);
         let mut ranges: Vec<Arc<Range>> = of_it.cloned().collect();
         ranges.sort_by_key(|range| range.descriptor.span.start);
-        spaces.insert(keyspace.name.clone(), ranges);
+        keyspaces_by_name.insert(keyspace.name.clone(), ranges);
     }
     let hidden = if map.is_partial { hidden_by(routed, old) } else { BTreeMap::new() };
-    Routes { map, spaces, by_id, hidden, departures, nodes }
+    Routes { map, keyspaces_by_name, by_id, hidden, departures, nodes }
 }
 
 /// Returns [`Routes::hidden`] for a partial `map` that follows `old`.
 fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState>> {
     // A request that has found a range may still number an operation there. It holds the range, and
-    // so the state, until it holds a session; that is why the state is looked at first.
+    // so the state, until it holds a session. That is why the state is checked first.
     let is_needed = |(_, state): &(&RangeId, &Arc<RangeState>)| {
         Arc::strong_count(state) > 1 || state.session.is_shared() || state.session.may_execute()
     };
@@ -856,7 +863,7 @@ mod tests {
     }
 
     fn cache() -> MapCache {
-        let pool = Pool::new(&["127.0.0.1:1".to_owned()], Environment::default(), MAP_PATIENCE);
+        let pool = Pool::new(&["127.0.0.1:1".to_owned()], Environment::default(), MAP_TIMEOUT);
         MapCache::new(pool)
     }
 
@@ -888,8 +895,8 @@ mod tests {
         }
         assert!(cache.install(map));
         let routes = cache.routes();
-        let asked = &routes.range_at("default", 0).unwrap().replicas;
-        assert_eq!(asked.iter().map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(1)]);
+        let in_flight = &routes.range_at("default", 0).unwrap().replicas;
+        assert_eq!(in_flight.iter().map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(1)]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The calls of the API: typed paths of the unary ones, plain paths of the streams.
+//! The gRPC methods: paths with message types for unary methods, and plain paths for streams.
 
 use std::marker::PhantomData;
 

@@ -1,9 +1,13 @@
-//! Mutations that run exactly once.
+//! Executes a single write exactly once.
+//!
+//! The request carries a *session tag*: the client id and a sequence number, by which the range
+//! deduplicates retries. If the session has expired and the write provably did not run, the write
+//! is sent again in a new session.
 
 use holdfast_wire::v1;
 
 use crate::attempts::Attempts;
-use crate::call::{Answer, Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, ResponseMessage, Target};
 use crate::client::Client;
 use crate::error::Error;
 use crate::method::Method;
@@ -11,7 +15,7 @@ use crate::method::Method;
 /// Maximum number of sessions in which an operation that was provably not executed is tried.
 pub(crate) const SESSIONS_MAX: usize = 3;
 
-/// A request that can carry the session tag by which a range recognises it.
+/// A request that can carry a session tag.
 pub(crate) trait Tagged: prost::Message {
     fn set_session(&mut self, tag: v1::SessionTag);
 
@@ -40,7 +44,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`crate::call`].
-    pub(crate) async fn mutate<Q: Tagged, S: Answer>(
+    pub(crate) async fn mutate<Q: Tagged, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         mut request: Q,
@@ -53,7 +57,7 @@ impl Client {
         if !self.inner.config.sessions {
             return self.inner.call(method, &request, plan).await.map_err(|ended| ended.error);
         }
-        plan.kind = Kind::Recognised;
+        plan.kind = Kind::Deduplicated;
         let mut last = None;
         for _ in 0..SESSIONS_MAX {
             let numbered = self.inner.number_at(&self.keyspace, target, 1, limit).await?;
@@ -64,18 +68,18 @@ impl Client {
                 attempts = attempts.beginning_with(limit.total / 2);
             }
             match self.inner.attempt(method, &request, target, &mut attempts).await {
-                Ok(answered) => {
-                    ticket.answer();
-                    return Ok(answered.answer);
+                Ok(reply) => {
+                    ticket.record_response();
+                    return Ok(reply.response);
                 }
-                Err(Ended { error, session_expired: true }) => {
+                Err(CallError { error, session_expired: true }) => {
                     self.inner.sessions.expire(ticket.generation());
                     if error.is_unknown() {
                         return Err(error);
                     }
                     last = Some(error);
                 }
-                Err(Ended { error, .. }) => return Err(error),
+                Err(CallError { error, .. }) => return Err(error),
             }
         }
         Err(last.unwrap_or(Error::Closed))

@@ -1,4 +1,4 @@
-//! Whether an address leads to the client's cluster, as far as the last probe of it has shown.
+//! Tracks whether an address leads to the client's cluster, according to its last probe.
 //!
 //! A probe connects and asks the node for its cluster. It runs in the background, and carries no
 //! request of the application, so that no outcome depends on an address that never responds.
@@ -46,7 +46,7 @@ struct Failed {
     pauses: Pauses,
 }
 
-/// Whether a probe waits for the pause after a failed one.
+/// Whether a probe waits for the backoff after a failed one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
     /// Requests have another route.

@@ -116,12 +116,12 @@ impl Get {
             revision: revision.0,
             direct: client.inner.config.direct,
         };
-        let answer = client.inner.call(&method::GET, &request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
+        let response = client.inner.call(&method::GET, &request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
         Ok(GetAnswer {
-            entry: if answer.found { answer.entry.map(Entry::from) } else { None },
-            origin: Origin::from(answer.header.as_ref()),
-            staleness: answer.staleness.map(Staleness::from),
+            entry: if response.found { response.entry.map(Entry::from) } else { None },
+            origin: Origin::from(response.header.as_ref()),
+            staleness: response.staleness.map(Staleness::from),
         })
     }
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 use holdfast_model::{KeyspaceId, NodeId, RangeId, Revision, Span};
 use holdfast_wire::v1;
 
-use crate::call::{Answer, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Kind, Limit, Plan, Prefer, ResponseMessage, Target};
 use crate::client::Client;
 use crate::error::Error;
 use crate::method::{self, Method};
 
 /// Minimum time limit of a request for a plan, which waits for all remaining nodes.
-const PLAN_PATIENCE: Duration = Duration::from_secs(15);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Minimum time limit of a recovery, which waits for all remaining nodes several times.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds ranges that have lost their quorum. Created by [`Client::recovery`].
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ impl Recovery {
     }
 
     async fn plan_for(&self, request: v1::PlanRecoveryRequest) -> Result<RecoveryPlan, Error> {
-        let limit = Limit::after(self.client.deadline.max(PLAN_PATIENCE));
+        let limit = Limit::after(self.client.deadline.max(PLAN_TIMEOUT));
         Ok(self.ask(&method::RECOVERY_PLAN, &request, Kind::Read, limit).await?.into())
     }
 
@@ -195,7 +195,7 @@ impl Recovery {
             plan: Some(plan.message.clone()),
             without_survivor: without_survivor.into(),
         };
-        let limit = Limit::after(self.client.deadline.max(PATIENCE));
+        let limit = Limit::after(self.client.deadline.max(RECOVERY_TIMEOUT));
         let response = self.ask(&method::RECOVERY_RECOVER, &request, Kind::Once, limit).await?;
         if let Some(login) = &response.login {
             self.client.set_token(&login.token)?;
@@ -210,7 +210,7 @@ impl Recovery {
         Ok(RecoveryOutcome::Done { plan, warnings: response.warnings })
     }
 
-    async fn ask<Q: prost::Message, S: Answer>(
+    async fn ask<Q: prost::Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
@@ -224,13 +224,13 @@ impl Recovery {
     }
 }
 
-impl Answer for v1::RecoveryPlan {
+impl ResponseMessage for v1::RecoveryPlan {
     fn header(&self) -> Option<&v1::Header> {
         None
     }
 }
 
-impl Answer for v1::RecoverResponse {
+impl ResponseMessage for v1::RecoverResponse {
     fn header(&self) -> Option<&v1::Header> {
         None
     }

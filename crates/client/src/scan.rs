@@ -1,4 +1,7 @@
-//! Ordered scans, page by page, that continue after a failure where they stopped.
+//! Ordered scans, which stream pages and resume after a failure where they stopped.
+//!
+//! The first page fixes a *read point* (a revision and a time) for each range. Every page except
+//! the last has a resume token, with which any node can continue the scan at these read points.
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,14 +13,14 @@ use holdfast_runtime::{Deadline, Elapsed, timeout};
 use holdfast_wire::v1;
 use tonic::Streaming;
 
-use crate::begun::Begun;
 use crate::call::Limit;
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
-use crate::streams::{Break, Way, open, shared_position};
+use crate::spawned::SpawnedAttempt;
+use crate::streams::{StreamError, StreamRouter, open, shared_position};
 use crate::transport::Failure;
 use crate::types::{Entry, ReadLevel, ReadPoint, Staleness};
 use crate::watch::WatchBuilder;
@@ -127,10 +130,10 @@ impl ScanBuilder {
         Ok(Scan {
             client,
             request,
-            coming: None,
+            fetch: None,
             pages: None,
             buffered: VecDeque::new(),
-            way: Way::new(prefer),
+            router: StreamRouter::new(prefer),
             ahead_ms: BTreeMap::new(),
             is_timed: true,
             is_done: false,
@@ -186,8 +189,8 @@ pub struct ScanPage {
 
 /// An open stream.
 type Pages = Streaming<v1::ScanResponse>;
-/// The next page, `None` at the end, with the stream and the way to it.
-type Coming = (Option<Pages>, Way, Result<Option<v1::ScanResponse>, Break>);
+/// The result of a fetch: the stream, the updated router, and the page (`None` after the last).
+type Fetched = (Option<Pages>, StreamRouter, Result<Option<v1::ScanResponse>, StreamError>);
 
 /// A scan in progress.
 ///
@@ -197,14 +200,14 @@ type Coming = (Option<Pages>, Way, Result<Option<v1::ScanResponse>, Break>);
 pub struct Scan {
     client: Client,
     request: v1::ScanRequest,
-    /// The wait for the next page that is under way. It has `pages` meanwhile, and returns what
-    /// becomes of `way`.
-    coming: Option<Begun<Coming>>,
+    /// The fetch of the next page that is in flight. It owns `pages` and a copy of `router`
+    /// meanwhile, and returns both.
+    fetch: Option<SpawnedAttempt<Fetched>>,
     pages: Option<Pages>,
     buffered: VecDeque<Entry>,
-    way: Way,
-    /// The lead of this machine's wall clock over the clock of each range, by the start of its
-    /// span. A child that the read points or the map lack thus gets that of its parent.
+    router: StreamRouter,
+    /// How far this machine's wall clock is ahead of each range's clock, keyed by the start of the
+    /// range's span. The child of a split that is not listed thus gets the value of its parent.
     ahead_ms: BTreeMap<u64, i64>,
     /// Whether the nodes have reported the current time of all these ranges.
     is_timed: bool,
@@ -252,11 +255,11 @@ impl Scan {
         while !limit.deadline.has_passed() {
             match limit.deadline.limit(self.page(limit)).await {
                 Ok(Ok(page)) => return Ok(page.map(|page| self.take(page))),
-                Ok(Err(Break::Mendable(error))) if !self.client.inner.config.direct => {
+                Ok(Err(StreamError::Retryable(error))) if !self.client.inner.config.direct => {
                     self.pages = None;
-                    let is_in_vain = comes_after(&error, limit.deadline);
+                    let is_too_late = retries_after(&error, limit.deadline);
                     last = Some(error);
-                    if is_in_vain {
+                    if is_too_late {
                         break;
                     }
                 }
@@ -268,7 +271,7 @@ impl Scan {
                 Err(Elapsed) => break,
             }
         }
-        (self.pages, self.coming) = (None, None);
+        (self.pages, self.fetch) = (None, None);
         Err(match last {
             Some(error @ Error::Overloaded { .. }) => error,
             last => {
@@ -335,26 +338,26 @@ impl Scan {
     }
 
     /// Returns the next page as it arrives; `None` at the end. A wait in progress continues.
-    async fn page(&mut self, limit: Limit) -> Result<Option<v1::ScanResponse>, Break> {
-        let coming = self.coming.get_or_insert_with(|| {
+    async fn page(&mut self, limit: Limit) -> Result<Option<v1::ScanResponse>, StreamError> {
+        let fetch = self.fetch.get_or_insert_with(|| {
             let client = self.client.clone();
             let request = self.request.clone();
             let mut pages = self.pages.take();
-            let mut way = self.way.clone();
-            Begun::new(async move {
-                let page = next_page(&client, &request, &mut pages, &mut way, limit).await;
-                (pages, way, page)
+            let mut router = self.router.clone();
+            SpawnedAttempt::new(async move {
+                let page = next_page(&client, &request, &mut pages, &mut router, limit).await;
+                (pages, router, page)
             })
         });
-        let ended = coming.result().await;
-        self.coming = None;
-        let (pages, way, page) = ended?;
-        (self.pages, self.way) = (pages, way);
+        let ended = fetch.result().await;
+        self.fetch = None;
+        let (pages, router, page) = ended?;
+        (self.pages, self.router) = (pages, router);
         let page = page?;
         if let Some(first) = page.as_ref().filter(|_| self.request.resume_token.is_empty()) {
             // Later pages are read at the same points, whichever node serves them.
             if self.request.snapshot && !first.snapshot {
-                return Err(Break::Final(needs_upgrade("snapshot scans")));
+                return Err(StreamError::Final(needs_upgrade("snapshot scans")));
             }
             let is_prefix = self.request.start.is_empty() && self.request.end.is_empty();
             self.watch_token = is_prefix.then(|| Bytes::copy_from_slice(&first.watch_token));
@@ -368,9 +371,9 @@ impl Scan {
     fn take_clocks(&mut self, page: &v1::ScanResponse) {
         let wall_ms = millis(self.client.inner.environment.clock.wall());
         // A node of an earlier release only reports the clocks of the read points.
-        let told = page.now_ms.iter().copied().chain(std::iter::repeat(0));
+        let reported = page.now_ms.iter().copied().chain(std::iter::repeat(0));
         let routes = self.client.inner.cache.routes();
-        for (point, now_ms) in page.points.iter().zip(told) {
+        for (point, now_ms) in page.points.iter().zip(reported) {
             let range_ms = now_ms.max(point.clock_ms);
             if let Some(range) = routes.range(RangeId(point.range_id)) {
                 let Slot::Vacant(slot) = self.ahead_ms.entry(range.descriptor.span.start) else {
@@ -415,16 +418,16 @@ async fn next_page(
     client: &Client,
     request: &v1::ScanRequest,
     pages: &mut Option<Pages>,
-    way: &mut Way,
+    router: &mut StreamRouter,
     limit: Limit,
-) -> Result<Option<v1::ScanResponse>, Break> {
+) -> Result<Option<v1::ScanResponse>, StreamError> {
     let pages = match pages {
         Some(pages) => pages,
         None => {
             let path = method::SCAN;
             let place = shared_position(&request.prefix);
             let requests = stream::iter([request.clone()]);
-            pages.insert(way.open(client, path, place, requests, true, limit).await?)
+            pages.insert(router.open(client, path, place, requests, true, limit).await?)
         }
     };
     let message = pages.message();
@@ -432,35 +435,37 @@ async fn next_page(
     // A page may take long if it covers many deleted keys or the link is slow, but a node that
     // cannot reach one of the ranges never sends one. Reading a single key distinguishes the two
     // cases.
-    let patience = way.patience().max(limit.deadline.remaining() * 3 / 5);
-    let mut page = match client.inner.config.direct {
-        true => Err(Elapsed),
-        false => timeout(patience, &mut message).await,
+    let time_limit = router.time_limit().max(limit.deadline.remaining() * 3 / 5);
+    let mut page = if client.inner.config.direct {
+        Err(Elapsed)
+    } else {
+        timeout(time_limit, &mut message).await
     };
     if page.is_err() {
-        let look = is_served_elsewhere(client, way, request, limit);
+        let probe = is_served_elsewhere(client, router, request, limit);
         page = tokio::select! {
             page = &mut message => Ok(page),
-            is_elsewhere = look => match is_elsewhere {
-                true => Err(Elapsed),
-                false => limit.deadline.limit(message).await,
+            is_elsewhere = probe => if is_elsewhere {
+                Err(Elapsed)
+            } else {
+                limit.deadline.limit(message).await
             },
         };
     }
     match page {
         Ok(Ok(page)) => {
             if page.is_some() {
-                way.served();
+                router.served();
             }
             Ok(page)
         }
-        Ok(Err(status)) => Err(way.broke(client, Failure::Status(status))),
-        Err(Elapsed) => Err(way.broke(client, Failure::TimedOut)),
+        Ok(Err(status)) => Err(router.broke(client, Failure::Status(status))),
+        Err(Elapsed) => Err(router.broke(client, Failure::TimedOut)),
     }
 }
 
-/// Whether an overloaded cluster takes a scan again only after `deadline`.
-fn comes_after(error: &Error, deadline: Deadline) -> bool {
+/// Whether an overloaded cluster asks for a retry only after `deadline`.
+fn retries_after(error: &Error, deadline: Deadline) -> bool {
     let Error::Overloaded { retry_after, .. } = error else { return false };
     // With jitter, half of the time may be enough.
     *retry_after / 2 > deadline.remaining()
@@ -469,12 +474,12 @@ fn comes_after(error: &Error, deadline: Deadline) -> bool {
 /// Whether the node that serves the scan cannot even return its next key, while another node can.
 async fn is_served_elsewhere(
     client: &Client,
-    way: &Way,
+    router: &StreamRouter,
     scan: &v1::ScanRequest,
     limit: Limit,
 ) -> bool {
-    let there = way.elsewhere(client, limit).await;
-    let Some((here, there)) = way.asked().zip(there) else { return false };
+    let there = router.elsewhere(client, limit).await;
+    let Some((here, there)) = router.contacted().zip(there) else { return false };
     let first = v1::ScanRequest {
         limit: 1,
         page_keys: 1,
@@ -482,15 +487,15 @@ async fn is_served_elsewhere(
         snapshot: false,
         ..scan.clone()
     };
-    let patience = way.patience().min(limit.deadline.remaining() / 2);
-    let gives = async |connection| {
+    let time_limit = router.time_limit().min(limit.deadline.remaining() / 2);
+    let returns_page = async |connection| {
         let page = async {
             let requests = stream::iter([first.clone()]);
             let pages = open::<_, v1::ScanResponse>(connection, method::SCAN, requests, true);
             pages.await.ok()?.message().await.ok()?
         };
-        timeout(patience, page).await.is_ok_and(|page| page.is_some())
+        timeout(time_limit, page).await.is_ok_and(|page| page.is_some())
     };
-    let (is_here, is_there) = tokio::join!(gives(here), gives(&there));
+    let (is_here, is_there) = tokio::join!(returns_page(here), returns_page(&there));
     is_there && !is_here
 }

@@ -154,7 +154,7 @@ impl Semaphore {
     /// # Errors
     /// Returns the same errors as any read.
     pub async fn inspect(self) -> Result<SemaphoreState, Error> {
-        Ok(self.queue()?.look().await?.into())
+        Ok(self.queue()?.read_queue().await?.into())
     }
 
     fn queue(self) -> Result<FairQueue, Error> {

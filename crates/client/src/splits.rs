@@ -1,7 +1,11 @@
-//! Splits that a response shows before the cluster map does.
+//! Handles range splits that a response reveals before the cluster map does.
 //!
-//! Nodes route by key, so an old map costs a request at most one hop. Sessions need more: one that
-//! is opened in a range after its split does not exist in the upper half.
+//! In a split, the *parent* keeps the lower half of its span, and a *child* takes the upper half.
+//! The map lists the child as *planned* beforehand. A response reveals the split by its *epoch*, a
+//! number that increases with each split of a range.
+//!
+//! Nodes route by key, so a stale map costs a request at most one hop. Sessions need an exact map,
+//! because a session that is opened in the parent after the split does not exist in the child.
 //!
 //! Invariants:
 //! * A planned child is used only after a response of its parent, or its own, has shown the split.
@@ -28,7 +32,7 @@ use crate::method;
 /// Time in which the map stream may deliver a split before a node is asked for the map.
 const STREAM_HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit of a request for the map that no caller waits for.
-const FETCH_PATIENCE: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Inner {
     /// Updates what is known of `range` from the header of a response to `path`.
@@ -77,7 +81,7 @@ impl Inner {
         self.spawn(async move {
             sleep(STREAM_HEAD_START).await;
             // If this fails, the next response with a newer epoch starts another attempt.
-            let _ = cache.refresh(seen, Deadline::after(FETCH_PATIENCE)).await;
+            let _ = cache.refresh(seen, Deadline::after(FETCH_TIMEOUT)).await;
             cache.is_fetching.store(false, Ordering::Relaxed);
         });
     }

@@ -1,4 +1,4 @@
-//! Opening streams, and deciding whether a broken one can be reopened.
+//! Opens the gRPC streams of scans and watches, and decides whether a broken one is reopened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use prost::Message;
 use tonic::{Code, Status, Streaming};
 
 use crate::attempts::{ATTEMPT_MIN, Attempts, Next};
-use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, Target};
 use crate::client::Client;
 use crate::error::{Error, error_of_info, error_of_status};
 use crate::map::Range;
 use crate::transport::{Connection, Failure, Traffic};
 
-/// Time limit of a node's answer before another is asked; doubles with each time-out.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for a node's response before another node is tried. It doubles after each timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream that has lasted this long counts as working, even if no message has arrived yet.
 const PROVEN_AFTER: Duration = Duration::from_secs(1);
 /// Pause before a stream whose token has expired is opened again.
@@ -29,48 +29,45 @@ const STREAM_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The reason why a stream stopped.
 #[derive(Debug)]
-pub(crate) enum Break {
+pub(crate) enum StreamError {
     /// It can be reopened, at this node or another.
-    Mendable(Error),
+    Retryable(Error),
     /// It would end in the same way again.
     Final(Error),
 }
 
-impl Break {
+impl StreamError {
     pub(crate) fn into_error(self) -> Error {
         match self {
-            Self::Mendable(error) | Self::Final(error) => error,
+            Self::Retryable(error) | Self::Final(error) => error,
         }
     }
 }
 
-impl From<Error> for Break {
+impl From<Error> for StreamError {
     fn from(error: Error) -> Self {
-        match error.is_retryable() {
-            true => Self::Mendable(error),
-            false => Self::Final(error),
-        }
+        if error.is_retryable() { Self::Retryable(error) } else { Self::Final(error) }
     }
 }
 
-/// Finds a node that serves a stream, and another one after each break.
+/// Chooses the node that serves a stream, and another one after each failure.
 ///
-/// Breaks are judged like the failed attempts of a call: the node that could not serve the stream
-/// is not asked next, and the pauses grow until the stream makes progress.
+/// Failures are handled like the failed attempts of a unary request: the next attempt avoids the
+/// node that failed, and the backoff grows until the stream makes progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Way {
+pub(crate) struct StreamRouter {
     attempts: Attempts,
     /// The node at which the stream was last opened.
-    asked: Option<Arc<Connection>>,
+    contacted: Option<Arc<Connection>>,
     range: Option<Arc<Range>>,
     /// The stream is not reopened before this time.
-    rests: Deadline,
+    reopen_at: Deadline,
     /// The time from which the stream counts as working; `None` while it is being opened.
     proven: Option<Deadline>,
     has_served: bool,
 }
 
-impl Way {
+impl StreamRouter {
     pub(crate) fn new(prefer: Prefer) -> Self {
         let plan = Plan {
             target: Target::Anyone,
@@ -82,71 +79,74 @@ impl Way {
         };
         Self {
             attempts: Attempts::new(&plan),
-            asked: None,
+            contacted: None,
             range: None,
-            rests: Deadline::after(Duration::ZERO),
+            reopen_at: Deadline::after(Duration::ZERO),
             proven: None,
             has_served: false,
         }
     }
 
-    /// Opens a stream of `client` over the keys at position `place` (`None` = any position);
-    /// `ends`: the server ends the stream by itself.
+    /// Opens a stream over the keys at the hash position `place`, or at any position if that is
+    /// `None`. `is_finite` is set if the server closes the stream by itself, as for a scan.
     pub(crate) async fn open<Q, S>(
         &mut self,
         client: &Client,
         path: &'static str,
         place: Option<u64>,
         requests: impl Stream<Item = Q> + Send + 'static,
-        ends: bool,
+        is_finite: bool,
         limit: Limit,
-    ) -> Result<Streaming<S>, Break>
+    ) -> Result<Streaming<S>, StreamError>
     where
         Q: Message + Send + Sync + 'static,
         S: Message + Default + Send + Sync + 'static,
     {
-        self.rests.wait().await;
+        self.reopen_at.wait().await;
         client.inner.renew_map(&self.attempts, limit.deadline).await;
         let range = client.range_of_stream(place, limit).await;
         // The search gives up shortly before the deadline, and would do so again at once.
-        self.range = range.inspect_err(|_| self.rests = Deadline::after(ATTEMPT_MIN))?;
+        self.range = range.inspect_err(|_| self.reopen_at = Deadline::after(ATTEMPT_MIN))?;
         let found = client.inner.choose(self.range.as_deref(), &self.attempts);
-        let asked = found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;
+        let contacted =
+            found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;
         let range = self.range.as_deref();
         self.attempts.limit = limit;
-        let asked = client.inner.route(asked, range, &mut self.attempts, Traffic::Streams).await;
-        self.asked = Some(asked.clone());
+        let contacted =
+            client.inner.route(contacted, range, &mut self.attempts, Traffic::Streams).await;
+        self.contacted = Some(contacted.clone());
         (self.has_served, self.proven) = (false, None);
-        let patience = self.patience_to_open(limit, client.inner.config.direct);
-        let opened = timeout(patience, open(&asked, path, requests, ends)).await;
+        let time_limit = self.open_time_limit(limit, client.inner.config.direct);
+        let opened = timeout(time_limit, open(&contacted, path, requests, is_finite)).await;
         opened.unwrap_or(Err(Failure::TimedOut)).map_err(|failure| self.broke(client, failure))
     }
 
     /// The node at which the stream was last opened.
-    pub(crate) fn asked(&self) -> Option<&Arc<Connection>> {
-        self.asked.as_ref()
+    pub(crate) fn contacted(&self) -> Option<&Arc<Connection>> {
+        self.contacted.as_ref()
     }
 
     /// Returns another node that may serve the stream.
     pub(crate) async fn elsewhere(&self, client: &Client, limit: Limit) -> Option<Arc<Connection>> {
-        let asked = self.asked.as_ref().filter(|_| !client.inner.config.direct)?;
+        let contacted = self.contacted.as_ref().filter(|_| !client.inner.config.direct)?;
         let mut other = Self::new(self.attempts.prefer).attempts;
-        other.avoid(asked);
+        other.avoid(contacted);
         other.limit = limit;
         let range = self.range.as_deref();
-        let found = client.inner.choose(range, &other).filter(|one| !Arc::ptr_eq(one, asked))?;
+        let found =
+            client.inner.choose(range, &other).filter(|one| !Arc::ptr_eq(one, contacted))?;
         let found = client.inner.route(found, range, &mut other, Traffic::Streams).await;
-        (!Arc::ptr_eq(&found, asked)).then_some(found)
+        (!Arc::ptr_eq(&found, contacted)).then_some(found)
     }
 
-    /// Time limit of a node's next answer if another one can be asked.
-    pub(crate) fn patience(&self) -> Duration {
-        self.attempts.doubled(PATIENCE)
+    /// Returns the timeout for a node's next response, if another node can be tried.
+    pub(crate) fn time_limit(&self) -> Duration {
+        self.attempts.doubled(RESPONSE_TIMEOUT)
     }
 
-    /// Time limit for the beginning of a stream; `is_only`: no other node may be asked.
-    pub(crate) fn patience_to_open(&self, limit: Limit, is_only: bool) -> Duration {
-        if is_only { limit.deadline.remaining() } else { self.patience() }
+    /// Returns the timeout for opening a stream. `is_only` is set if no other node may be tried.
+    pub(crate) fn open_time_limit(&self, limit: Limit, is_only: bool) -> Duration {
+        if is_only { limit.deadline.remaining() } else { self.time_limit() }
     }
 
     /// Records that the server has begun to serve the stream.
@@ -160,13 +160,13 @@ impl Way {
     }
 
     /// Judges the error that ended the stream or the attempt to open it.
-    pub(crate) fn broke(&mut self, client: &Client, failure: Failure) -> Break {
+    pub(crate) fn broke(&mut self, client: &Client, failure: Failure) -> StreamError {
         let failure = of_connection(failure);
-        let Some(asked) = self.asked.clone() else {
-            return Break::Mendable(Error::Unavailable(failure.to_string()));
+        let Some(contacted) = self.contacted.clone() else {
+            return StreamError::Retryable(Error::Unavailable(failure.to_string()));
         };
         if !matches!(failure, Failure::Status(_)) {
-            asked.suspect();
+            contacted.suspect();
         }
         let works = self.has_served || self.proven.is_some_and(Deadline::has_passed);
         if works {
@@ -176,28 +176,28 @@ impl Way {
             Failure::Status(status) => error_of(status),
             other => Error::Unavailable(other.to_string()),
         };
-        match self.attempts.judge(&failure, self.range.as_deref(), &asked) {
+        match self.attempts.judge(&failure, self.range.as_deref(), &contacted) {
             // The token of an open stream has expired, and the client may have a newer one.
-            Next::End(Ended { error: error @ Error::Unauthenticated(_), .. })
+            Next::End(CallError { error: error @ Error::Unauthenticated(_), .. })
                 if self.proven.is_some() =>
             {
-                self.rests = Deadline::after(client.inner.jitter(TOKEN_PAUSE));
-                Break::Mendable(error)
+                self.reopen_at = Deadline::after(client.inner.jitter(TOKEN_PAUSE));
+                StreamError::Retryable(error)
             }
-            Next::End(ended) => Break::Final(ended.error),
+            Next::End(ended) => StreamError::Final(ended.error),
             Next::Again(pause) => {
-                // A node without room for the stream need not be the only one that can serve it.
+                // Another node may have capacity for the stream.
                 if matches!(error, Error::Overloaded { .. }) && !works {
-                    self.attempts.leave(&asked);
+                    self.attempts.leave(&contacted);
                 }
-                self.rests = Deadline::after(client.inner.jitter(pause));
-                Break::Mendable(error)
+                self.reopen_at = Deadline::after(client.inner.jitter(pause));
+                StreamError::Retryable(error)
             }
         }
     }
 
-    /// As [`Way::broke`], for an end that the server reports inside the stream.
-    pub(crate) fn ended(&mut self, client: &Client, why: Option<&ErrorInfo>) -> Break {
+    /// As [`StreamRouter::broke`], for an end that the server reports inside the stream.
+    pub(crate) fn ended(&mut self, client: &Client, why: Option<&ErrorInfo>) -> StreamError {
         let failure = match why {
             Some(info) => Failure::Status(holdfast_wire::status_of(info.clone())),
             None => Failure::Broken("the server closed the stream".to_owned()),
@@ -253,12 +253,12 @@ impl Client {
     }
 }
 
-/// Opens a stream at one node; `ends`: the server ends the stream by itself.
+/// Opens a stream at one node. `is_finite` is set if the server closes the stream by itself.
 pub(crate) async fn open<Q, S>(
     connection: &Connection,
     path: &'static str,
     requests: impl Stream<Item = Q> + Send + 'static,
-    ends: bool,
+    is_finite: bool,
 ) -> Result<Streaming<S>, Failure>
 where
     Q: Message + Send + Sync + 'static,
@@ -266,12 +266,12 @@ where
 {
     let mut grpc = connection.streams().await?;
     let mut request = tonic::Request::new(requests.boxed());
-    if ends {
+    if is_finite {
         request.set_timeout(STREAM_DEADLINE);
     }
     let path = http::uri::PathAndQuery::from_static(path);
-    let answer = grpc.streaming(request, path, Codec::<Q, S>::default()).await;
-    answer.map(tonic::Response::into_inner).map_err(Failure::Status)
+    let response = grpc.streaming(request, path, Codec::<Q, S>::default()).await;
+    response.map(tonic::Response::into_inner).map_err(Failure::Status)
 }
 
 #[cfg(test)]
@@ -280,9 +280,10 @@ mod tests {
 
     #[test]
     fn a_stream_that_only_one_node_may_serve_gets_all_the_time_to_begin() {
-        let (way, limit) = (Way::new(Prefer::Leader), Limit::after(Duration::from_secs(60)));
-        assert_eq!(way.patience_to_open(limit, false), PATIENCE);
-        assert!(way.patience_to_open(limit, true) > Duration::from_secs(50));
+        let (router, limit) =
+            (StreamRouter::new(Prefer::Leader), Limit::after(Duration::from_secs(60)));
+        assert_eq!(router.open_time_limit(limit, false), RESPONSE_TIMEOUT);
+        assert!(router.open_time_limit(limit, true) > Duration::from_secs(50));
     }
 
     #[test]

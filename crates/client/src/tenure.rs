@@ -1,7 +1,8 @@
-//! The time for which a lock or a lease is held, from its holder's point of view.
+//! The *tenure* of a lock or lease: the time for which its holder can be sure to hold it.
 //!
-//! The clock goes on while the machine sleeps; timers do not. So expiry and renewals both follow
-//! the clock: a holder that wakes up after an hour learns at once what it has lost.
+//! While the machine is suspended, the monotonic clock keeps running, but timers stop. Expiry and
+//! renewals therefore follow the clock, so that a holder that wakes up after an hour learns
+//! immediately what it has lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +16,16 @@ use crate::client::Client;
 use crate::error::Error;
 
 /// A lock or lease is renewed after this fraction of its remaining time.
-pub(crate) const BEATS_PER_TTL: u32 = 3;
-/// Shortest time limit for giving back a lock or lease in the background.
-const GIVE_BACK_MIN: Duration = Duration::from_secs(2);
+pub(crate) const RENEWALS_PER_TTL: u32 = 3;
+/// Minimum timeout for releasing a lock or lease in the background.
+const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Longest interval between two readings of the clock.
-const LOOK: Duration = Duration::from_secs(1);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns how long a dropped lock or lease is given back in the background. Until that succeeds
-/// or its `ttl` has passed, it blocks others.
-pub(crate) fn time_to_give_back(ttl: Duration) -> Duration {
-    ttl.clamp(GIVE_BACK_MIN, REQUEST_DEADLINE_MAX)
+/// Returns how long the client tries to release a dropped lock or lease in the background. It
+/// blocks other clients until that succeeds or its `ttl` has passed.
+pub(crate) fn release_timeout(ttl: Duration) -> Duration {
+    ttl.clamp(RELEASE_TIMEOUT_MIN, REQUEST_DEADLINE_MAX)
 }
 
 /// Returns the reason for the loss of a tenure whose time has passed.
@@ -119,7 +120,7 @@ impl Renewed {
         let left = self.left();
         match error {
             // The application may replace the token in time.
-            Error::Unauthenticated(_) => Ok((left / BEATS_PER_TTL).max(usual).min(left)),
+            Error::Unauthenticated(_) => Ok((left / RENEWALS_PER_TTL).max(usual).min(left)),
             _ if error.is_callers() => Err(error),
             _ => Ok(usual.min(left)),
         }
@@ -133,7 +134,7 @@ impl Renewed {
             if left.is_zero() {
                 return;
             }
-            sleep(left.min(LOOK)).await;
+            sleep(left.min(CLOCK_POLL_INTERVAL)).await;
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Optimistic transactions, which run a closure again after a conflict.
 //!
-//! Every request compares the revisions of all earlier reads. So all reads show the moment of the
-//! last request, and the closure never sees a state that did not exist.
+//! Writes are buffered until the commit. Every request checks that the revisions of all earlier
+//! reads are unchanged. All reads are therefore valid at the moment of the last request, and the
+//! closure never sees a state that did not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::pauses::Pauses;
 use crate::txn::Txn;
 use crate::types::{Entry, ReadLevel};
 
-/// The pauses after conflicts.
+/// The backoff after conflicts.
 pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(2), Duration::from_millis(250));
 const CONFLICT: &str = "a key that the transaction read was changed concurrently";
 

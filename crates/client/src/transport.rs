@@ -1,11 +1,15 @@
-//! HTTP/2 connections to nodes, shared by all calls to them.
+//! HTTP/2 connections to nodes, shared by all requests to them.
 //!
-//! Unary calls are framed here by hand (one buffer out, one body in), because every put and get is
-//! one; streams go through tonic. Unlike a ready-made channel, this transport knows whether a
-//! failed request was ever sent. That decides whether a mutation without a session may be retried.
+//! Unary requests are framed here by hand (one buffer out, one body in), because every put and get
+//! is one. Streams go through tonic. Unlike tonic's channel, this transport knows whether a failed
+//! request was ever sent, which decides whether a write without a session may be retried.
 //!
-//! Watches and scans have a connection of their own: data that their readers leave unread fills the
-//! connection's window, and must not hold up the answers of calls.
+//! Watches and scans use a second connection. Data that the application leaves unread fills the
+//! connection's flow-control window, and must not delay the responses to unary requests.
+//!
+//! An address is *suspect* shortly after a failure, and *foreign* after a node of another cluster
+//! has responded there. To *redial* is to replace a connection, because a load balancer may route
+//! the new one to a healthier node.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -36,7 +40,7 @@ use crate::method::CLUSTER_MAP;
 use crate::reachability::{Reachability, Urgency};
 use crate::token::Token;
 
-/// Flow-control window of one answer or stream: the unread data it may have in flight.
+/// Flow-control window of one response or stream: the unread data that it may have in flight.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Flow-control window of the connection that all calls to a node share.
 const CALLS_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
@@ -44,20 +48,20 @@ const CALLS_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// that HTTP/2 allows. `h2` charges up to 256 bytes for each small unread frame, and closes the
 /// connection at half of this. It suffices for 64 unread streams that are full of tiny messages.
 const STREAMS_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Longest part of an attempt's time that is reserved for the way back of its answer.
-const ANSWER_TRAVEL_MAX: Duration = Duration::from_millis(50);
-/// Interval at which a connection with calls or streams in flight is probed.
+/// Maximum share of an attempt's timeout that is reserved for the transit of its response.
+const RESPONSE_TRANSIT_MAX: Duration = Duration::from_millis(50);
+/// Interval between HTTP/2 pings on a connection with requests or streams in flight.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// A connection is closed if a probe stays unanswered for this long.
+/// A connection is closed if a ping is not acknowledged within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// A connection is replaced before its next use if the machine has slept for this long since it was
-/// made. Firewalls and routers on the way may have forgotten it, and then nothing answers.
+/// opened. Firewalls and routers may have dropped their state, and would discard its packets.
 const SLEPT_MAX: Duration = Duration::from_secs(30);
 /// Longer than any connection lives.
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// After a failed connect, calls fail at once for this long instead of connecting again.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// An address counts as taken over once only another cluster has answered there for this long.
+/// An address counts as taken over once only another cluster has responded there for this long.
 const TAKEN_OVER_AFTER: Duration = Duration::from_secs(2);
 /// Longest time for which a retry waits for the replacement of the connection that has failed.
 const REDIAL_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -67,16 +71,16 @@ const REDIAL_AGE_MIN: Duration = Duration::from_millis(250);
 const PROBE_STEPS: u32 = 3;
 /// A node that failed is avoided for this long if another one can serve.
 const SUSPECT_PERIOD: Duration = Duration::from_millis(500);
-/// An address at which a node of another cluster has answered is avoided for this long.
+/// An address at which a node of another cluster has responded is avoided for this long.
 const FOREIGN_PERIOD: Duration = Duration::from_secs(10);
 /// Length of the header of a gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
-/// Largest answer accepted.
-const ANSWER_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX;
+/// Largest unary response accepted.
+const RESPONSE_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX;
 /// Largest stream message accepted: an event contains the values before and after a change.
 const STREAM_MESSAGE_BYTES_MAX: usize = 2 * PEER_MESSAGE_BYTES_MAX;
 
-/// The reason why an attempt gave no answer, as far as the transport can tell.
+/// The reason why an attempt failed, as far as the transport can tell.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// Nothing was sent, so the node cannot have seen the request.
@@ -85,7 +89,7 @@ pub(crate) enum Failure {
     Broken(String),
     /// The time of the attempt ran out; it may have been executed, as with [`Failure::Broken`].
     TimedOut,
-    /// The node answered with an error.
+    /// The node responded with an error.
     Status(Status),
 }
 
@@ -120,21 +124,21 @@ impl http_body::Body for Body {
 type Sender = http2::SendRequest<Body>;
 
 /// An open connection and the time it was made.
-struct Open {
+struct OpenConnection {
     sender: Sender,
-    /// Read from the clock, which goes on while the machine sleeps.
-    made: Duration,
+    /// Read from the monotonic clock, which keeps running while the machine sleeps.
+    opened_at: Duration,
     /// Measured by the timers, which stand still while the machine sleeps.
     life: Deadline,
     /// Whether its node has said that it belongs to the client's cluster.
     is_verified: AtomicBool,
 }
 
-impl Open {
+impl OpenConnection {
     fn new(sender: Sender, now: Duration) -> Self {
         Self {
             sender,
-            made: now,
+            opened_at: now,
             life: Deadline::after(LIFE_MAX),
             is_verified: AtomicBool::new(false),
         }
@@ -142,15 +146,15 @@ impl Open {
 
     fn is_usable(&self, now: Duration) -> bool {
         let awake = LIFE_MAX.saturating_sub(self.life.remaining());
-        !self.sender.is_closed() && now.saturating_sub(self.made) <= awake + SLEPT_MAX
+        !self.sender.is_closed() && now.saturating_sub(self.opened_at) <= awake + SLEPT_MAX
     }
 }
 
-/// One HTTP/2 connection, made on first use and again after it broke.
-struct Line {
+/// Holds one HTTP/2 connection, which is opened on first use and again after it breaks.
+struct Channel {
     window_bytes: u32,
-    open: ArcSwapOption<Open>,
-    /// The number of connections that were given up in search of a better node.
+    open: ArcSwapOption<OpenConnection>,
+    /// The number of connections that were replaced in search of a better node.
     redials: AtomicU64,
     /// Held while a replacement is tried; contains the time at which the last try ended.
     redialing: Arc<Mutex<Option<Duration>>>,
@@ -158,7 +162,7 @@ struct Line {
     connecting: Mutex<Option<(Duration, String)>>,
 }
 
-impl Line {
+impl Channel {
     fn new(window_bytes: u32) -> Self {
         let (open, redials) = (ArcSwapOption::empty(), AtomicU64::new(0));
         Self {
@@ -172,7 +176,7 @@ impl Line {
 
     /// Replaces `open` unless that has happened, and returns whether it did. Requests in flight
     /// keep it.
-    fn replace(&self, open: &Arc<Open>, next: Option<Arc<Open>>) -> bool {
+    fn replace(&self, open: &Arc<OpenConnection>, next: Option<Arc<OpenConnection>>) -> bool {
         let before = self.open.compare_and_swap(open, next);
         let is_current = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, open));
         self.redials.fetch_add(u64::from(is_current), Ordering::Relaxed);
@@ -209,14 +213,14 @@ pub(crate) struct Connection {
     connect_timeout: Duration,
     token: Token,
     home: Home,
-    calls: Line,
+    calls: Channel,
     /// For streams that their readers may leave unread.
-    streams: Line,
+    streams: Channel,
     /// Monotonic time in milliseconds until which the node is avoided; 0 = healthy.
     suspect_until_ms: AtomicU64,
     /// The same for a node of another cluster.
     foreign_until_ms: AtomicU64,
-    /// The first value of `foreign_until_ms` since the client's own cluster last answered.
+    /// The first value of `foreign_until_ms` since the client's own cluster last responded.
     foreign_first_ms: AtomicU64,
     /// Whether the user has given this address, which is then used without a probe.
     is_endpoint: AtomicBool,
@@ -246,8 +250,8 @@ impl Connection {
             connect_timeout,
             token,
             home,
-            calls: Line::new(CALLS_WINDOW_BYTES),
-            streams: Line::new(STREAMS_WINDOW_BYTES),
+            calls: Channel::new(CALLS_WINDOW_BYTES),
+            streams: Channel::new(STREAMS_WINDOW_BYTES),
             suspect_until_ms: AtomicU64::new(0),
             foreign_until_ms: AtomicU64::new(0),
             foreign_first_ms: AtomicU64::new(0),
@@ -303,7 +307,7 @@ impl Connection {
         });
     }
 
-    fn line(&self, traffic: Traffic) -> &Line {
+    fn channel(&self, traffic: Traffic) -> &Channel {
         match traffic {
             Traffic::Calls => &self.calls,
             Traffic::Streams => &self.streams,
@@ -311,13 +315,13 @@ impl Connection {
     }
 
     async fn reaches_cluster(&self, traffic: Traffic) -> bool {
-        let line = self.line(traffic);
+        let channel = self.channel(traffic);
         let verified = async {
-            self.connect(line, false).await?;
+            self.connect(channel, false).await?;
             let open =
-                line.open.load_full().ok_or_else(|| "the connection was closed".to_owned())?;
+                channel.open.load_full().ok_or_else(|| "the connection was closed".to_owned())?;
             // A connection that was accepted and never served would stay open forever.
-            self.verify(&open).await.inspect_err(|_| _ = line.replace(&open, None))?;
+            self.verify(&open).await.inspect_err(|_| _ = channel.replace(&open, None))?;
             Ok::<_, String>(open.is_verified.load(Ordering::Relaxed))
         };
         verified.await.unwrap_or_else(|why| {
@@ -334,7 +338,7 @@ impl Connection {
 
     /// Identifies the connection that an attempt uses if it begins now.
     pub(crate) fn dial(&self, traffic: Traffic) -> Dial {
-        Dial { traffic, redials: self.line(traffic).redials.load(Ordering::Relaxed) }
+        Dial { traffic, redials: self.channel(traffic).redials.load(Ordering::Relaxed) }
     }
 
     /// Replaces the connection `failed`, if a load balancer may lead a new one to a better node.
@@ -343,26 +347,26 @@ impl Connection {
     /// The old one stays in use until the new one works: it may be healthy, while an expired
     /// certificate or a full balancer prevents new ones.
     pub(crate) fn redial(self: &Arc<Self>, failed: Dial) {
-        let line = self.line(failed.traffic);
-        if self.is_of_one_node() || line.redials.load(Ordering::Relaxed) != failed.redials {
+        let channel = self.channel(failed.traffic);
+        if self.is_of_one_node() || channel.redials.load(Ordering::Relaxed) != failed.redials {
             return;
         }
-        let Some(old) = line.open.load_full() else { return };
-        let Ok(mut tried) = line.redialing.clone().try_lock_owned() else { return };
-        let last = old.made.max(tried.unwrap_or_default());
+        let Some(old) = channel.open.load_full() else { return };
+        let Ok(mut tried) = channel.redialing.clone().try_lock_owned() else { return };
+        let last = old.opened_at.max(tried.unwrap_or_default());
         if self.environment.clock.monotonic() < last + REDIAL_AGE_MIN {
             return;
         }
         // Before the cluster is known, nothing depends on the connection.
         let Some(home) = self.home.cluster() else {
-            line.replace(&old, None);
+            channel.replace(&old, None);
             return;
         };
         let this = self.clone();
         spawn(async move {
-            let (line, address) = (this.line(failed.traffic), this.address());
-            match this.open_in(line, home).await {
-                Ok(new) if line.replace(&old, Some(new.clone())) => {
+            let (channel, address) = (this.channel(failed.traffic), this.address());
+            match this.open_in(channel, home).await {
+                Ok(new) if channel.replace(&old, Some(new.clone())) => {
                     tracing::info!(address, "connected again, to reach another node");
                 }
                 Ok(_) => {}
@@ -372,9 +376,13 @@ impl Connection {
         });
     }
 
-    /// Returns a new connection for `line`, unless it leads to another cluster than `home`.
-    async fn open_in(&self, line: &Line, home: ClusterId) -> Result<Arc<Open>, String> {
-        let open = self.open(line).await?;
+    /// Returns a new connection for `channel`, unless it leads to another cluster than `home`.
+    async fn open_in(
+        &self,
+        channel: &Channel,
+        home: ClusterId,
+    ) -> Result<Arc<OpenConnection>, String> {
+        let open = self.open(channel).await?;
         match self.ask_for_cluster(&open, false).await.map_err(|failure| failure.to_string())? {
             Some(found) if found != home => return Err(cluster_id::mismatch(found, home)),
             found => open.is_verified.store(found.is_some(), Ordering::Relaxed),
@@ -384,9 +392,9 @@ impl Connection {
 
     /// Waits briefly for the result of [`Connection::redial`].
     pub(crate) async fn wait_for_redial(&self, failed: Dial, deadline: Deadline) {
-        let patience = REDIAL_WAIT_MAX.min(deadline.remaining() / 4);
+        let time_limit = REDIAL_WAIT_MAX.min(deadline.remaining() / 4);
         // One that takes longer continues, and benefits later attempts.
-        let _ = timeout(patience, self.line(failed.traffic).redialing.lock()).await;
+        let _ = timeout(time_limit, self.channel(failed.traffic).redialing.lock()).await;
     }
 
     /// Whether the node failed a moment ago. Reads the clock only if its last call failed.
@@ -394,7 +402,7 @@ impl Connection {
         self.is_before(&self.suspect_until_ms) || self.is_foreign()
     }
 
-    /// Whether a node of another cluster has answered at this address a short time ago.
+    /// Whether a node of another cluster has recently responded at this address.
     pub(crate) fn is_foreign(&self) -> bool {
         self.is_before(&self.foreign_until_ms)
     }
@@ -445,18 +453,18 @@ impl Connection {
         }
     }
 
-    /// Sends one request and returns its answer, within `patience`.
+    /// Sends one request, and returns its response within the timeout `time_limit`.
     pub(crate) async fn unary<Q: Message, S: Message + Default>(
         &self,
         path: &'static str,
         request: &Q,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<S, Failure> {
-        decode(self.ask(path, &|| frame(request), patience).await?)
+        decode(self.ask(path, &|| frame(request), time_limit).await?)
     }
 
-    /// Does the same with encoded messages: `request` returns what [`frame`] does, and the answer
-    /// is for [`decode`]. This is compiled once, and not for each method.
+    /// Like [`Connection::unary`], with encoded messages, so that it is compiled only once.
+    /// `request` returns the output of [`frame`], and the response is the input of [`decode`].
     ///
     /// `request` is called only when there is a connection, so that calls that wait for one hold no
     /// encoded copies of their requests.
@@ -464,14 +472,14 @@ impl Connection {
         &self,
         path: &'static str,
         request: &(dyn Fn() -> Bytes + Sync),
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, Failure> {
-        match timeout(patience, self.exchange(path, request, patience)).await {
-            Ok(Ok(answer)) => {
+        match timeout(time_limit, self.exchange(path, request, time_limit)).await {
+            Ok(Ok(response)) => {
                 self.trust();
-                Ok(answer)
+                Ok(response)
             }
-            Ok(Err(Failure::Status(status))) if is_silence(&status) => {
+            Ok(Err(Failure::Status(status))) if is_library_timeout(&status) => {
                 self.suspect();
                 Err(Failure::TimedOut)
             }
@@ -493,28 +501,28 @@ impl Connection {
         &self,
         path: &'static str,
         request: &(dyn Fn() -> Bytes + Sync),
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, Failure> {
-        // A map says itself which cluster it is of, but a token must not reach another one.
+        // A map contains its own cluster id, but a token must never reach another cluster.
         let verifies = path != CLUSTER_MAP.path || self.token.is_set();
         let sender = self.sender(&self.calls, verifies).await?;
         let token = self.token.header().map_err(Failure::NotSent)?;
-        let request = self.request(path, request(), token.clone(), patience);
-        let answer = self.send(sender, request).await;
+        let request = self.request(path, request(), token.clone(), time_limit);
+        let response = self.send(sender, request).await;
         // The token was replaced meanwhile, as during a long wait for a lock: retry with that.
-        if let Err(Failure::Status(status)) = &answer
+        if let Err(Failure::Status(status)) = &response
             && status.code() == Code::Unauthenticated
             && self.token.header().map_err(Failure::NotSent)? != token
         {
             return Err(Failure::NotSent(status.message().to_owned()));
         }
         // A proxy may send each request of one connection to another node.
-        if let Err(Failure::Status(status)) = &answer
+        if let Err(Failure::Status(status)) = &response
             && let Some(found) = cluster_id::of_refusal(status)
         {
             self.check_cluster(found).map_err(Failure::NotSent)?;
         }
-        answer
+        response
     }
 
     fn request(
@@ -522,7 +530,7 @@ impl Connection {
         path: &'static str,
         message: Bytes,
         token: Option<HeaderValue>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> http::Request<Body> {
         let mut http = http::Request::new(Body::Once(Some(message)));
         *http.method_mut() = http::Method::POST;
@@ -531,7 +539,7 @@ impl Connection {
         headers.reserve(5);
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert("grpc-timeout", grpc_timeout(told(patience)));
+        headers.insert("grpc-timeout", grpc_timeout(server_timeout(time_limit)));
         headers.extend(token.map(|token| (header::AUTHORIZATION, token)));
         self.home.name_in(headers);
         http
@@ -539,7 +547,7 @@ impl Connection {
 
     async fn send(&self, mut sender: Sender, http: http::Request<Body>) -> Result<Bytes, Failure> {
         match sender.try_send_request(http).await {
-            Ok(response) => read_answer(response).await,
+            Ok(response) => read_response(response).await,
             Err(mut error) => {
                 let unsent = error.take_message().is_some();
                 let text = format!("{}: {}", self.address, text_of(&error.into_error()));
@@ -558,8 +566,11 @@ impl Connection {
         self.grpc_over(&self.streams).await
     }
 
-    async fn grpc_over(&self, line: &Line) -> Result<tonic::client::Grpc<StreamService>, Failure> {
-        let sender = self.sender(line, true).await?;
+    async fn grpc_over(
+        &self,
+        channel: &Channel,
+    ) -> Result<tonic::client::Grpc<StreamService>, Failure> {
+        let sender = self.sender(channel, true).await?;
         let token = self.token.header().map_err(Failure::NotSent)?;
         let service = StreamService { sender, token, home: self.home.clone() };
         let grpc = tonic::client::Grpc::with_origin(service, self.uri(None));
@@ -576,11 +587,11 @@ impl Connection {
 
     /// Returns a connection. With `verifies`, its node has been asked for its cluster, if the
     /// client knows its own.
-    async fn sender(&self, line: &Line, verifies: bool) -> Result<Sender, Failure> {
+    async fn sender(&self, channel: &Channel, verifies: bool) -> Result<Sender, Failure> {
         let verifies = verifies && self.home.cluster().is_some();
-        match line.sender(self.environment.clock.monotonic(), verifies) {
+        match channel.sender(self.environment.clock.monotonic(), verifies) {
             Some(sender) => Ok(sender),
-            None => self.connect(line, verifies).await.map_err(Failure::NotSent),
+            None => self.connect(channel, verifies).await.map_err(Failure::NotSent),
         }
     }
 
@@ -588,13 +599,13 @@ impl Connection {
     /// HTTP/2 and encryption are not compiled again in every crate that calls the API.
     fn connect<'a>(
         &'a self,
-        line: &'a Line,
+        channel: &'a Channel,
         verifies: bool,
     ) -> BoxFuture<'a, Result<Sender, String>> {
         Box::pin(async move {
-            let mut last_failure = line.connecting.lock().await;
+            let mut last_failure = channel.connecting.lock().await;
             let now = self.environment.clock.monotonic();
-            if let Some(sender) = line.sender(now, verifies) {
+            if let Some(sender) = channel.sender(now, verifies) {
                 return Ok(sender);
             }
             if let Some((at, why)) = last_failure.as_ref()
@@ -603,11 +614,11 @@ impl Connection {
                 return Err(why.clone());
             }
             let connected = async {
-                let open = match line.open.load_full().filter(|open| open.is_usable(now)) {
+                let open = match channel.open.load_full().filter(|open| open.is_usable(now)) {
                     Some(open) => open,
                     None => {
-                        let open = self.open(line).await?;
-                        line.open.store(Some(open.clone()));
+                        let open = self.open(channel).await?;
+                        channel.open.store(Some(open.clone()));
                         open
                     }
                 };
@@ -623,16 +634,17 @@ impl Connection {
         })
     }
 
-    async fn open(&self, line: &Line) -> Result<Arc<Open>, String> {
+    async fn open(&self, channel: &Channel) -> Result<Arc<OpenConnection>, String> {
         let late = |Elapsed| Err(format!("no connection within {:?}", self.connect_timeout));
-        let made = timeout(self.connect_timeout, self.handshake(line.window_bytes)).await;
-        let sender = made.unwrap_or_else(late).map_err(|why| format!("{}: {why}", self.address))?;
-        Ok(Arc::new(Open::new(sender, self.environment.clock.monotonic())))
+        let handshake = timeout(self.connect_timeout, self.handshake(channel.window_bytes)).await;
+        let sender =
+            handshake.unwrap_or_else(late).map_err(|why| format!("{}: {why}", self.address))?;
+        Ok(Arc::new(OpenConnection::new(sender, self.environment.clock.monotonic())))
     }
 
     /// Checks that the node belongs to the client's cluster, if it says. Cost: one round trip, or
     /// two if the node runs an earlier release that names its cluster only to users.
-    async fn verify(&self, open: &Open) -> Result<(), String> {
+    async fn verify(&self, open: &OpenConnection) -> Result<(), String> {
         let mut found = self.ask_for_cluster(open, false).await;
         if matches!(found, Ok(None)) && self.token.is_set() {
             found = self.ask_for_cluster(open, true).await;
@@ -651,14 +663,14 @@ impl Connection {
 
     async fn ask_for_cluster(
         &self,
-        open: &Open,
+        open: &OpenConnection,
         with_token: bool,
     ) -> Result<Option<ClusterId>, Failure> {
         let token = if with_token { self.token.header().map_err(Failure::NotSent)? } else { None };
-        let mut question = self.request(CLUSTER_MAP.path, frame(&()), token, self.connect_timeout);
-        home::ask_in(question.headers_mut());
-        let answer = timeout(self.connect_timeout, self.send(open.sender.clone(), question)).await;
-        home::cluster_in(answer.unwrap_or(Err(Failure::TimedOut)))
+        let mut query = self.request(CLUSTER_MAP.path, frame(&()), token, self.connect_timeout);
+        home::ask_in(query.headers_mut());
+        let response = timeout(self.connect_timeout, self.send(open.sender.clone(), query)).await;
+        home::cluster_in(response.unwrap_or(Err(Failure::TimedOut)))
     }
 
     async fn handshake(&self, window_bytes: u32) -> Result<Sender, String> {
@@ -673,7 +685,7 @@ impl Connection {
             .initial_connection_window_size(window_bytes)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            // Late answers to abandoned calls are no protocol error of the node.
+            // Late responses to canceled requests are not protocol errors of the node.
             .max_local_error_reset_streams(None)
             .handshake(TokioIo::new(stream))
             .await
@@ -688,8 +700,8 @@ impl Connection {
     }
 }
 
-/// Returns the text of an error with that of its innermost cause, which says what happened: a port
-/// that is encrypted says so, and one that refuses the client's certificate as well.
+/// Returns the text of an error with that of its innermost cause, which has the details: for
+/// example, that the port requires TLS, or has rejected the client's certificate.
 fn text_of(error: &hyper::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {
@@ -705,15 +717,15 @@ pub(crate) fn frame<Q: Message>(message: &Q) -> Bytes {
     let length = message.encoded_len();
     let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + length);
     buffer.put_u8(0);
-    // The server's limit refuses a message longer than a u32 long before this.
+    // The server rejects a message for its size long before the length overflows a u32.
     buffer.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     message.encode_raw(&mut buffer);
     buffer.freeze()
 }
 
-/// Decodes the message of an answer.
-pub(crate) fn decode<S: Message + Default>(answer: Bytes) -> Result<S, Failure> {
-    S::decode(answer).map_err(undecodable)
+/// Decodes the message of a response.
+pub(crate) fn decode<S: Message + Default>(response: Bytes) -> Result<S, Failure> {
+    S::decode(response).map_err(undecodable)
 }
 
 fn undecodable(error: DecodeError) -> Failure {
@@ -729,21 +741,21 @@ fn grpc_timeout(timeout: Duration) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static("1S"))
 }
 
-/// The time limit sent to the server: a little less than `patience`, so that its last answer
-/// (nothing was proposed, how stale a replica is) arrives while the caller still waits.
-fn told(patience: Duration) -> Duration {
-    patience.saturating_sub((patience / 10).min(ANSWER_TRAVEL_MAX))
+/// Returns the timeout to send to the server. It is a little less than `time_limit`, so that the
+/// server's final error (nothing was proposed, or a replica is stale) arrives in time.
+fn server_timeout(time_limit: Duration) -> Duration {
+    time_limit.saturating_sub((time_limit / 10).min(RESPONSE_TRANSIT_MAX))
 }
 
 /// Whether the server's gRPC library timed the call out; such a status says nothing about
 /// the outcome of the call.
-fn is_silence(status: &Status) -> bool {
+fn is_library_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
         && holdfast_wire::error_info(status).is_none()
 }
 
-/// Reads the single message of a unary answer.
-async fn read_answer(response: http::Response<Incoming>) -> Result<Bytes, Failure> {
+/// Reads the single message of a unary response.
+async fn read_response(response: http::Response<Incoming>) -> Result<Bytes, Failure> {
     let (head, mut body) = response.into_parts();
     if let Some(status) = Status::from_header_map(&head.headers)
         && status.code() != Code::Ok
@@ -753,12 +765,12 @@ async fn read_answer(response: http::Response<Incoming>) -> Result<Bytes, Failur
     if head.status != http::StatusCode::OK {
         return Err(Failure::Broken(format!("HTTP status {}", head.status)));
     }
-    let mut answer = Answer::default();
+    let mut buffer = ResponseBody::default();
     let mut trailers = None;
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let frame = frame.map_err(|error| Failure::Broken(text_of(&error)))?;
         match frame.into_data() {
-            Ok(data) => answer.push(data)?,
+            Ok(data) => buffer.push(data)?,
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
     }
@@ -766,22 +778,22 @@ async fn read_answer(response: http::Response<Incoming>) -> Result<Bytes, Failur
     // whether the call succeeded.
     let status = trailers.as_ref().and_then(Status::from_header_map);
     match status.or_else(|| Status::from_header_map(&head.headers)) {
-        Some(status) if status.code() == Code::Ok => answer.finish(),
+        Some(status) if status.code() == Code::Ok => buffer.finish(),
         Some(status) => Err(Failure::Status(status)),
         None => Err(Failure::Broken("the response has no gRPC status".to_owned())),
     }
 }
 
-/// The data of an answer: usually one piece; several are joined.
+/// The body of a response. It usually arrives in one frame; otherwise the frames are concatenated.
 #[derive(Default)]
-struct Answer {
+struct ResponseBody {
     first: Bytes,
     joined: BytesMut,
 }
 
-impl Answer {
+impl ResponseBody {
     fn push(&mut self, data: Bytes) -> Result<(), Failure> {
-        if self.first.len() + self.joined.len() + data.len() > ANSWER_BYTES_MAX {
+        if self.first.len() + self.joined.len() + data.len() > RESPONSE_BYTES_MAX {
             return Err(malformed("exceeds the maximum message size"));
         }
         if self.first.is_empty() && self.joined.is_empty() {
@@ -789,7 +801,7 @@ impl Answer {
             return Ok(());
         }
         if self.joined.is_empty() {
-            let wanted = message_length(&self.first).unwrap_or(0).min(ANSWER_BYTES_MAX);
+            let wanted = message_length(&self.first).unwrap_or(0).min(RESPONSE_BYTES_MAX);
             self.joined.reserve(PREFIX_BYTES + wanted);
             self.joined.extend_from_slice(&std::mem::take(&mut self.first));
         }
@@ -876,12 +888,12 @@ mod tests {
     fn an_answer_in_pieces_is_the_answer_in_one() {
         let framed = frame(&"a message long enough to cut".to_owned());
         for cut in 0..framed.len() {
-            let mut answer = Answer::default();
+            let mut buffer = ResponseBody::default();
             let mut rest = framed.clone();
             for piece in [rest.split_to(cut), rest] {
-                answer.push(piece).unwrap();
+                buffer.push(piece).unwrap();
             }
-            let bytes = answer.finish().unwrap();
+            let bytes = buffer.finish().unwrap();
             assert_eq!(String::decode(bytes).unwrap(), "a message long enough to cut");
         }
     }
@@ -890,9 +902,9 @@ mod tests {
     fn a_cut_answer_is_refused() {
         let framed = frame(&"whole".to_owned());
         for cut in 0..framed.len() {
-            let mut answer = Answer::default();
-            answer.push(framed.slice(..cut)).unwrap();
-            assert!(answer.finish().is_err(), "cut at {cut}");
+            let mut buffer = ResponseBody::default();
+            buffer.push(framed.slice(..cut)).unwrap();
+            assert!(buffer.finish().is_err(), "cut at {cut}");
         }
     }
 
@@ -938,8 +950,8 @@ mod tests {
             Token::default(),
             Home::default(),
         );
-        let answer = connection.unary::<Unsent, ()>("/a/b", &Unsent, limit).await;
-        assert!(matches!(answer, Err(Failure::NotSent(_))));
+        let response = connection.unary::<Unsent, ()>("/a/b", &Unsent, limit).await;
+        assert!(matches!(response, Err(Failure::NotSent(_))));
     }
 
     /// HTTP/2 frame types.

@@ -1,4 +1,7 @@
 //! Transactions: conditions and operations on any keys of a keyspace, in one request.
+//!
+//! The request goes to the *home* range, which is that of the guard or of the first key. The leader
+//! of that range coordinates the commit, and its session deduplicates retries.
 
 use holdfast_model::{Revision, position};
 use holdfast_wire::v1;

@@ -1,4 +1,4 @@
-//! Types that requests and answers share.
+//! Types that requests and responses share.
 
 use std::time::Duration;
 

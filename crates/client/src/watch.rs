@@ -15,18 +15,18 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tonic::Streaming;
 
-use crate::begun::Begun;
 use crate::call::{Limit, Prefer};
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::with_deadline;
-use crate::streams::{Break, Way, shared_position};
+use crate::spawned::SpawnedAttempt;
+use crate::streams::{StreamError, StreamRouter, shared_position};
 use crate::transport::Failure;
 use crate::types::Entry;
 
 /// Time limit of one attempt to reopen a broken watch; the watch itself never gives up.
-const ROUND: Duration = Duration::from_secs(5);
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Id of the watch; each stream carries only one.
 const WATCH_ID: u64 = 1;
 /// Maximum size of a revision that arrives in parts, which are buffered until the last one: more
@@ -171,7 +171,7 @@ impl WatchBuilder {
         create.keyspace = client.wire_keyspace();
         create.direct = client.inner.config.direct;
         let limit = client.limit();
-        let way = Way::new(Prefer::Leader);
+        let router = StreamRouter::new(Prefer::Leader);
         let mut watch = Watch {
             client,
             create,
@@ -180,15 +180,15 @@ impl WatchBuilder {
             groups: Groups::default(),
             opening: None,
             messages: None,
-            parts: Parts::default(),
-            way,
+            parts: PartialRevision::default(),
+            router,
             is_done: false,
         };
         let mut last = "no node responded".to_owned();
         while !limit.deadline.has_passed() {
             match limit.deadline.limit(watch.open(limit)).await {
                 Ok(Ok(())) => return Ok(watch),
-                Ok(Err(Break::Mendable(error))) if !watch.client.inner.config.direct => {
+                Ok(Err(StreamError::Retryable(error))) if !watch.client.inner.config.direct => {
                     last = error.to_string();
                 }
                 Ok(Err(end)) => return Err(end.into_error()),
@@ -241,11 +241,11 @@ pub struct Watch {
     progress: bool,
     grouped: bool,
     groups: Groups,
-    /// The attempt to open a stream that is under way. It also returns what becomes of `way`.
-    opening: Option<Begun<(Way, Result<Opened, Break>)>>,
+    /// The attempt to open a stream that is in flight. It also returns the updated `router`.
+    opening: Option<SpawnedAttempt<(StreamRouter, Result<Opened, StreamError>)>>,
     messages: Option<Messages>,
-    parts: Parts,
-    way: Way,
+    parts: PartialRevision,
+    router: StreamRouter,
     is_done: bool,
 }
 
@@ -253,12 +253,12 @@ pub struct Watch {
 #[derive(Debug)]
 struct Messages {
     received: Streaming<v1::WatchResponse>,
-    /// Ends the requests of the stream when it is dropped. While they go on, HTTP/2 keeps the
-    /// stream open although it is no longer read, and the node keeps the events that wait for it.
+    /// Closes the request stream when it is dropped. Until then, HTTP/2 keeps the stream open
+    /// although it is no longer read, and the node keeps buffering events for it.
     _requests: oneshot::Sender<v1::WatchRequest>,
 }
 
-/// An open stream, and the answer that confirms the watch.
+/// An open stream, and the response that confirms the watch.
 type Opened = (Messages, v1::WatchResponse);
 
 /// The revisions of one message that a grouped watch has not returned yet.
@@ -292,18 +292,18 @@ impl Groups {
 
 /// Events of a revision whose last part has not arrived yet.
 #[derive(Debug, Default)]
-struct Parts {
+struct PartialRevision {
     events: Vec<v1::WatchEvent>,
     bytes: usize,
 }
 
-impl Parts {
-    fn add(&mut self, message: v1::WatchResponse) -> Result<(), Break> {
+impl PartialRevision {
+    fn add(&mut self, message: v1::WatchResponse) -> Result<(), StreamError> {
         self.bytes += message.encoded_len();
         if self.bytes > JOINED_BYTES_MAX {
             let bound = JOINED_BYTES_MAX as u64;
             let message = format!("the events of one revision exceed the limit of {bound} bytes");
-            return Err(Break::Final(Error::TooLarge { message, bound }));
+            return Err(StreamError::Final(Error::TooLarge { message, bound }));
         }
         self.events.extend(message.events);
         Ok(())
@@ -334,7 +334,7 @@ impl Watch {
             match self.step().await {
                 Ok(Some(batch)) => return Ok(batch),
                 Ok(None) => {}
-                Err(Break::Mendable(reason)) if !self.client.inner.config.direct => {
+                Err(StreamError::Retryable(reason)) if !self.client.inner.config.direct => {
                     match self.messages.take() {
                         Some(_) => tracing::info!(%reason, "resuming a watch"),
                         None => tracing::debug!(%reason, "an attempt to resume a watch failed"),
@@ -354,9 +354,10 @@ impl Watch {
     /// Returns a token that resumes the watch after all batches returned so far. It is empty if the
     /// server has not sent one yet.
     pub fn resume_token(&self) -> &Bytes {
-        match self.groups.batches.is_empty() {
-            true => &self.create.resume_token,
-            false => &self.groups.token_before,
+        if self.groups.batches.is_empty() {
+            &self.create.resume_token
+        } else {
+            &self.groups.token_before
         }
     }
 
@@ -372,19 +373,19 @@ impl Watch {
         Box::pin(stream::unfold(Some(self), step))
     }
 
-    async fn step(&mut self) -> Result<Option<WatchBatch>, Break> {
+    async fn step(&mut self) -> Result<Option<WatchBatch>, StreamError> {
         if self.messages.is_none() {
-            self.open(Limit::after(ROUND)).await?;
+            self.open(Limit::after(REOPEN_TIMEOUT)).await?;
         }
         let Some(messages) = &mut self.messages else { return Ok(None) };
         let message = match messages.received.message().await {
             Ok(Some(message)) => message,
             Ok(None) => {
-                let end = self.way.ended(&self.client, None);
+                let end = self.router.ended(&self.client, None);
                 return Err(self.unless_lost(end));
             }
             Err(status) => {
-                let end = self.way.broke(&self.client, Failure::Status(status));
+                let end = self.router.broke(&self.client, Failure::Status(status));
                 return Err(self.unless_lost(end));
             }
         };
@@ -393,30 +394,30 @@ impl Watch {
 
     /// Opens a stream at the watch's current position and waits until the server confirms it. An
     /// attempt in progress continues.
-    async fn open(&mut self, limit: Limit) -> Result<(), Break> {
+    async fn open(&mut self, limit: Limit) -> Result<(), StreamError> {
         let opening = self.opening.get_or_insert_with(|| {
             let client = self.client.clone();
-            let mut way = self.way.clone();
+            let mut router = self.router.clone();
             let create = self.create.clone();
-            Begun::new(async move {
-                let opened = open(&client, &mut way, create, limit).await;
-                (way, opened)
+            SpawnedAttempt::new(async move {
+                let opened = open(&client, &mut router, create, limit).await;
+                (router, opened)
             })
         });
         let ended = opening.result().await;
         self.opening = None;
-        let (way, opened) = ended?;
-        self.way = way;
+        let (router, opened) = ended?;
+        self.router = router;
         let (messages, first) = opened?;
         // Revisions that the broken stream left incomplete are sent again.
-        self.parts = Parts::default();
+        self.parts = PartialRevision::default();
         self.establish(&first);
-        self.way.established();
+        self.router.established();
         self.messages = Some(messages);
         Ok(())
     }
 
-    /// Records the revision that "now" was, so that a break before the first event leaves no gap.
+    /// Records where the watch has started, so that a failure before the first event leaves no gap.
     fn establish(&mut self, created: &v1::WatchResponse) {
         if !created.resume_token.is_empty() {
             self.create.resume_token = created.resume_token.clone();
@@ -427,9 +428,9 @@ impl Watch {
         }
     }
 
-    fn take(&mut self, mut message: v1::WatchResponse) -> Result<Option<WatchBatch>, Break> {
+    fn take(&mut self, mut message: v1::WatchResponse) -> Result<Option<WatchBatch>, StreamError> {
         if message.canceled {
-            let end = self.way.ended(&self.client, message.cancel_error.as_ref());
+            let end = self.router.ended(&self.client, message.cancel_error.as_ref());
             return Err(self.unless_lost(end));
         }
         if message.more {
@@ -449,9 +450,10 @@ impl Watch {
             return Ok(None);
         }
         if !message.events.is_empty() {
-            self.way.served();
+            self.router.served();
         }
-        let events: Result<Vec<Event>, Break> = message.events.into_iter().map(event_of).collect();
+        let events: Result<Vec<Event>, StreamError> =
+            message.events.into_iter().map(event_of).collect();
         let header = message.header.unwrap_or_default();
         let batch = WatchBatch {
             range: RangeId(header.range_id),
@@ -466,13 +468,13 @@ impl Watch {
         Ok(None)
     }
 
-    /// Makes a break final if there is no revision or token to resume from: a new stream
-    /// would begin at a later "now".
-    fn unless_lost(&self, end: Break) -> Break {
-        let has_place = !self.create.resume_token.is_empty() || self.create.from_revision != 0;
+    /// Makes a failure final if there is no revision or token to resume from, because a new stream
+    /// would start at a later revision and miss events.
+    fn unless_lost(&self, end: StreamError) -> StreamError {
+        let can_resume = !self.create.resume_token.is_empty() || self.create.from_revision != 0;
         match end {
-            Break::Mendable(error) if !has_place => {
-                Break::Final(Error::StreamLost(error.to_string()))
+            StreamError::Retryable(error) if !can_resume => {
+                StreamError::Final(Error::StreamLost(error.to_string()))
             }
             end => end,
         }
@@ -482,45 +484,43 @@ impl Watch {
 /// Opens a stream for the watch `create` and waits until the server confirms it.
 async fn open(
     client: &Client,
-    way: &mut Way,
+    router: &mut StreamRouter,
     create: v1::WatchCreate,
     limit: Limit,
-) -> Result<Opened, Break> {
-    let place = match create.prefix {
-        true => shared_position(&create.key),
-        false => Some(position(&create.key)),
-    };
+) -> Result<Opened, StreamError> {
+    let place =
+        if create.prefix { shared_position(&create.key) } else { Some(position(&create.key)) };
     let create = v1::watch_request::Request::Create(create);
     let create = v1::WatchRequest { request: Some(create) };
     // The requests end only with the watch, because their end would cancel it.
     let (_requests, end) = oneshot::channel();
     let end = stream::once(end).filter_map(|end| std::future::ready(end.ok()));
     let requests = stream::iter([create]).chain(end);
-    let mut received = way.open(client, method::WATCH, place, requests, false, limit).await?;
-    let patience = way.patience_to_open(limit, client.inner.config.direct);
-    let first: v1::WatchResponse = match timeout(patience, received.message()).await {
+    let mut received = router.open(client, method::WATCH, place, requests, false, limit).await?;
+    let time_limit = router.open_time_limit(limit, client.inner.config.direct);
+    let first: v1::WatchResponse = match timeout(time_limit, received.message()).await {
         Ok(Ok(Some(first))) => first,
-        Ok(Ok(None)) => return Err(way.ended(client, None)),
-        Ok(Err(status)) => return Err(way.broke(client, Failure::Status(status))),
-        Err(Elapsed) => return Err(way.broke(client, Failure::TimedOut)),
+        Ok(Ok(None)) => return Err(router.ended(client, None)),
+        Ok(Err(status)) => return Err(router.broke(client, Failure::Status(status))),
+        Err(Elapsed) => return Err(router.broke(client, Failure::TimedOut)),
     };
     if first.canceled {
-        return Err(way.ended(client, first.cancel_error.as_ref()));
+        return Err(router.ended(client, first.cancel_error.as_ref()));
     }
     if !first.created {
         let text = "the first response does not confirm the watch".to_owned();
-        return Err(Break::Final(Error::Malformed(text)));
+        return Err(StreamError::Final(Error::Malformed(text)));
     }
     Ok((Messages { received, _requests }, first))
 }
 
-fn event_of(event: v1::WatchEvent) -> Result<Event, Break> {
+fn event_of(event: v1::WatchEvent) -> Result<Event, StreamError> {
     let kind = match event.kind() {
         v1::watch_event::Kind::Put => EventKind::Put,
         v1::watch_event::Kind::Delete => EventKind::Delete,
         v1::watch_event::Kind::Unspecified => {
             let text = "a watch event has no type".to_owned();
-            return Err(Break::Final(Error::Malformed(text)));
+            return Err(StreamError::Final(Error::Malformed(text)));
         }
     };
     let entry = event.entry.map(Entry::from).unwrap_or_default();

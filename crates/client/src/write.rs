@@ -185,15 +185,15 @@ impl Put {
             keep_expiry,
         };
         let limit = client.limit();
-        let answer = client.mutate(&method::PUT, request, place, limit).await?;
+        let response = client.mutate(&method::PUT, request, place, limit).await?;
         Ok(PutAnswer {
-            applied: answer.applied,
-            current: answer.current.map(Entry::from),
-            previous: answer.previous.map(Entry::from),
-            revision: Revision(answer.revision),
-            create_revision: Revision(answer.create_revision),
-            version: answer.version,
-            origin: Origin::from(answer.header.as_ref()),
+            applied: response.applied,
+            current: response.current.map(Entry::from),
+            previous: response.previous.map(Entry::from),
+            revision: Revision(response.revision),
+            create_revision: Revision(response.create_revision),
+            version: response.version,
+            origin: Origin::from(response.header.as_ref()),
         })
     }
 }
@@ -257,13 +257,13 @@ impl Delete {
             prefix: false,
         };
         let limit = client.limit();
-        let answer = client.mutate(&method::DELETE, request, place, limit).await?;
+        let response = client.mutate(&method::DELETE, request, place, limit).await?;
         Ok(DeleteAnswer {
-            applied: answer.applied,
-            current: answer.current.map(Entry::from),
-            previous: answer.previous.map(Entry::from),
-            deleted: answer.deleted,
-            origin: Origin::from(answer.header.as_ref()),
+            applied: response.applied,
+            current: response.current.map(Entry::from),
+            previous: response.previous.map(Entry::from),
+            deleted: response.deleted,
+            origin: Origin::from(response.header.as_ref()),
         })
     }
 }
@@ -325,11 +325,11 @@ impl Increment {
             direct: client.inner.config.direct,
         };
         let limit = client.limit();
-        let answer = client.mutate(&method::INCREMENT, request, place, limit).await?;
+        let response = client.mutate(&method::INCREMENT, request, place, limit).await?;
         Ok(IncrementAnswer {
-            value: answer.value,
-            revision: Revision(answer.revision),
-            origin: Origin::from(answer.header.as_ref()),
+            value: response.value,
+            revision: Revision(response.revision),
+            origin: Origin::from(response.header.as_ref()),
         })
     }
 

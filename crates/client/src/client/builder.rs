@@ -17,7 +17,7 @@ use crate::map::{MapCache, Pool};
 use crate::token::TokenFunction;
 use crate::types::{FollowerChoice, ReadLevel};
 
-/// Time limit of connecting, unless the builder sets another.
+/// Default timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A builder that configures a [`Client`]. Created by [`Client::builder`].
@@ -263,19 +263,23 @@ impl ClientBuilder {
         Ok(Client { inner, keyspace, deadline, read_level })
     }
 
-    /// Encrypts the network, if the endpoints and certificates ask for that.
+    /// Enables TLS if a CA is set, and rejects endpoints or certificates that contradict that.
     fn encrypt(&mut self) -> Result<(), Error> {
-        let asks = |encrypted| {
-            let mut wishes = self.endpoints.iter().filter_map(|text| wants_encryption(text));
-            wishes.any(|wish| wish == encrypted)
+        let has_endpoint = |encrypted| {
+            let mut schemes = self.endpoints.iter().filter_map(|text| wants_encryption(text));
+            schemes.any(|is_tls| is_tls == encrypted)
         };
         let contradiction = match self.tls.ca {
-            None if asks(true) => Some("an endpoint begins with https://, but no CA is set"),
+            None if has_endpoint(true) => {
+                Some("an endpoint begins with https://, but no CA is set")
+            }
             None if self.tls.certificate.is_some() => {
                 Some("a client certificate is set, but no CA is set")
             }
             None => return Ok(()),
-            Some(_) => asks(false).then_some("a CA is set, but an endpoint begins with http://"),
+            Some(_) => {
+                has_endpoint(false).then_some("a CA is set, but an endpoint begins with http://")
+            }
         };
         if let Some(problem) = contradiction {
             return Err(Error::Invalid(problem.to_owned()));

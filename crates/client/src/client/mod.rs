@@ -24,7 +24,7 @@ pub use builder::ClientBuilder;
 pub(crate) use upkeep::{OPENS_AT_ONCE, too_many_in_flight};
 
 /// Time limit of each of the two steps of [`Client::close`].
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of one cluster. Created by [`Client::connect`] or [`Client::builder`].
 ///
@@ -63,7 +63,7 @@ pub(crate) struct Inner {
     pub(crate) sessions: Sessions,
     tasks: Tasks,
     /// Tasks that release locks and leave queues after their guards have been dropped.
-    farewells: Tasks,
+    cleanups: Tasks,
 }
 
 impl Drop for Inner {
@@ -144,14 +144,14 @@ impl Client {
         let request = v1::LoginRequest { name: name.to_owned(), password: password.to_owned() };
         let plan = Plan {
             target: Target::Anyone,
-            // A node of an earlier release names its cluster only to those who are logged in.
+            // A node of an earlier release reports its cluster id only to authenticated clients.
             prefer: Prefer::Endpoint,
             kind: Kind::Read,
             limit: self.limit(),
             waits: false,
         };
-        let answer = self.inner.call(&method::AUTH_LOGIN, &request, plan).await;
-        let v1::LoginResponse { token, expires_in_ms } = answer.map_err(|ended| ended.error)?;
+        let response = self.inner.call(&method::AUTH_LOGIN, &request, plan).await;
+        let v1::LoginResponse { token, expires_in_ms } = response.map_err(|ended| ended.error)?;
         self.set_token(&token)?;
         Ok(Duration::from_millis(expires_in_ms))
     }
@@ -213,8 +213,8 @@ impl Client {
     /// sessions with their next write.
     pub async fn close(self) {
         // Locks, permits and leaderships that have not been released by then end by their TTL.
-        let _ = self.inner.farewells.stop(CLOSE_PATIENCE.min(self.deadline)).await;
-        let limit = Limit::after(CLOSE_PATIENCE.min(self.deadline));
+        let _ = self.inner.cleanups.stop(CLOSE_TIMEOUT.min(self.deadline)).await;
+        let limit = Limit::after(CLOSE_TIMEOUT.min(self.deadline));
         self.inner.close_sessions(limit).await;
     }
 
@@ -255,7 +255,7 @@ impl Inner {
             environment,
             cache: Arc::new(cache),
             tasks: Tasks::new(),
-            farewells: Tasks::new(),
+            cleanups: Tasks::new(),
         });
         let tasks = &inner.tasks;
         if !inner.config.direct {
@@ -268,11 +268,11 @@ impl Inner {
         inner
     }
 
-    /// Runs `task`, which gives back what a dropped value held; [`Client::close`] waits for it.
-    /// Outside a runtime nothing can be sent, and the TTL has that effect instead.
+    /// Runs `task`, which releases what a dropped value held. [`Client::close`] waits for it.
+    /// Outside a runtime nothing can be sent, so the lock or lease expires after its TTL instead.
     pub(crate) fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {
         if Handle::try_current().is_ok() {
-            self.farewells.spawn(task);
+            self.cleanups.spawn(task);
         }
     }
 

@@ -1,6 +1,9 @@
-//! The upkeep of sessions: the requests that open, renew, fence and close them.
+//! The requests that open, renew, fence and close sessions.
 //!
-//! [`crate::session`] holds their state.
+//! A session lets a range deduplicate retried writes by their sequence numbers. Its *watermark* is
+//! the lowest number whose result the client still needs, and the range rejects lower numbers. To
+//! *fence* a session is to raise its watermark above the writes that the client has abandoned, so
+//! that they cannot run later. [`crate::session`] holds the state of the sessions.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,7 +16,7 @@ use holdfast_runtime::{Elapsed, Stop, sleep};
 use holdfast_wire::v1;
 
 use super::Inner;
-use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target, has_left};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, Target, has_left};
 use crate::error::Error;
 use crate::map::Range;
 use crate::method;
@@ -26,26 +29,27 @@ pub(crate) const OPENS_AT_ONCE: usize = 256;
 /// Maximum number of sessions that are renewed at the same time.
 const RENEWALS_AT_ONCE: usize = 8;
 /// Maximum number of idle sessions that are kept alive. Each renewal is a log entry that wakes its
-/// range, so a client with more of them opens those again that it turns out to need.
+/// range, so a client with more of them lets them expire, and opens new ones on demand.
 const IDLE_SESSIONS_MAX: usize = 1_024;
 /// Interval at which idle sessions are renewed; they expire after 15 minutes of range time.
-const SESSION_BEAT: Duration = Duration::from_secs(240);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(240);
 /// The interval in use. Simulations may shorten it, independently of the ranges' session timeout.
-fn session_beat() -> Duration {
-    holdfast_env::squeezed!("session beat", SESSION_BEAT, Duration::from_secs(1))
+fn renewal_interval() -> Duration {
+    holdfast_env::squeezed!("session beat", RENEWAL_INTERVAL, Duration::from_secs(1))
 }
 
 /// Renews idle sessions until the client is dropped.
 pub(super) async fn renew_sessions(client: Weak<Inner>, stop: Stop) {
-    while stop.or(sleep(session_beat())).await.is_some() {
+    while stop.or(sleep(renewal_interval())).await.is_some() {
         let Some(inner) = client.upgrade() else { return };
         inner.keep_sessions_alive().await;
     }
 }
 
 impl Inner {
-    /// Numbers `count` operations in the session of the range of `target`, and returns that range;
-    /// `None` if the client does not route. The numbers are valid for its span only.
+    /// Assigns sequence numbers to `count` operations in the session of the range of `target`, and
+    /// returns that range, or `None` in direct mode. The numbers are valid only for keys in its
+    /// span.
     ///
     /// # Errors
     /// As [`Inner::session`].
@@ -85,7 +89,7 @@ impl Inner {
         let (mut tried, mut epoch) = (1, RangeEpoch(0));
         loop {
             let Some(range) = self.resolve(target, limit).await? else { return Ok(None) };
-            // Attempts that a split has overtaken do not count.
+            // Attempts that failed because of a split do not count.
             if range.descriptor.epoch > epoch {
                 (tried, epoch) = (1, range.descriptor.epoch);
             }
@@ -144,7 +148,7 @@ impl Inner {
         let opened = session.opened.get_or_try_init(|| self.open(keyspace, session, limit)).await?;
         epoch = epoch.max(*opened);
         if epoch > range.descriptor.epoch {
-            // The child lacks the session, or the fences.
+            // The range has split, and its child lacks the session or the fences.
             let caught_up = self.catch_up(range.id(), epoch, limit).await;
             // A recovery may have undone the split, so the next operation asks the range again.
             caught_up.inspect_err(|_| self.sessions.expire(session.identity.generation))?;
@@ -190,11 +194,13 @@ impl Inner {
             watermark,
         };
         match self.call(&method::SESSION_KEEP_ALIVE, &request, plan_of(range, limit)).await {
-            Ok(answer) => Ok(epoch_of(answer.header.as_ref())),
+            Ok(response) => Ok(epoch_of(response.header.as_ref())),
             // The session has ended, or belongs to another user.
             Err(
-                Ended { session_expired: true, .. }
-                | Ended { error: Error::FailedPrecondition(_) | Error::PermissionDenied(_), .. },
+                CallError { session_expired: true, .. }
+                | CallError {
+                    error: Error::FailedPrecondition(_) | Error::PermissionDenied(_), ..
+                },
             ) => Ok(RangeEpoch(0)),
             Err(ended) => Err(ended.error),
         }
@@ -209,12 +215,12 @@ impl Inner {
     ) -> Result<RangeEpoch, Error> {
         match self.open_in(keyspace, session.range, session, limit).await {
             Ok(epoch) => Ok(epoch),
-            Err(Ended { error, session_expired: true }) => {
+            Err(CallError { error, session_expired: true }) => {
                 self.sessions.expire(session.identity.generation);
                 // The keyspace may have been replaced. If this fails, the caller tries again.
                 let _ = self.cache.refresh(self.cache.version(), limit.deadline).await;
                 Err(match error {
-                    // The id is given up, so the outcome of an earlier attempt does not matter.
+                    // The id is abandoned, so the outcome of an earlier attempt does not matter.
                     Error::Unknown(text) => Error::FailedPrecondition(text),
                     error => error,
                 })
@@ -230,15 +236,15 @@ impl Inner {
         range: RangeId,
         session: &RangeSession,
         limit: Limit,
-    ) -> Result<RangeEpoch, Ended> {
+    ) -> Result<RangeEpoch, CallError> {
         let request = v1::SessionOpenRequest {
             keyspace: keyspace.to_owned(),
             range_id: range.0,
             client_id: session.identity.bytes.clone(),
             ..v1::SessionOpenRequest::default()
         };
-        let answer = self.call(&method::SESSION_OPEN, &request, plan_of(range, limit)).await?;
-        Ok(epoch_of(answer.header.as_ref().filter(|_| !defect!(SDK_IGNORES_EPOCH))))
+        let response = self.call(&method::SESSION_OPEN, &request, plan_of(range, limit)).await?;
+        Ok(epoch_of(response.header.as_ref().filter(|_| !defect!(SDK_IGNORES_EPOCH))))
     }
 
     /// Renews every session of the present identity that was not used since the last round.
@@ -307,7 +313,7 @@ impl Inner {
     }
 }
 
-/// Returns the error of an operation that got no number in time.
+/// Returns the error of an operation that got no sequence number in time.
 pub(crate) fn too_many_in_flight(limit: Limit) -> Error {
     let last = "this client has too many requests in flight".to_owned();
     Error::Deadline { deadline: limit.total, last }
@@ -321,7 +327,7 @@ fn plan_of(range: RangeId, limit: Limit) -> Plan<'static> {
     Plan {
         target: Target::Cached(range),
         prefer: Prefer::Leader,
-        kind: Kind::Recognised,
+        kind: Kind::Deduplicated,
         limit,
         waits: false,
     }

@@ -75,18 +75,19 @@ impl Cluster {
         let plan = Plan {
             target: Target::Range(range),
             prefer: Prefer::Leader,
-            kind: Kind::Recognised,
+            kind: Kind::Deduplicated,
             limit: self.change_limit(),
             waits: false,
         };
-        let answer = self.client.inner.call(&method::CLUSTER_TRANSFER_LEADER, &request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
-        let mut reason = answer.unpinned_reason;
+        let response =
+            self.client.inner.call(&method::CLUSTER_TRANSFER_LEADER, &request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
+        let mut reason = response.unpinned_reason;
         if reason.is_empty() {
             reason = "nodes before version 0.4.0 do not pin leaders".into();
         }
-        let unpinned_reason = (!answer.pinned).then_some(reason);
-        Ok(LeaderTransfer { leader: NodeId(answer.leader_node_id), unpinned_reason })
+        let unpinned_reason = (!response.pinned).then_some(reason);
+        Ok(LeaderTransfer { leader: NodeId(response.leader_node_id), unpinned_reason })
     }
 
     /// Changes where the cluster prefers its leaders, and releases all pinned leaders. Returns the
@@ -108,7 +109,8 @@ impl Cluster {
             allow_node_ids: ids(&changes.allow),
         };
         // Repeating it has no further effect.
-        let done = self.change(&method::CLUSTER_PREFER_LEADERS, &request, Kind::Recognised).await?;
+        let done =
+            self.change(&method::CLUSTER_PREFER_LEADERS, &request, Kind::Deduplicated).await?;
         Ok(done.preferences.unwrap_or_default().into())
     }
 }

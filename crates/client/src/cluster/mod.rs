@@ -1,4 +1,4 @@
-//! Cluster administration: founding, map, status, keyspaces, leadership.
+//! Cluster administration: bootstrap, the cluster map, node status, and keyspaces.
 
 mod leaders;
 mod nodes;
@@ -19,7 +19,7 @@ use holdfast_wire::v1::{self, ErrorCode};
 use prost::Message;
 
 use crate::attempts::{as_unknown, is_open};
-use crate::call::{Answer, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Kind, Limit, Plan, Prefer, ResponseMessage, Target};
 use crate::client::Client;
 use crate::error::{Error, error_of_info, error_of_status};
 use crate::method::{self, Method};
@@ -30,13 +30,13 @@ pub use nodes::{Move, Moves, NodeStanding};
 pub use splits::{Split, SplitChanges};
 
 /// Minimum default time limit of calls that change the cluster.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before a node that could not be reached is asked again.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before a request to an unreachable node is retried.
 const NODE_PAUSE: Duration = Duration::from_millis(100);
-/// Requests to a load balancer in search of one node: per node of the cluster, and at most.
+/// Number of requests to a load balancer in search of one node: per cluster node, and in total.
 const TRIES_PER_NODE: usize = 16;
 const TRIES_MAX: usize = 256;
-/// Pause between them. Its jitter keeps concurrent searches from taking turns in a fixed order.
+/// Delay between these requests. Its jitter keeps concurrent searches from running in lockstep.
 const TRY_PAUSE: Duration = Duration::from_millis(4);
 
 /// The settings of a new keyspace. Fields left at their default use the cluster's defaults.
@@ -259,11 +259,11 @@ impl Cluster {
         let request = v1::InitRequest { peer_addresses, replication_factor, splits };
         let seed = self.client.inner.cache.pool.first_seed().cloned();
         let seed = seed.ok_or(Error::Closed)?;
-        let kind = Kind::Recognised;
-        let answer = self.ask(&seed, &method::CLUSTER_INIT, &request, kind).await?;
-        let cluster = ClusterId::from_bytes(&answer.cluster_id)
+        let kind = Kind::Deduplicated;
+        let response = self.ask(&seed, &method::CLUSTER_INIT, &request, kind).await?;
+        let cluster = ClusterId::from_bytes(&response.cluster_id)
             .ok_or_else(|| unreadable("cluster id is not 16 bytes long"))?;
-        Ok(Founded { cluster, already: answer.already })
+        Ok(Founded { cluster, already: response.already })
     }
 
     /// Fetches the current cluster map.
@@ -285,8 +285,8 @@ impl Cluster {
         let connection = self.client.inner.cache.pool.get(address);
         let request = v1::StatusRequest::default();
         let kind = Kind::Read;
-        let answer = self.ask(&connection, &method::CLUSTER_STATUS, &request, kind).await?;
-        Ok(answer.into())
+        let response = self.ask(&connection, &method::CLUSTER_STATUS, &request, kind).await?;
+        Ok(response.into())
     }
 
     /// Requests the status of every node in parallel, and returns one result per node. The deadline
@@ -406,8 +406,8 @@ impl Cluster {
             range_bytes: self.splitting.range_bytes.unwrap_or_default(),
             splits_optional: chosen.is_none() && preferred.is_some(),
         };
-        let answer = self.change(&method::KEYSPACE_CREATE, &request, Kind::Once).await?;
-        self.splitting.confirm(self.descriptor(answer.keyspace, "created")?, "created")
+        let response = self.change(&method::KEYSPACE_CREATE, &request, Kind::Once).await?;
+        self.splitting.confirm(self.descriptor(response.keyspace, "created")?, "created")
     }
 
     /// Changes how long a keyspace retains old versions.
@@ -488,10 +488,10 @@ impl Cluster {
     }
 
     fn change_limit(&self) -> Limit {
-        Limit::after(self.patience.unwrap_or(self.client.deadline.max(CHANGE_PATIENCE)))
+        Limit::after(self.patience.unwrap_or(self.client.deadline.max(CHANGE_TIMEOUT)))
     }
 
-    async fn change<Q: Message, S: Answer>(
+    async fn change<Q: Message, S: ResponseMessage>(
         &self,
         method: &Method<Q, S>,
         request: &Q,
@@ -504,16 +504,16 @@ impl Cluster {
             limit: self.change_limit(),
             waits: false,
         };
-        let answer = self.client.inner.call(method, request, plan).await;
-        let answer = answer.map_err(|ended| ended.error)?;
+        let response = self.client.inner.call(method, request, plan).await;
+        let response = response.map_err(|ended| ended.error)?;
         // The next call is likely to need the change. If this fails, that call fetches the map.
         let cache = &self.client.inner.cache;
         let _ = cache.refresh(cache.version(), plan.limit.deadline).await;
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Asks one node, and asks again while it cannot be reached or is not ready.
-    async fn ask<Q: Message, S: Answer>(
+    /// Sends a request to one node, and retries while the node is unreachable or not ready.
+    async fn ask<Q: Message, S: ResponseMessage>(
         &self,
         node: &Connection,
         method: &Method<Q, S>,
@@ -523,7 +523,7 @@ impl Cluster {
         let limit = if kind == Kind::Read { self.client.limit() } else { self.change_limit() };
         loop {
             let failure = match node.unary(method.path, request, limit.deadline.remaining()).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             let (error, may_retry) = judge(&failure, kind);
@@ -618,12 +618,12 @@ mod tests {
         ];
         for status in statuses {
             let failure = Failure::Status(status);
-            let (error, may_retry) = judge(&failure, Kind::Recognised);
+            let (error, may_retry) = judge(&failure, Kind::Deduplicated);
             assert!(error.is_unknown() && !may_retry, "{error}");
             assert!(!judge(&failure, Kind::Read).0.is_unknown(), "a read changes nothing");
         }
         let refused = Failure::Status(Status::permission_denied("no"));
-        assert!(!judge(&refused, Kind::Recognised).0.is_unknown());
+        assert!(!judge(&refused, Kind::Deduplicated).0.is_unknown());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Nodes that come and go, and replicas that move between them.
+//! Cluster administration: draining and removing nodes, maintenance mode, and replica moves.
 
 use std::time::Duration;
 
@@ -70,8 +70,8 @@ impl Cluster {
             waits: false,
         };
         let request = v1::MovesRequest {};
-        let answer = self.client.inner.call(&method::CLUSTER_MOVES, &request, plan).await;
-        answer.map_err(|ended| ended.error)
+        let response = self.client.inner.call(&method::CLUSTER_MOVES, &request, plan).await;
+        response.map_err(|ended| ended.error)
     }
 
     /// Moves the replica of `range` from the node `from` to the node `to`, or to the most suitable
@@ -94,8 +94,8 @@ impl Cluster {
             from_node_id: from.0,
             to_node_id: to.map_or(0, |node| node.0),
         };
-        let answer = self.change(&method::CLUSTER_MOVE_REPLICA, &request, Kind::Once).await?;
-        let planned = answer.wished.ok_or_else(|| super::unreadable("no move"))?;
+        let response = self.change(&method::CLUSTER_MOVE_REPLICA, &request, Kind::Once).await?;
+        let planned = response.wished.ok_or_else(|| super::unreadable("no move"))?;
         Ok(planned.into())
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
     async fn drain(&self, node: NodeId, cancel: bool) -> Result<(), Error> {
         let request = v1::DrainNodeRequest { node_id: node.0, cancel };
         // Repeating it has no further effect.
-        let done = self.change(&method::CLUSTER_DRAIN_NODE, &request, Kind::Recognised).await;
+        let done = self.change(&method::CLUSTER_DRAIN_NODE, &request, Kind::Deduplicated).await;
         done.map(drop)
     }
 
@@ -133,7 +133,7 @@ impl Cluster {
     pub async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
         let request = v1::RemoveNodeRequest { node_id: node.0 };
         // Repeating it has no further effect.
-        let done = self.change(&method::CLUSTER_REMOVE_NODE, &request, Kind::Recognised).await;
+        let done = self.change(&method::CLUSTER_REMOVE_NODE, &request, Kind::Deduplicated).await;
         done.map(drop)
     }
 
@@ -145,13 +145,13 @@ impl Cluster {
     pub async fn maintain_node(&self, node: NodeId, time: Duration) -> Result<(), Error> {
         let request = v1::MaintainNodeRequest { node_id: node.0, duration_ms: millis(time) };
         // Repeating it only moves the end by the time between the attempts.
-        let done = self.change(&method::CLUSTER_MAINTAIN_NODE, &request, Kind::Recognised).await;
+        let done = self.change(&method::CLUSTER_MAINTAIN_NODE, &request, Kind::Deduplicated).await;
         done.map(drop)
     }
 }
 
 impl From<v1::MovesResponse> for Moves {
-    fn from(answer: v1::MovesResponse) -> Self {
+    fn from(response: v1::MovesResponse) -> Self {
         let standing = |node: v1::NodeStanding| NodeStanding {
             node: NodeId(node.node_id),
             state: node.state,
@@ -159,8 +159,8 @@ impl From<v1::MovesResponse> for Moves {
             replicas: node.replicas,
         };
         Self {
-            moves: answer.moves.into_iter().map(Move::from).collect(),
-            nodes: answer.nodes.into_iter().map(standing).collect(),
+            moves: response.moves.into_iter().map(Move::from).collect(),
+            nodes: response.nodes.into_iter().map(standing).collect(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Ranges that split: the settings of a keyspace, requests for splits, and their progress.
+//! Cluster administration: the split settings of a keyspace, manual splits, and their progress.
 
 use holdfast_model::{KeyspaceDescriptor, RangeEpoch, RangeId, Splits};
 use holdfast_wire::v1;
@@ -85,8 +85,8 @@ impl Cluster {
             ranges: splitting.ranges,
         };
         // Repeating the change has no further effect.
-        let answer = self.change(&method::KEYSPACE_ALTER, &request, Kind::Recognised).await?;
-        let keyspace = self.descriptor(answer.keyspace, "changed")?;
+        let response = self.change(&method::KEYSPACE_ALTER, &request, Kind::Deduplicated).await?;
+        let keyspace = self.descriptor(response.keyspace, "changed")?;
         splitting.confirm(keyspace, "changed")
     }
 
@@ -110,12 +110,12 @@ impl Cluster {
     ) -> Result<Split, Error> {
         // A retry without an epoch might split the lower half again.
         let (epoch, kind) = match epoch {
-            Some(RangeEpoch(epoch)) if epoch > 0 => (epoch, Kind::Recognised),
+            Some(RangeEpoch(epoch)) if epoch > 0 => (epoch, Kind::Deduplicated),
             _ => (0, Kind::Once),
         };
         let request = v1::SplitRangeRequest { range_id: range.0, epoch };
-        let answer = self.change(&method::CLUSTER_SPLIT_RANGE, &request, kind).await?;
-        answer.split.map(Split::from).ok_or_else(|| unreadable("no split"))
+        let response = self.change(&method::CLUSTER_SPLIT_RANGE, &request, kind).await?;
+        response.split.map(Split::from).ok_or_else(|| unreadable("no split"))
     }
 
     /// Returns the same as [`Cluster::moves`], and the splits that are requested or in progress.

@@ -1,9 +1,11 @@
-//! A session of its own for one step of a prefix deletion, while ranges split.
+//! A dedicated session for one step of a prefix deletion, used while ranges are splitting.
 //!
-//! A deletion without a `{tag}` needs one id that all ranges know. The client's id changes with the
-//! first write to a child, so a series of splits may never leave the time to open it everywhere.
-//! An id that nothing else uses has only one window. It may thus be inherited, and stays valid in
-//! a span however often that splits.
+//! A deletion without a `{tag}` reaches all ranges, so it needs one client id that has a session in
+//! all of them. The client's regular id changes with the first write to the child of a split.
+//! During a series of splits, there may never be enough time to open it everywhere.
+//!
+//! A dedicated id has only one window of sequence numbers in flight. The child of a split can
+//! therefore inherit its session, which stays valid in a span of hashes however often that splits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_model::{KeyspaceId, Span};
 
 use crate::attempts::ATTEMPTS_MAX;
-use crate::call::{Ended, Limit};
+use crate::call::{CallError, Limit};
 use crate::client::{Client, OPENS_AT_ONCE};
 use crate::error::Error;
 use crate::map::Range;
@@ -33,7 +35,7 @@ impl Client {
     ) -> Result<Ticket, Error> {
         let session = self.inner.sessions.apart(keyspace);
         let mut covered = Covered::new();
-        // Each round is left with the ranges that have split during the previous one.
+        // Each round handles the ranges that have split during the previous one.
         for _ in 0..ATTEMPTS_MAX {
             let ranges = self.ranges();
             if ranges.first().is_none_or(|range| range.descriptor.keyspace != keyspace) {
@@ -50,7 +52,7 @@ impl Client {
                 continue;
             }
             let Some(ticket) = self.inner.sessions.begin_now(&session, 1) else { break };
-            // If it is given up, each range fences it before the next write.
+            // If the deletion is abandoned, each range fences this session before the next write.
             ranges.iter().for_each(|range| range.state.session.adopt(&session));
             if ranges.iter().all(|range| range.is_current()) {
                 return Ok(ticket);
@@ -73,7 +75,7 @@ impl Client {
                 self.inner.catch_up(range.id(), epoch, limit).await.map(|()| None)
             }
             Ok(_) => Ok(Some(range.descriptor.span)),
-            Err(Ended { session_expired: true, .. }) => {
+            Err(CallError { session_expired: true, .. }) => {
                 // The session is too new to have ended. So the range has inherited it, or the
                 // keyspace was replaced, which the next round finds in a newer map.
                 let _ = self.inner.cache.refresh(self.inner.cache.version(), limit.deadline).await;

@@ -1,4 +1,7 @@
-//! Deleting all keys with a prefix.
+//! Deletes all keys with a prefix, in one transaction or in steps of bounded size.
+//!
+//! Unless the prefix contains a `{tag}`, a step reaches every range of the keyspace. To run exactly
+//! once, it then needs the same sequence number in a session of each range.
 
 mod apart;
 
@@ -13,7 +16,7 @@ use holdfast_runtime::Elapsed;
 use holdfast_wire::v1;
 
 use crate::attempts::as_unknown;
-use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{CallError, Kind, Limit, Plan, Prefer, Target};
 use crate::client::{Client, OPENS_AT_ONCE, check_deadline, too_many_in_flight};
 use crate::error::Error;
 use crate::guard::Guard;
@@ -26,8 +29,8 @@ use crate::session::{RangeSession, Ticket};
 use crate::streams::shared_position;
 use crate::types::ReadPoint;
 
-/// Maximum number of deadlines that one step of a removal may use up while it is in progress.
-const LATE_MAX: u32 = 3;
+/// Maximum number of deadline periods for which the client waits for a step that is in progress.
+const PERIODS_MAX: u32 = 3;
 
 impl Client {
     /// Deletes every key that starts with `prefix`.
@@ -128,8 +131,8 @@ impl DeletePrefix {
         check_deadline(self.client.deadline)?;
         let mut deleted: u64 = 0;
         loop {
-            let answer = match self.step().await {
-                Ok(answer) => answer,
+            let response = match self.step().await {
+                Ok(response) => response,
                 Err(error) if deleted == 0 => return Err(error),
                 Err(error) => {
                     return Err(Error::Unknown(format!(
@@ -137,11 +140,11 @@ impl DeletePrefix {
                     )));
                 }
             };
-            deleted = deleted.saturating_add(answer.deleted);
+            deleted = deleted.saturating_add(response.deleted);
             if let Callback(Some(report)) = &self.points {
-                answer.points.iter().for_each(|point| report(point.into()));
+                response.points.iter().for_each(|point| report(point.into()));
             }
-            if !answer.more {
+            if !response.more {
                 return Ok(deleted);
             }
             if let Callback(Some(progress)) = &self.progress {
@@ -158,9 +161,9 @@ impl DeletePrefix {
         let mut sessions = 1;
         loop {
             match self.step_in_session(sessions > 1).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 // No range has deleted anything: retry under another identity.
-                Err(Ended { session_expired: true, .. }) if sessions < SESSIONS_MAX => {
+                Err(CallError { session_expired: true, .. }) if sessions < SESSIONS_MAX => {
                     sessions += 1;
                 }
                 Err(ended) => return Err(ended.error),
@@ -181,9 +184,10 @@ impl DeletePrefix {
         Ok(v1::DeleteResponse { deleted, points, ..Default::default() })
     }
 
-    /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity,
-    /// has split or has left the map, and nothing was deleted. `is_repeat`: that has just happened.
-    async fn step_in_session(&self, is_repeat: bool) -> Result<v1::DeleteResponse, Ended> {
+    /// Makes one step in the current sessions. `session_expired` in the error means that nothing
+    /// was deleted, because a range has forgotten this client's id, has split or has left the map.
+    /// `is_repeat` is set if the previous try failed in that way.
+    async fn step_in_session(&self, is_repeat: bool) -> Result<v1::DeleteResponse, CallError> {
         let client = &self.client;
         let mut limit = client.limit();
         let place = shared_position(&self.prefix);
@@ -192,7 +196,7 @@ impl DeletePrefix {
         let mut tickets = if client.inner.config.sessions {
             self.number(place, is_repeat, limit).await.map_err(|error| {
                 let session_expired = matches!(error, Error::FailedPrecondition(_));
-                Ended { error, session_expired }
+                CallError { error, session_expired }
             })?
         } else {
             Vec::new()
@@ -205,36 +209,36 @@ impl DeletePrefix {
             prefix: true,
             ..Default::default()
         };
-        let kind = if tickets.is_empty() { Kind::Once } else { Kind::Recognised };
+        let kind = if tickets.is_empty() { Kind::Once } else { Kind::Deduplicated };
         let target = match (&range, place) {
             (Some(_), Some(_)) => target,
             _ => Target::Anyone,
         };
-        let mut late = 1;
+        let mut periods = 1;
         loop {
             let plan = Plan { target, prefer: Prefer::Leader, kind, limit, waits: false };
             let ended = match client.inner.call(&method::DELETE, &request, plan).await {
-                Ok(answer) => {
-                    tickets.iter_mut().for_each(Ticket::answer);
-                    return Ok(answer);
+                Ok(response) => {
+                    tickets.iter_mut().for_each(Ticket::record_response);
+                    return Ok(response);
                 }
                 Err(ended) => ended,
             };
-            let is_under_way = ended.error.is_unknown() && !ended.session_expired;
-            if is_under_way && kind == Kind::Recognised && late < LATE_MAX {
+            let is_in_progress = ended.error.is_unknown() && !ended.session_expired;
+            if is_in_progress && kind == Kind::Deduplicated && periods < PERIODS_MAX {
                 // Under the same numbers the ranges return the result of the step, or continue it.
-                (late, limit) = (late + 1, client.limit());
+                (periods, limit) = (periods + 1, client.limit());
                 continue;
             }
             let expired = tickets.first().filter(|_| ended.session_expired);
             if let Some(ticket) = expired {
                 client.inner.sessions.expire(ticket.generation());
             }
-            // An earlier call may have deleted keys, whatever the reason for this refusal. If one
+            // An earlier call may have deleted keys, whatever the reason for this failure. If one
             // range refused a removal and another executed it, servers report an unknown outcome.
-            let error = if late > 1 { as_unknown(&ended.error) } else { ended.error };
+            let error = if periods > 1 { as_unknown(&ended.error) } else { ended.error };
             let session_expired = ended.session_expired && !error.is_unknown();
-            return Err(Ended { error, session_expired });
+            return Err(CallError { error, session_expired });
         }
     }
 

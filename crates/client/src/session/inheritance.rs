@@ -1,12 +1,15 @@
 //! The sessions that a range has inherited from its parent in a split.
 //!
-//! An operation keeps its session and its number when its key passes to the child, and its window
-//! stays with the parent. New operations at the child use another id. If two windows fed one
-//! session there, the watermark of one would erase results that the other still needs.
+//! The parent module defines the terms window, watermark and fence.
+//!
+//! When a split moves a key to the child, an operation in flight keeps its session and sequence
+//! number, and its window stays with the parent. New operations on the child use another client id.
+//! If two windows shared one session there, the watermark of one would erase results that the other
+//! still needs.
 //!
 //! Invariants:
 //! * A child opens no id under which this client has numbered operations in an ancestor.
-//! * What was given up in an ancestor is fenced at the child, whatever the ancestor has taken.
+//! * Operations abandoned in an ancestor are fenced in the child, even if the ancestor is fenced.
 //! * An inherited session is forgotten once the child can execute none of its operations.
 
 use std::sync::Arc;
@@ -16,22 +19,22 @@ use holdfast_model::RangeEpoch;
 
 use super::{RangeSession, RangeSessions};
 
-/// A session whose window belongs to no slot of this range, but whose operations may run here.
+/// A session whose window belongs to another range or to none, but whose operations may run here.
 #[derive(Clone, Debug)]
 pub(super) struct Inherited {
     pub(super) session: Arc<RangeSession>,
     /// The last number of an operation that may reach this range.
     last: u64,
-    /// The highest watermark that this range has taken.
+    /// The highest watermark that this range has accepted.
     pub(super) fenced: u64,
 }
 
 impl Inherited {
-    /// Returns the present operations of `session`; `None` if none is open or was given up.
+    /// Captures the operations of `session`. Returns `None` if none is in flight or abandoned.
     fn of(session: &Arc<RangeSession>) -> Option<Self> {
         let window = session.window.lock();
         let open = window.back().map_or(0, |slot| slot.first + slot.count as u64 - 1);
-        let last = open.max(session.given_up.load(Ordering::Relaxed));
+        let last = open.max(session.abandoned.load(Ordering::Relaxed));
         (last > 0).then(|| Self { session: session.clone(), last, fenced: 0 })
     }
 
@@ -42,7 +45,7 @@ impl Inherited {
 
     /// Whether this range may still execute one of the operations.
     pub(super) fn may_execute(&self) -> bool {
-        // In this order: an operation is given up before it leaves the window.
+        // The order matters: an operation is marked as abandoned before it leaves the window.
         let is_open = self.session.watermark().is_some_and(|lowest| lowest <= self.last);
         is_open || self.fence().is_some()
     }

@@ -1,12 +1,26 @@
-//! Exactly-once sessions, the client's side.
+//! The client's side of sessions, which make writes execute exactly once.
+//!
+//! A range stores the result of each write under the client id and a sequence number. It responds
+//! to a retry with the stored result.
+//!
+//! Terms:
+//! * The *identity* is the random client id. Its *generation* counts how often it was replaced.
+//! * The *window* of a session lists its sequence numbers, from the oldest that is still in flight.
+//! * The *watermark* is the lowest number in the window. Every request carries it, and the range
+//!   discards the results of lower numbers and rejects these numbers.
+//! * An operation is *abandoned* if the client stops waiting without a response. To *fence* it is
+//!   to send a higher watermark, so that it can no longer be executed.
+//!
+//! For example, writes 5 and 6 are in flight, so both carry watermark 5. Write 6 succeeds, and
+//! write 5 is abandoned. Write 7 then carries watermark 7, which fences a delayed copy of write 5.
 //!
 //! Owns: the client id, the numbers of operations, the watermark of every range.
 //! Invariants:
 //! * A number is used for one operation only, and every attempt of it carries the same number.
-//! * The watermark sent to a range never exceeds a number for which this client still needs an
-//!   answer from that range.
-//! * An operation that was given up is not executed after a later item of a batch, unless an older
-//!   operation of the same range is still open. That holds across identities, unless the user
+//! * The watermark sent to a range never exceeds a number for which this client still needs a
+//!   response from that range.
+//! * An abandoned operation is not executed after a later item of a batch, unless an older
+//!   operation of the same range is still in flight. That holds across identities, unless the user
 //!   changes with them: see [`RangeSessions::unfenced`].
 //! * An id whose session has ended is never used for another operation.
 //! * Each keyspace knows the client by another id. Requests find their range by the name of the
@@ -62,7 +76,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn new(entropy: Arc<dyn Entropy>) -> Self {
-        let identity = ArcSwap::from_pointee(draw(&*entropy, 0));
+        let identity = ArcSwap::from_pointee(random_identity(&*entropy, 0));
         Self {
             identity,
             next_seq: AtomicU64::new(1),
@@ -80,7 +94,7 @@ impl Sessions {
     /// Returns a session with an id of its own, which belongs to no range.
     pub(crate) fn apart(&self, keyspace: KeyspaceId) -> Arc<RangeSession> {
         // No identity of the client reaches this generation, so none expires with this session.
-        let identity = draw(&*self.entropy, u64::MAX).within(keyspace);
+        let identity = random_identity(&*self.entropy, u64::MAX).within(keyspace);
         Arc::new(RangeSession::new(RangeId::default(), Arc::new(identity)))
     }
 
@@ -88,7 +102,7 @@ impl Sessions {
     pub(crate) fn expire(&self, generation: u64) {
         let _changing = self.changing.lock();
         if self.identity.load().generation == generation {
-            let identity = draw(&*self.entropy, generation + 1);
+            let identity = random_identity(&*self.entropy, generation + 1);
             self.identity.store(Arc::new(identity));
         }
     }
@@ -142,25 +156,25 @@ impl Sessions {
         session
     }
 
-    /// Assigns numbers to `count` operations of `session`; waits while too many are unanswered.
+    /// Assigns numbers to `count` operations of `session`. Waits while its window is full.
     pub(crate) async fn begin(&self, session: &Arc<RangeSession>, count: usize) -> Ticket {
         let wanted = u32::try_from(count).unwrap_or(u32::MAX);
         // The semaphore is never closed, so this cannot fail. The permits are returned when the
         // window moves on (see `RangeSession::finish`).
-        if let Ok(permits) = session.room.acquire_many(wanted).await {
+        if let Ok(permits) = session.capacity.acquire_many(wanted).await {
             permits.forget();
         }
         self.number(session, count)
     }
 
-    /// Does the same if it takes no waiting; otherwise returns `None`.
+    /// Like [`Sessions::begin`], but returns `None` instead of waiting.
     pub(crate) fn begin_now(&self, session: &Arc<RangeSession>, count: usize) -> Option<Ticket> {
         let wanted = u32::try_from(count).ok()?;
-        session.room.try_acquire_many(wanted).ok()?.forget();
+        session.capacity.try_acquire_many(wanted).ok()?.forget();
         Some(self.number(session, count))
     }
 
-    /// Draws numbers for `count` operations that have room among the unanswered ones.
+    /// Assigns numbers to `count` operations whose permits the caller has acquired.
     fn number(&self, session: &Arc<RangeSession>, count: usize) -> Ticket {
         session.is_used.store(true, Ordering::Relaxed);
         // The numbers are drawn under the lock of the range's window, so that they grow in
@@ -177,7 +191,7 @@ impl Sessions {
     pub(crate) async fn begin_everywhere(&self, sessions: &[Arc<RangeSession>]) -> Vec<Ticket> {
         let mut permits = Vec::with_capacity(sessions.len());
         for session in sessions {
-            permits.extend(session.room.acquire().await);
+            permits.extend(session.capacity.acquire().await);
             session.is_used.store(true, Ordering::Relaxed);
         }
         // The permits are kept only from here on, because this part cannot be cancelled.
@@ -198,7 +212,7 @@ impl Sessions {
     }
 }
 
-fn draw(entropy: &dyn Entropy, generation: u64) -> Identity {
+fn random_identity(entropy: &dyn Entropy, generation: u64) -> Identity {
     let bytes = ClientId(entropy.u128()).to_bytes();
     Identity { generation, bytes: Bytes::copy_from_slice(&bytes) }
 }
@@ -223,7 +237,7 @@ pub(crate) struct RangeSessions {
 /// Sessions in which a range may still execute operations, although it gets no new ones in them.
 #[derive(Debug, Default)]
 struct Earlier {
-    /// Sessions of earlier identities that are still in use, or have given up operations that the
+    /// Sessions of earlier identities that are still in use, or have abandoned operations that the
     /// range may still execute.
     replaced: Vec<Arc<RangeSession>>,
     inherited: Vec<Inherited>,
@@ -242,10 +256,10 @@ impl RangeSessions {
             || self.earlier.lock().replaced.iter().any(|session| Arc::strong_count(session) > 1)
     }
 
-    /// Whether the range may still execute an operation that is open, or was given up.
+    /// Whether the range may still execute an operation that is in flight or abandoned.
     pub(crate) fn may_execute(&self) -> bool {
         let may = |session: &Arc<RangeSession>| {
-            // In this order: an operation is given up before it leaves the window.
+            // The order matters: an operation is marked as abandoned before it leaves the window.
             let is_open = !session.window.lock().is_empty();
             is_open || session.fence().is_some()
         };
@@ -255,16 +269,17 @@ impl RangeSessions {
         }
     }
 
-    /// Returns the replaced and inherited sessions in which the range may still execute operations
-    /// that were given up, each with the watermark that prevents it. No request of the current
-    /// session raises their watermarks, so that has to be done before it is used.
+    /// Returns the replaced and inherited sessions in which the range may still execute abandoned
+    /// operations, each with the watermark that fences them. Requests of the current session do not
+    /// raise these watermarks, so they must be fenced before it is used.
     pub(crate) fn unfenced(&self) -> Vec<(Arc<RangeSession>, u64)> {
         let mut earlier = self.earlier.lock();
         let Earlier { replaced, inherited } = &mut *earlier;
         if replaced.is_empty() && inherited.is_empty() {
             return Vec::new();
         }
-        // The count is read first: a ticket gives up its operations before it lets go of this.
+        // The reference count is read first: a ticket abandons its operations before it drops its
+        // reference.
         replaced.retain_mut(|session| Arc::get_mut(session).is_none() || session.fence().is_some());
         inherited.retain(Inherited::may_execute);
         let own = replaced.iter().filter_map(|session| Some((session.clone(), session.fence()?)));
@@ -272,8 +287,8 @@ impl RangeSessions {
         own.chain(others).collect()
     }
 
-    /// Records that this range, whose id is `range`, has taken `watermark` in `session`, or never
-    /// will.
+    /// Records that this range, whose id is `range`, has accepted `watermark` in `session`, or
+    /// never will.
     pub(crate) fn set_fenced(&self, range: RangeId, session: &Arc<RangeSession>, watermark: u64) {
         if session.range == range {
             return session.set_fenced(watermark);
@@ -296,11 +311,12 @@ pub(crate) struct RangeSession {
     pub(crate) opened: OnceCell<RangeEpoch>,
     /// Whether it was used since the last renewal round.
     is_used: AtomicBool,
-    room: Semaphore,
-    /// The highest number that was given up without an answer. The range may still execute that
-    /// operation, until a request with a higher watermark arrives.
-    given_up: AtomicU64,
-    /// The highest watermark that the range has taken since the session was replaced.
+    /// One permit for each sequence number that still fits into the window.
+    capacity: Semaphore,
+    /// The highest abandoned number. The range may still execute that operation, until a request
+    /// with a higher watermark arrives.
+    abandoned: AtomicU64,
+    /// The highest watermark that the range has accepted since the session was replaced.
     fenced: AtomicU64,
     /// Numbered operations that the range still remembers, in order. The lock makes drawing a
     /// number and appending it one step; it is held for a few instructions, never over an await.
@@ -314,8 +330,8 @@ impl RangeSession {
             identity,
             opened: OnceCell::new(),
             is_used: AtomicBool::new(false),
-            room: Semaphore::new(SESSION_UNANSWERED_MAX),
-            given_up: AtomicU64::new(0),
+            capacity: Semaphore::new(SESSION_UNANSWERED_MAX),
+            abandoned: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             window: Mutex::new(VecDeque::new()),
         }
@@ -326,8 +342,8 @@ impl RangeSession {
         self.window.lock().front().map(|slot| slot.first)
     }
 
-    /// Returns the watermark with which the range refuses what was given up, as far as no older
-    /// operation is still open. `None` if nothing was given up, or the range has that watermark.
+    /// Returns the watermark that fences the abandoned operations, capped at the oldest operation
+    /// in flight. Returns `None` if nothing was abandoned, or the range already has that watermark.
     fn fence(&self) -> Option<u64> {
         let fence = self.fence_up_to(u64::MAX);
         fence.filter(|watermark| *watermark > self.fenced.load(Ordering::Relaxed))
@@ -336,9 +352,9 @@ impl RangeSession {
     /// Returns that watermark for the numbers up to `last`, whether a range has it or not.
     fn fence_up_to(&self, last: u64) -> Option<u64> {
         let window = self.window.lock();
-        let given_up = self.given_up.load(Ordering::Relaxed).min(last);
+        let abandoned = self.abandoned.load(Ordering::Relaxed).min(last);
         let open = window.front().map_or(u64::MAX, |slot| slot.first);
-        (given_up > 0).then(|| open.min(given_up + 1))
+        (abandoned > 0).then(|| open.min(abandoned + 1))
     }
 
     /// Whether the session is open in the whole span that the map gives `range`.
@@ -346,7 +362,7 @@ impl RangeSession {
         self.opened.get().is_some_and(|epoch| *epoch <= range.descriptor.epoch)
     }
 
-    /// Records that the range has taken `watermark`, or never will.
+    /// Records that the range has accepted `watermark`, or never will.
     fn set_fenced(&self, watermark: u64) {
         self.fenced.fetch_max(watermark, Ordering::Relaxed);
     }
@@ -370,13 +386,13 @@ impl RangeSession {
         }
         drop(window);
         if freed > 0 {
-            self.room.add_permits(freed);
+            self.capacity.add_permits(freed);
         }
     }
 }
 
-/// Numbers assigned to operations. Dropping the ticket returns them, whether the operations were
-/// answered, given up or cancelled.
+/// The sequence numbers of some operations. Dropping the ticket removes them from the window, and
+/// marks the operations as abandoned unless all of them got a response.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     session: Arc<RangeSession>,
@@ -387,12 +403,12 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    /// Records the answer to one of the operations.
-    pub(crate) fn answer(&mut self) {
+    /// Records that one of the operations got its response.
+    pub(crate) fn record_response(&mut self) {
         self.answered += 1;
     }
 
-    /// Returns the numbers of operations that were never sent, and so need no fence.
+    /// Releases the numbers of operations that were never sent, and so need no fence.
     pub(crate) fn withdraw(mut self) {
         self.answered = self.count;
     }
@@ -415,26 +431,27 @@ impl Ticket {
     /// which they were numbered. The lowest of their watermarks holds in every range.
     ///
     /// `None` if there is no ticket, if the identities differ, or if that watermark is too low:
-    /// * A range remembers the answers from the watermark on, at most [`SESSION_UNANSWERED_MAX`],
-    ///   and refuses further operations. It cannot have more of them than numbers were drawn since.
-    /// * An operation that was given up must not undo these, so its number must be below.
+    /// * A range stores the results from the watermark on, at most [`SESSION_UNANSWERED_MAX`], and
+    ///   rejects further operations. It cannot have more results than numbers were assigned since.
+    /// * An abandoned operation must not overwrite these, so its number must be below the
+    ///   watermark.
     pub(crate) fn shared_tag<'t>(
         tickets: impl IntoIterator<Item = &'t Self>,
     ) -> Option<v1::SessionTag> {
         let mut tickets = tickets.into_iter().peekable();
         let mut tag = tickets.peek()?.tag();
         let mut end = tag.seq;
-        let mut given_up = 0;
+        let mut abandoned = 0;
         for ticket in tickets {
             if ticket.session.identity.bytes != tag.client_id {
                 return None;
             }
             tag.watermark = tag.watermark.min(ticket.watermark);
             end = ticket.first + ticket.count as u64;
-            given_up = given_up.max(ticket.session.given_up.load(Ordering::Relaxed));
+            abandoned = abandoned.max(ticket.session.abandoned.load(Ordering::Relaxed));
         }
         let is_near = end - tag.watermark <= SESSION_UNANSWERED_MAX as u64;
-        (is_near && given_up < tag.watermark).then_some(tag)
+        (is_near && abandoned < tag.watermark).then_some(tag)
     }
 }
 
@@ -442,7 +459,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         if self.answered < self.count {
             let last = self.first + self.count as u64 - 1;
-            self.session.given_up.fetch_max(last, Ordering::Relaxed);
+            self.session.abandoned.fetch_max(last, Ordering::Relaxed);
         }
         // This comes last: once the window has moved on, the next request has to know the above.
         self.session.finish(self.first);
@@ -541,7 +558,7 @@ mod tests {
         let in_range = |id: usize| sessions.of_range(KeyspaceId(1), RangeId(id as u64), &slots[id]);
         let open = sessions.begin(&in_range(1), 1).await;
         let number = |(id, count)| sessions.begin_now(&in_range(id), count).unwrap();
-        let answer = |mut ticket: Ticket| (0..ticket.count).for_each(|_| ticket.answer());
+        let answer = |mut ticket: Ticket| (0..ticket.count).for_each(|_| ticket.record_response());
         let both = || [(1, 1), (2, 250)].map(number);
         let tickets = both();
         let tag = Ticket::shared_tag(&tickets).unwrap();
