@@ -1,7 +1,8 @@
-//! The start of a drain that needs a node which has not finished joining.
+//! Starts a drain (`holdfast cluster drain`), waiting for a replacement node that is still joining.
 //!
-//! The cluster refuses a drain until another node can take the replicas. Accepting it earlier would
-//! shrink range 0 to the nodes that are left, so the command line repeats the request instead.
+//! A drain moves all replicas off a node. The cluster rejects it until another node can take them,
+//! because otherwise the system range (range 0) would shrink to the remaining nodes. The command
+//! therefore retries the request while a node is joining.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -19,13 +20,13 @@ use crate::{moves, output};
 
 /// Pause between two requests for the drain.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Refusals in a row without a node on its way, after which the refusal is final. A node may have
-/// finished joining just after the request, or may not have opened its port yet.
+/// Number of consecutive rejections with no joining node, after which the rejection is final. A
+/// node may have finished joining just after the request, or may not have opened its port yet.
 const REFUSALS_MIN: u32 = 4;
 /// Longest wait for a node to join if `--timeout` is not set.
 const JOIN_LIMIT: Duration = Duration::from_secs(120);
 
-/// A node that is on its way into the cluster.
+/// A node that is joining the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arrival {
     /// It has this ID.
@@ -45,7 +46,7 @@ impl fmt::Display for Arrival {
     }
 }
 
-/// Starts the drain of `node`. If `waits`, a node that is joining is waited for, until `end`.
+/// Starts the drain of `node`. If `waits` is set, it waits for a joining node until `end`.
 ///
 /// # Errors
 /// The refusal of the cluster, with the remedy; the time limit.
@@ -65,7 +66,7 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
             }
             started => return started.map_err(crate::recover::with_remedy),
         };
-        match look(cli, &cluster, node).await {
+        match find_arrival(cli, &cluster, node).await {
             Some(arrival) if !waits => {
                 let text =
                     format!("{arrival} has not joined yet; add --wait to wait for it ({refusal})");
@@ -93,7 +94,7 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
 }
 
 /// Looks for a node that may soon take the replicas of `node`.
-async fn look(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
+async fn find_arrival(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
     let nodes = moves::current(cli, cluster).await.ok()?.nodes;
     let limit = STATUS_LIMIT.min(cli.timeout());
     let (occupant, health) =
@@ -102,14 +103,14 @@ async fn look(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
     arrival(&nodes, &down.map(|(id, _)| *id).collect::<Vec<_>>(), node, occupant)
 }
 
-/// A node that went `down` while it was joining is not on its way.
+/// Returns the joining node, if any. Nodes that went `down` while joining do not count.
 fn arrival(
     nodes: &[NodeStanding],
     down: &[NodeId],
     node: NodeId,
     occupant: Occupant,
 ) -> Option<Arrival> {
-    // No other node makes the drain of one possible that is not a member.
+    // A node that is not a member cannot be drained, whichever node joins.
     nodes.iter().find(|known| known.node == node && known.state != "removed")?;
     let mut others = nodes.iter().filter(|other| other.node != node && !down.contains(&other.node));
     let joining = others.rfind(|other| other.state == "joining");

@@ -26,7 +26,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Runs `holdfast auth …`.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn run(cli: &Cli, command: &Auth) -> Result<Exit> {
     match command {
         Auth::Status => status(cli).await,
@@ -46,11 +46,13 @@ pub async fn run(cli: &Cli, command: &Auth) -> Result<Exit> {
         }
         Auth::Renew { now } => {
             let renew = v1::RenewTokenKey { end_tokens: *now };
-            done(cli, Change::RenewTokenKey(renew)).await
+            apply_and_confirm(cli, Change::RenewTokenKey(renew)).await
         }
-        Auth::User(command) => done(cli, change_of_user(command)?).await,
-        Auth::Role(command) => done(cli, change_of_role(command)).await,
-        Auth::Key(AuthKey::Delete { id }) => done(cli, Change::DeleteKey(id.clone())).await,
+        Auth::User(command) => apply_and_confirm(cli, change_of_user(command)?).await,
+        Auth::Role(command) => apply_and_confirm(cli, change_of_role(command)).await,
+        Auth::Key(AuthKey::Delete { id }) => {
+            apply_and_confirm(cli, Change::DeleteKey(id.clone())).await
+        }
         Auth::Key(AuthKey::Add { user, note }) => {
             let user = user.clone();
             let note = note.clone();
@@ -61,9 +63,9 @@ pub async fn run(cli: &Cli, command: &Auth) -> Result<Exit> {
     }
 }
 
-/// Makes a change whose answer only confirms it.
-async fn done(cli: &Cli, wish: Change) -> Result<Exit> {
-    change(cli, wish).await?;
+/// Applies a change whose response has no content, and prints a confirmation.
+async fn apply_and_confirm(cli: &Cli, requested: Change) -> Result<Exit> {
+    change(cli, requested).await?;
     say(cli, "done", &json!({ "done": true }))
 }
 
@@ -105,18 +107,18 @@ fn change_of_role(command: &AuthRole) -> Change {
     }
 }
 
-/// Connects to the endpoint that answers first: one that hangs accepts connections as well.
+/// Connects to the endpoint that responds first, because a hung node also accepts connections.
 pub async fn connect(cli: &Cli, limit: Duration) -> Result<AuthClient<Channel>> {
-    admin::first_of(&cli.endpoints, |address| answering(address, limit)).await
+    admin::first_of(&cli.endpoints, |address| connect_if_responsive(address, limit)).await
 }
 
-/// Connects to the node at `address` if it answers. A refusal is an answer, too: the call that
-/// follows gets the same one.
-async fn answering(address: &str, limit: Duration) -> Result<AuthClient<Channel>> {
+/// Connects to the node at `address` if it responds. A rejection counts as a response, since the
+/// caller's request will get the same one.
+async fn connect_if_responsive(address: &str, limit: Duration) -> Result<AuthClient<Channel>> {
     let channel = admin::channel(address, limit).await?;
     let mut client = AuthClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let answer = client.whoami(admin::within(limit, v1::WhoamiRequest::default())).await;
-    match answer {
+    let response = client.whoami(admin::within(limit, v1::WhoamiRequest::default())).await;
+    match response {
         Err(status) if holdfast_wire::error_info(&status).is_none() => Err(match status.code() {
             // The node runs an earlier release.
             Code::Unimplemented => failed(&status),
@@ -126,32 +128,33 @@ async fn answering(address: &str, limit: Duration) -> Result<AuthClient<Channel>
     }
 }
 
-/// Makes a change; returns the API key that it has made, if any.
+/// Applies a change, and returns the API key that it has created, if any.
 pub async fn change(cli: &Cli, change: Change) -> Result<String> {
     let limit = cli.patience.unwrap_or(LIMIT);
     let mut client = connect(cli, limit).await?;
     let request = v1::ChangeUsersRequest { change: Some(change) };
-    let answer = client.change(admin::within(limit, request)).await;
-    Ok(answer.map_err(|status| failed(&status))?.into_inner().key)
+    let response = client.change(admin::within(limit, request)).await;
+    Ok(response.map_err(|status| failed(&status))?.into_inner().key)
 }
 
 /// Returns the identity of the caller.
 pub async fn whoami(cli: &Cli) -> Result<v1::WhoamiResponse> {
     let mut client = connect(cli, cli.timeout()).await?;
-    let answer = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest::default())).await;
-    Ok(answer.map_err(|status| failed(&status))?.into_inner())
+    let response = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest::default())).await;
+    Ok(response.map_err(|status| failed(&status))?.into_inner())
 }
 
 async fn status(cli: &Cli) -> Result<Exit> {
-    let answer = whoami(cli).await?;
-    let v1::WhoamiResponse { enabled, user, proof, roles, administers, tenant, .. } = answer;
+    let response = whoami(cli).await?;
+    let v1::WhoamiResponse { enabled, user, proof, roles, administers, tenant, .. } = response;
     let document = json!({
         "enabled": enabled, "user": user, "proof": proof, "roles": roles,
         "administers": administers, "tenant": tenant,
     });
-    let rule = match enabled {
-        true => "authentication is enabled",
-        false => "authentication is disabled: every client has full access",
+    let rule = if enabled {
+        "authentication is enabled"
+    } else {
+        "authentication is disabled: every client has full access"
     };
     let who = match (user.as_str(), proof.as_str()) {
         _ if !tenant.is_empty() => format!("you are a client of tenant {tenant}"),
@@ -170,17 +173,17 @@ async fn status(cli: &Cli) -> Result<Exit> {
 async fn login(cli: &Cli, user: &str) -> Result<Exit> {
     let request = v1::LoginRequest { name: user.to_owned(), password: password("Password")? };
     let mut client = connect(cli, cli.timeout()).await?;
-    let answer = client.login(admin::within(cli.timeout(), request)).await;
-    let answer = answer.map_err(|status| failed(&status))?.into_inner();
-    let v1::LoginResponse { token, expires_in_ms } = answer;
+    let response = client.login(admin::within(cli.timeout(), request)).await;
+    let response = response.map_err(|status| failed(&status))?.into_inner();
+    let v1::LoginResponse { token, expires_in_ms } = response;
     say(cli, &token, &json!({ "token": token, "expires_in_ms": expires_in_ms }))
 }
 
 async fn list(cli: &Cli) -> Result<Exit> {
     let mut client = connect(cli, cli.timeout()).await?;
-    let answer = client.list(admin::within(cli.timeout(), v1::ListUsersRequest {})).await;
+    let response = client.list(admin::within(cli.timeout(), v1::ListUsersRequest {})).await;
     let v1::ListUsersResponse { enabled, users, roles, .. } =
-        answer.map_err(|status| failed(&status))?.into_inner();
+        response.map_err(|status| failed(&status))?.into_inner();
     let key = |key: &ApiKey| {
         let ApiKey { id, note, created_at_ms } = key;
         json!({ "id": id, "note": note, "created_at_ms": created_at_ms })
@@ -261,9 +264,9 @@ pub fn password(wanted: &str) -> Result<String> {
     if input.is_terminal() {
         output::note(&format!("{wanted} (input is hidden):"));
         let before = tcgetattr(&input)?;
-        let mut silent = before.clone();
-        silent.local_modes.remove(LocalModes::ECHO);
-        tcsetattr(&input, OptionalActions::Now, &silent)?;
+        let mut without_echo = before.clone();
+        without_echo.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(&input, OptionalActions::Now, &without_echo)?;
         let read = input.read_line(&mut line);
         tcsetattr(&input, OptionalActions::Now, &before)?;
         read?;

@@ -1,4 +1,8 @@
 //! `holdfast check`: compares the replicas of ranges, one range after another.
+//!
+//! The leader of each range runs the comparison and streams its progress. This module finds the
+//! leaders, retries, and prints the differences. An *obstacle* is the reason why not all replicas
+//! of a range could be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -28,7 +32,7 @@ const ROUNDS_MAX: usize = 34;
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The number of ranges by what was found about them.
+/// The number of ranges with each result.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Summary {
     equal: usize,
@@ -78,24 +82,24 @@ impl Summary {
 /// include the ranges that splits create meanwhile.
 ///
 /// # Errors
-/// There is no such keyspace or range, or the caller may not ask.
+/// The keyspace or range does not exist, or the caller lacks the permission.
 pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
     let mut map = RecentMap::fetch(cli).await?;
     let keyspace = cli.names_keyspace.then_some(cli.keyspace.as_str());
-    let mut due: Vec<RangeDescriptor> =
+    let mut pending: Vec<RangeDescriptor> =
         chosen(&map.map, keyspace, range)?.into_iter().cloned().collect();
     let names: BTreeMap<KeyspaceId, String> =
-        due.iter().map(|range| (range.keyspace, name_of(&map.map, range))).collect();
-    let bar = bar(due.len());
+        pending.iter().map(|range| (range.keyspace, name_of(&map.map, range))).collect();
+    let bar = bar(pending.len());
     let mut summary = Summary::default();
     let mut documents = Vec::new();
     let mut leaders = Leaders::default();
     let mut done = BTreeSet::new();
     for _ in 0..ROUNDS_MAX {
-        for range in &due {
+        for range in &pending {
             bar.set_message(format!("range {}", range.id.0));
             let result = check(cli, &mut map, &mut leaders, range.id, &bar).await?;
-            if has_lapsed(&map.map, range) {
+            if is_cancelled_child(&map.map, range) {
                 bar.inc(1);
                 continue;
             }
@@ -110,12 +114,12 @@ pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
             done.insert(range.id);
             bar.inc(1);
         }
-        if range.is_some() || due.is_empty() {
+        if range.is_some() || pending.is_empty() {
             break;
         }
         map = RecentMap::fetch(cli).await?;
-        due = split_off(&map.map, &done, |keyspace| names.contains_key(&keyspace));
-        bar.inc_length(due.len() as u64);
+        pending = split_off(&map.map, &done, |keyspace| names.contains_key(&keyspace));
+        bar.inc_length(pending.len() as u64);
     }
     bar.finish_and_clear();
     match cli.output {
@@ -126,10 +130,8 @@ pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
 }
 
 fn bar(ranges: usize) -> ProgressBar {
-    let bar = match output::decorated() {
-        true => ProgressBar::new(ranges as u64),
-        false => ProgressBar::hidden(),
-    };
+    let bar =
+        if output::decorated() { ProgressBar::new(ranges as u64) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {msg}");
     bar.set_style(style.expect("the template is constant"));
     bar
@@ -169,12 +171,12 @@ fn split_off(
     ranges.filter(|range| !done.contains(&range.id)).cloned().collect()
 }
 
-/// Whether `range` was the child of a split that has become void.
-fn has_lapsed(map: &ClusterMap, range: &RangeDescriptor) -> bool {
+/// Whether `range` was the planned child of a split that has been cancelled.
+fn is_cancelled_child(map: &ClusterMap, range: &RangeDescriptor) -> bool {
     map.keyspace_with_id(range.keyspace).is_some() && map.keyspace_of_range(range.id).is_none()
 }
 
-/// A map that serves the checks of several ranges, since it is large if there are thousands.
+/// A cluster map that is reused for several ranges, because it is large if there are thousands.
 struct RecentMap {
     map: ClusterMap,
     fetched_at: Instant,
@@ -187,8 +189,7 @@ impl RecentMap {
     }
 }
 
-/// Has the leader of a range compare its replicas. If it fails and can be repeated, it is repeated
-/// for a while.
+/// Requests the leader of a range to compare its replicas, and retries temporary failures.
 async fn check(
     cli: &Cli,
     recent: &mut RecentMap,
@@ -219,7 +220,7 @@ async fn check(
         };
         let (id, epoch) = (node.id, known.map(|range| range.epoch));
         let may_split = map.keyspace_of_range(range).is_some_and(|of| of.splits.may_split());
-        match leaders.ask(cli, admin::Member::of(map, node), range, bar).await {
+        match leaders.request_check(cli, admin::Member::of(map, node), range, bar).await {
             Ok(result)
                 if may_split && !result.obstacle.is_empty() && result.differences.is_empty() =>
             {
@@ -232,10 +233,10 @@ async fn check(
                 obstacle = result.obstacle;
             }
             Ok(result) => return Ok(result),
-            Err(Refusal::Final(error)) => return Err(error),
-            Err(Refusal::Again(why)) => obstacle = why,
+            Err(CheckError::Final(error)) => return Err(error),
+            Err(CheckError::Retryable(why)) => obstacle = why,
         }
-        if leaders.is_out_of_reach(id) {
+        if leaders.is_unreachable(id) {
             break;
         }
     }
@@ -251,31 +252,31 @@ enum Contact {
     /// It may have stopped, and another node then takes over.
     Failed,
     /// It keeps failing although the node is running, for this reason. Waiting does not help.
-    OutOfReach(String),
+    Unreachable(String),
 }
 
 impl Leaders {
-    fn is_out_of_reach(&self, node: NodeId) -> bool {
-        matches!(self.0.get(&node), Some(Contact::OutOfReach(_)))
+    fn is_unreachable(&self, node: NodeId) -> bool {
+        matches!(self.0.get(&node), Some(Contact::Unreachable(_)))
     }
 
-    async fn ask(
+    async fn request_check(
         &mut self,
         cli: &Cli,
         leader: admin::Member<'_>,
         range: RangeId,
         bar: &ProgressBar,
-    ) -> Result<v1::CheckResult, Refusal> {
-        let mut client = self.connect(cli, leader).await.map_err(Refusal::Again)?;
-        let mut answer = ask(&mut client, leader, range, bar).await;
+    ) -> Result<v1::CheckResult, CheckError> {
+        let mut client = self.connect(cli, leader).await.map_err(CheckError::Retryable)?;
+        let mut response = request_check(&mut client, leader, range, bar).await;
         for _ in 1..leader.tries() {
             // A load balancer has sent the request to another node.
-            if !answer.as_ref().is_err_and(|status| names_as_leader(status, leader.id)) {
+            if !response.as_ref().is_err_and(|status| names_as_leader(status, leader.id)) {
                 break;
             }
-            answer = ask(&mut client, leader, range, bar).await;
+            response = request_check(&mut client, leader, range, bar).await;
         }
-        let result = answer?;
+        let result = response?;
         self.0.insert(leader.id, Contact::Connected(client));
         Ok(result)
     }
@@ -289,7 +290,7 @@ impl Leaders {
         let limit = cli.patience.unwrap_or(STATUS_LIMIT);
         let why = match self.0.remove(&leader.id) {
             Some(Contact::Connected(client)) => return Ok(client),
-            Some(Contact::OutOfReach(why)) => why,
+            Some(Contact::Unreachable(why)) => why,
             before => {
                 let why = match leader.connect(limit).await {
                     Ok(client) => return Ok(client),
@@ -302,7 +303,7 @@ impl Leaders {
                 why
             }
         };
-        self.0.insert(leader.id, Contact::OutOfReach(why.clone()));
+        self.0.insert(leader.id, Contact::Unreachable(why.clone()));
         Err(why)
     }
 }
@@ -313,7 +314,7 @@ async fn is_running(cli: &Cli, node: NodeId, limit: Duration) -> bool {
     status.is_ok_and(|status| status.connected_node_ids.contains(&node.0))
 }
 
-/// Whether a node has refused a request because `leader` leads the range.
+/// Whether a node has rejected a request with a hint that `leader` leads the range.
 fn names_as_leader(status: &Status, leader: NodeId) -> bool {
     holdfast_wire::error_info(status).is_some_and(|info| {
         info.code() == v1::ErrorCode::NotLeader && info.leader_node_id == leader.0
@@ -321,25 +322,25 @@ fn names_as_leader(status: &Status, leader: NodeId) -> bool {
 }
 
 /// The reason why a node has not compared a range.
-enum Refusal {
+enum CheckError {
     Final(anyhow::Error),
     /// Another node leads the range by now, or this one may be able to soon.
-    Again(String),
+    Retryable(String),
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for CheckError {
     fn from(status: Status) -> Self {
         match holdfast_wire::error_info(&status) {
             Some(info) if !info.retryable => Self::Final(failed(&status)),
             None if status.code() == tonic::Code::Unimplemented => Self::Final(refused(
                 "the node runs an older version that does not support `holdfast check`",
             )),
-            _ => Self::Again(status.message().to_owned()),
+            _ => Self::Retryable(status.message().to_owned()),
         }
     }
 }
 
-async fn ask(
+async fn request_check(
     client: &mut ClusterClient<Channel>,
     leader: admin::Member<'_>,
     range: RangeId,
@@ -347,13 +348,13 @@ async fn ask(
 ) -> Result<v1::CheckResult, Status> {
     // There is no time limit: a large range takes as long as the nodes' byte rate allows.
     let request = admin::with_token(v1::CheckRequest { range_id: range.0 });
-    let mut answers = client.check(leader.to(request)).await?.into_inner();
-    while let Some(answer) = answers.message().await? {
-        if let Some(result) = answer.result {
+    let mut responses = client.check(leader.to(request)).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        if let Some(result) = response.result {
             return Ok(result);
         }
-        let read = answer.read_bytes >> 20;
-        let total = answer.total_bytes >> 20;
+        let read = response.read_bytes >> 20;
+        let total = response.total_bytes >> 20;
         bar.set_message(format!("range {}: {read} of {total} MiB", range.0));
     }
     Err(Status::unavailable(format!(
@@ -368,10 +369,8 @@ fn lines(range: RangeId, keyspace: &str, result: &v1::CheckResult) -> Vec<String
     let mut lines = Vec::new();
     for difference in &result.differences {
         let v1::Difference { replica_id, node_id, parts, reference_node_id, .. } = difference;
-        let parts = match parts.is_empty() {
-            true => String::new(),
-            false => format!(" in {}", parts.join(", ")),
-        };
+        let parts =
+            if parts.is_empty() { String::new() } else { format!(" in {}", parts.join(", ")) };
         let consequence = &result.consequence;
         lines.push(format!(
             "{place}: replica {replica_id} on node {node_id} differs{parts}; {consequence}"
@@ -475,8 +474,8 @@ mod tests {
         map.put_range(RangeDescriptor { child: Some(Box::new(range(4, 1))), ..range(1, 1) });
         map.put_range(range(2, 2));
         map.put_range(range(3, 1));
-        let due = split_off(&map, &BTreeSet::from([RangeId(1)]), |keyspace| keyspace.0 == 1);
-        assert_eq!(due.iter().map(|range| range.id.0).collect::<Vec<_>>(), [4, 3]);
+        let pending = split_off(&map, &BTreeSet::from([RangeId(1)]), |keyspace| keyspace.0 == 1);
+        assert_eq!(pending.iter().map(|range| range.id.0).collect::<Vec<_>>(), [4, 3]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Commands on the cluster.
+//! `holdfast cluster`: dispatches its subcommands, and implements `init`, `nodes`, `ranges` and
+//! `map`. It also has the helpers with which other commands print results and convert errors.
 
 use std::time::Duration;
 
@@ -18,10 +19,10 @@ use crate::{hot, leaders, manual_move, moves, nodes, recover, session, splits, s
 
 /// Time limit of commands that create or drop replicas.
 pub const CREATE_LIMIT: Duration = Duration::from_secs(60);
-/// Time limit of a node's answer to `cluster status` if `--timeout` is not set.
+/// Timeout for a node's status if `--timeout` is not set.
 pub const STATUS_LIMIT: Duration = Duration::from_secs(2);
 
-/// Converts a failed call into an error with the right exit code.
+/// Converts a gRPC status into an error with the right exit code.
 pub fn failed(status: &Status) -> anyhow::Error {
     use tonic::Code;
     let info = holdfast_wire::error_info(status);
@@ -49,19 +50,19 @@ fn first(cli: &Cli) -> Result<&str> {
     cli.endpoints.first().map(String::as_str).ok_or_else(|| refused("no endpoint was given"))
 }
 
-/// Returns a handle for calls that change the cluster, with the time limit `limit`. Fails at
-/// once if no node answers now.
+/// Returns a handle for requests that change the cluster, with the time limit `limit`. Fails early
+/// if no node responds.
 pub async fn changes(cli: &Cli, limit: Duration) -> Result<holdfast_client::Cluster> {
     match admin::map(&cli.endpoints, cli.timeout()).await {
-        // A node answers. It refuses the change as well, and its audit log then shows which change
-        // it was.
+        // The node will reject the change too. Send it anyway, so that the audit log records which
+        // change was attempted.
         Err(error) if is_unauthenticated(&error) => {}
         map => drop(map?),
     }
     Ok(session::client(cli)?.cluster().patience(limit))
 }
 
-/// Whether a node has refused a call because it does not know the caller.
+/// Whether a node has rejected a request because the caller is not authenticated.
 fn is_unauthenticated(error: &anyhow::Error) -> bool {
     let status = error.downcast_ref::<Status>();
     status.is_some_and(|status| status.code() == tonic::Code::Unauthenticated)
@@ -70,7 +71,7 @@ fn is_unauthenticated(error: &anyhow::Error) -> bool {
 /// Runs `holdfast cluster …`.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
     match command {
         Cluster::Init { peers, replication_factor, splits } => {
@@ -116,17 +117,19 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
     }
 }
 
-/// Bootstraps a cluster. `asked` is the setting for splits, if the user has chosen one.
+/// Bootstraps a cluster. `requested` is the setting for splits, if the user has chosen one.
 async fn init(
     cli: &Cli,
     peers: &[String],
     replication_factor: u32,
-    asked: Option<Splits>,
+    requested: Option<Splits>,
 ) -> Result<Exit> {
     let first = first(cli)?;
     // A node that refuses connections is noticed before the outcome can be in doubt.
     let status = admin::status(first, cli.timeout()).await?;
-    if asked.is_some_and(Splits::may_split) && status.newest_version < splits::VERSION_THAT_SPLITS {
+    if requested.is_some_and(Splits::may_split)
+        && status.newest_version < splits::VERSION_THAT_SPLITS
+    {
         return Err(refused(format!(
             "the node at {first} runs an older version without splits; upgrade it, or omit --splits"
         )));
@@ -135,20 +138,20 @@ async fn init(
     let request = v1::InitRequest {
         peer_addresses: peers.to_vec(),
         replication_factor,
-        splits: v1::Splits::from(asked.unwrap_or(Splits::Auto)).into(),
+        splits: v1::Splits::from(requested.unwrap_or(Splits::Auto)).into(),
     };
-    let answer = client.init(admin::within(CREATE_LIMIT, request)).await;
-    let answer = answer.map_err(|status| failed(&status))?.into_inner();
-    splits::confirm_default(first, asked, !answer.already).await?;
-    if !answer.already {
+    let response = client.init(admin::within(CREATE_LIMIT, request)).await;
+    let response = response.map_err(|status| failed(&status))?.into_inner();
+    splits::confirm_default(first, requested, !response.already).await?;
+    if !response.already {
         for name in [holdfast_model::DEFAULT_KEYSPACE, holdfast_model::ETCD_KEYSPACE] {
             warn_of_two_replicas(name, replication_factor);
         }
     }
-    let id: String = answer.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
-    let nodes = answer.nodes.len();
-    let word = if answer.already { "was already bootstrapped" } else { "bootstrapped" };
-    let document = json!({"cluster": id, "nodes": nodes, "already": answer.already});
+    let id: String = response.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
+    let nodes = response.nodes.len();
+    let word = if response.already { "was already bootstrapped" } else { "bootstrapped" };
+    let document = json!({"cluster": id, "nodes": nodes, "already": response.already});
     say(cli, &format!("cluster {id} {word}: {nodes} nodes"), &document)
 }
 

@@ -1,4 +1,4 @@
-//! The plan of a command that changes a cluster, and its confirmation.
+//! Prints the plan of a command that changes a cluster, and asks the user to confirm it.
 //!
 //! The plan goes to standard error, because standard output has only results. With `--dry-run` the
 //! plan is the result.
@@ -71,9 +71,10 @@ impl Confirmation {
             ));
         }
         let typed = read_phrase(phrase).context("cannot read the confirmation")?;
-        match is_phrase(&typed, phrase) {
-            true => Ok(true),
-            false => Err(refused("not confirmed; nothing was changed")),
+        if is_phrase(&typed, phrase) {
+            Ok(true)
+        } else {
+            Err(refused("not confirmed; nothing was changed"))
         }
     }
 }

@@ -19,21 +19,21 @@ use crate::exit::{Exit, refused};
 use crate::output;
 use crate::session;
 
-/// Converts the ends of entries from the clocks of their ranges to wall time, as `load` takes them.
-/// Costs a request to each range with an entry that expires. The ends stay as they are if a range
-/// does not report its current time, or reports it only to users who may scan.
+/// Converts the expiry times of entries from the clocks of their ranges to wall time, which `load`
+/// expects. Costs one request per range with an expiring entry. The times stay unchanged if a range
+/// does not report its current time, or the user may not scan.
 pub async fn to_wall_time<'a>(client: &Client, entries: impl IntoIterator<Item = &'a mut Entry>) {
     let map = client.map();
-    let mut ending: BTreeMap<RangeId, Vec<&mut Entry>> = BTreeMap::new();
+    let mut expiring: BTreeMap<RangeId, Vec<&mut Entry>> = BTreeMap::new();
     for entry in entries.into_iter().filter(|entry| entry.expires_at_ms.is_some()) {
         if let Ok(range) = map.lookup(client.keyspace_name(), position(&entry.key)) {
-            ending.entry(range.id).or_default().push(entry);
+            expiring.entry(range.id).or_default().push(entry);
         }
     }
-    join_all(ending.into_iter().map(|(range, entries)| convert(client, range, entries))).await;
+    join_all(expiring.into_iter().map(|(range, entries)| convert(client, range, entries))).await;
 }
 
-/// Converts the ends of entries of one range.
+/// Converts the expiry times of entries of one range.
 async fn convert(client: &Client, range: RangeId, entries: Vec<&mut Entry>) {
     // Users may be allowed to scan only what these keys have in common.
     let common = entries.iter().map(|entry| entry.key.clone()).reduce(|common, key| {
@@ -81,21 +81,23 @@ pub fn bytes_json(object: &mut serde_json::Map<String, Value>, name: &str, bytes
     };
 }
 
-/// Whether a scan may have printed `key` with escapes, which are taken for a part of its name.
+/// Whether `key` may have been copied from a scan's output, with escapes that are now taken
+/// literally.
 fn may_be_escaped(key: &str, is_escaped: bool) -> bool {
     !is_escaped && output::given(key, true).is_ok_and(|bytes| bytes != key.as_bytes())
 }
 
 /// Returns the sentence for a key that does not exist.
 pub fn missing(key: &str, is_escaped: bool) -> String {
-    let advice = match may_be_escaped(key, is_escaped) {
-        true => "; if you copied the key from the output of `scan`, add --escaped",
-        false => "",
+    let advice = if may_be_escaped(key, is_escaped) {
+        "; if you copied the key from the output of `scan`, add --escaped"
+    } else {
+        ""
     };
     format!("{key}: no such key{advice}")
 }
 
-/// Returns the answer for a key that does not exist as JSON.
+/// Returns the JSON result for a key that does not exist.
 pub fn missing_json(key: &[u8]) -> Value {
     let mut object = serde_json::Map::new();
     bytes_json(&mut object, "key", key);
@@ -162,13 +164,13 @@ pub async fn run(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Ex
         }
         Command::Incr { key, by, .. } => {
             let increment = client.increment(key.clone(), *by);
-            let answer = guard.into_iter().fold(increment, Increment::guard).await?;
+            let response = guard.into_iter().fold(increment, Increment::guard).await?;
             match cli.output {
                 Output::Json => output::line(
-                    &json!({"value": answer.value, "revision": answer.revision.0}).to_string(),
+                    &json!({"value": response.value, "revision": response.revision.0}).to_string(),
                 )?,
-                Output::Raw => output::emit(answer.value.to_string().as_bytes())?,
-                Output::Table => output::line(&answer.value.to_string())?,
+                Output::Raw => output::emit(response.value.to_string().as_bytes())?,
+                Output::Table => output::line(&response.value.to_string())?,
             }
             Ok(Exit::Done)
         }
@@ -183,7 +185,7 @@ fn value_of(argument: &str) -> Result<Bytes> {
     Ok(input("value", VALUE_BYTES_MAX)?.into())
 }
 
-/// Reads standard input to its end; `what` it is has at most `bytes_max` bytes.
+/// Reads all of standard input, up to `bytes_max` bytes. `what` describes it in the error.
 ///
 /// # Errors
 /// It is longer, or cannot be read.
@@ -193,12 +195,11 @@ pub fn input(what: &str, bytes_max: usize) -> Result<Vec<u8>> {
         .take(bytes_max as u64 + 1)
         .read_to_end(&mut bytes)
         .context("cannot read standard input")?;
-    match bytes.len() > bytes_max {
-        true => {
-            let mib = bytes_max >> 20;
-            Err(refused(format!("{what} on standard input exceeds the limit of {mib} MiB")))
-        }
-        false => Ok(bytes),
+    if bytes.len() > bytes_max {
+        let mib = bytes_max >> 20;
+        Err(refused(format!("{what} on standard input exceeds the limit of {mib} MiB")))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -207,9 +208,9 @@ async fn write(cli: &Cli, put: Put, keep_expiry: bool, guard: Option<&Guard>) ->
     written(cli, &guard.into_iter().fold(put, Put::guard).await?)
 }
 
-fn written(cli: &Cli, answer: &PutAnswer) -> Result<Exit> {
-    if !answer.applied {
-        let current = answer.current.as_ref();
+fn written(cli: &Cli, response: &PutAnswer) -> Result<Exit> {
+    if !response.applied {
+        let current = response.current.as_ref();
         let document = json!({"applied": false, "current": current.map(entry_json)});
         output::verdict(cli.output, &document, &describe_current(current));
         return Ok(Exit::No);
@@ -218,25 +219,25 @@ fn written(cli: &Cli, answer: &PutAnswer) -> Result<Exit> {
         Output::Json => output::line(
             &json!({
                 "applied": true,
-                "revision": answer.revision.0,
-                "create_revision": answer.create_revision.0,
-                "version": answer.version,
+                "revision": response.revision.0,
+                "create_revision": response.create_revision.0,
+                "version": response.version,
             })
             .to_string(),
         )?,
         Output::Raw => {}
-        Output::Table => output::line(&format!("revision {}", answer.revision.0))?,
+        Output::Table => output::line(&format!("revision {}", response.revision.0))?,
     }
     Ok(Exit::Done)
 }
 
-/// Returns the maximum age of a follower's answer, as a sentence.
+/// Describes the staleness bound of a follower read.
 pub fn staleness_note(staleness: &Staleness) -> String {
     let basis = if staleness.clock_based { " (based on clocks)" } else { "" };
     format!("at most {} ms old{basis}", staleness.bound.as_millis())
 }
 
-/// Adds to a document how far a follower's answer may be behind.
+/// Adds the staleness bound of a follower read to a JSON document.
 fn with_staleness(mut document: Value, staleness: Option<&Staleness>) -> Value {
     if let Some(staleness) = staleness {
         let bound = millis(staleness.bound);
@@ -261,15 +262,15 @@ async fn get(
     if let Some(revision) = revision {
         get = get.at_revision(Revision(revision));
     }
-    let mut answer = get.send().await?;
+    let mut response = get.send().await?;
     if cli.output == Output::Json {
-        to_wall_time(client, &mut answer.entry).await;
+        to_wall_time(client, &mut response.entry).await;
     }
-    let staleness = answer.staleness.as_ref();
+    let staleness = response.staleness.as_ref();
     if let (Some(staleness), true) = (staleness, cli.output != Output::Json) {
         output::note(&staleness_note(staleness));
     }
-    let Some(entry) = &answer.entry else {
+    let Some(entry) = &response.entry else {
         let document = with_staleness(missing_json(&name), staleness);
         output::verdict(cli.output, &document, &missing(key, escaped));
         return Ok(Exit::No);
@@ -311,17 +312,17 @@ async fn delete(
     if let Some(revision) = if_revision {
         delete = delete.if_revision(Revision(revision));
     }
-    let answer = guard.into_iter().fold(delete, Delete::guard).await?;
-    if !answer.applied {
-        let current = answer.current.as_ref();
+    let response = guard.into_iter().fold(delete, Delete::guard).await?;
+    if !response.applied {
+        let current = response.current.as_ref();
         let document = json!({"applied": false, "deleted": 0, "current": current.map(entry_json)});
         output::verdict(cli.output, &document, &describe_current(current));
         return Ok(Exit::No);
     }
-    if answer.deleted == 0 && cli.output != Output::Json && may_be_escaped(key, escaped) {
+    if response.deleted == 0 && cli.output != Output::Json && may_be_escaped(key, escaped) {
         output::note(&missing(key, escaped));
     }
-    deleted(cli, answer.deleted)
+    deleted(cli, response.deleted)
 }
 
 fn deleted(cli: &Cli, deleted: u64) -> Result<Exit> {

@@ -1,7 +1,8 @@
-//! The note that `del --prefix` leaves for `undelete`: one file for each keyspace of each cluster.
+//! Records each `del --prefix` in a local file, so that `undelete` can reverse it.
 //!
-//! It is written before the deletion begins and after each step, so that it also describes a
-//! deletion whose process was killed.
+//! This *note* lists the revisions at which each range deleted keys. There is one for each keyspace
+//! of each cluster. It is written before the deletion begins and after each step, so that it also
+//! describes a deletion whose process was killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -26,9 +27,9 @@ use crate::output;
 const FILE_PREFIX: &str = "deleted-";
 /// Maximum number of notes; the oldest ones are removed.
 const NOTES_MAX: usize = 64;
-/// Time after the beginning of an interrupted deletion within which its repetition belongs to it.
+/// A deletion continues an interrupted one of the same prefix if it starts within this time of it.
 const CONTINUES_MS: u64 = 5 * 60 * 1_000;
-/// Longest time for which a deletion waits to learn the revisions before it.
+/// Timeout for reading the revisions of the ranges before a deletion.
 const POINTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last prefix deletion in a keyspace.

@@ -1,4 +1,8 @@
-//! Writes with `--guarded`, which require the lock of the `holdfast lock` that they run under.
+//! The `--guarded` flag, which applies a write only while the enclosing `holdfast lock` holds its
+//! lock.
+//!
+//! `holdfast lock` passes a *guard*, which identifies its grant of the lock, in an environment
+//! variable. The cluster checks the guard atomically with the write.
 
 use std::env;
 

@@ -1,4 +1,4 @@
-//! `holdfast cluster hot`: the keys that get the most calls, and what helps them.
+//! `holdfast cluster hot`: lists the keys that get the most requests, with advice for each.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,40 +17,37 @@ use crate::data::bytes_json;
 use crate::exit::{Exit, unavailable};
 use crate::output::{self, Table};
 
-/// The answers of all nodes, by node.
-type Answers = BTreeMap<NodeId, Result<HotKeysResponse>>;
+/// The response of each node.
+type Responses = BTreeMap<NodeId, Result<HotKeysResponse>>;
 
-/// Shows the `most` hottest keys of the cluster, as its nodes report them within `limit`.
+/// Shows the `keys_max` hottest keys of the cluster, as its nodes report them within `limit`.
 ///
 /// # Errors
-/// No node answers; the caller lacks the permission; there is no such keyspace.
-pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
+/// No node responds, the caller lacks the permission, or the keyspace does not exist.
+pub async fn run(cli: &Cli, keys_max: usize, limit: Duration) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, limit).await?;
-    let keyspace = match cli.names_keyspace {
-        true => Some(keyspace_of(&map, &cli.keyspace)?),
-        false => None,
-    };
-    let asked = map
+    let keyspace = if cli.names_keyspace { Some(keyspace_of(&map, &cli.keyspace)?) } else { None };
+    let requests = map
         .nodes
         .values()
         .map(async |node| (node.id, admin::Member::of(&map, node).hot_keys(limit).await));
-    let answers: Answers = join_all(asked).await.into_iter().collect();
-    let silent = silent(&answers);
-    if silent.len() == answers.len() {
-        let mut errors = answers.into_values().filter_map(Result::err);
+    let responses: Responses = join_all(requests).await.into_iter().collect();
+    let failures = failures(&responses);
+    if failures.len() == responses.len() {
+        let mut errors = responses.into_values().filter_map(Result::err);
         if let Some(denied) = errors.find(|error| Exit::from(error) == Exit::Usage) {
             return Err(denied.context("cannot list hot keys, which requires `admin` on `*`"));
         }
-        let reasons: Vec<_> = silent.into_values().collect();
+        let reasons: Vec<_> = failures.into_values().collect();
         return Err(unavailable(format!("no node reported its hot keys: {}", reasons.join("; "))));
     }
-    let found = HotKeys::of(&answers, keyspace.map(|keyspace| keyspace.name.as_str()), most);
+    let found = HotKeys::of(&responses, keyspace.map(|keyspace| keyspace.name.as_str()), keys_max);
     match cli.output {
-        Output::Json => output::line(&found.document(&silent).to_string())?,
+        Output::Json => output::line(&found.document(&failures).to_string())?,
         _ if found.keys.is_empty() => output::line("no hot keys")?,
         _ => output::emit(found.table().render().as_bytes())?,
     }
-    for (node, reason) in &silent {
+    for (node, reason) in &failures {
         output::note(&format!("requests to node {node} are not included: {reason}"));
     }
     for keyspace in &found.withheld {
@@ -59,30 +56,31 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Returns the nodes that do not answer, and why.
-fn silent(answers: &Answers) -> BTreeMap<u64, String> {
-    let failed = answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().err()?)));
+/// Returns the nodes that did not respond, with their errors.
+fn failures(responses: &Responses) -> BTreeMap<u64, String> {
+    let failed =
+        responses.iter().filter_map(|(node, response)| Some((node, response.as_ref().err()?)));
     failed.map(|(node, error)| (node.0, format!("{error:#}"))).collect()
 }
 
-/// The hot keys of the nodes that answered.
+/// The hot keys of the nodes that responded.
 struct HotKeys {
     /// The hottest first.
     keys: Vec<HotKey>,
-    /// Calls a second by range.
+    /// Requests per second, by range.
     ranges: BTreeMap<u64, u64>,
     /// Keyspaces whose keys the caller must not see.
     withheld: BTreeSet<String>,
 }
 
 impl HotKeys {
-    /// Adds up the answers. Followers serve reads too, so several nodes may report the same key.
-    fn of(answers: &Answers, keyspace: Option<&str>, most: usize) -> Self {
+    /// Sums the responses. Followers serve reads too, so several nodes may report the same key.
+    fn of(responses: &Responses, keyspace: Option<&str>, keys_max: usize) -> Self {
         let is_shown = |name: &String| keyspace.is_none_or(|keyspace| name == keyspace);
         let mut keys: BTreeMap<(u64, u64), HotKey> = BTreeMap::new();
         let (mut ranges, mut withheld) = (BTreeMap::new(), BTreeSet::new());
-        for answer in answers.values().flatten() {
-            for key in answer.keys.iter().filter(|key| is_shown(&key.keyspace)) {
+        for response in responses.values().flatten() {
+            for key in response.keys.iter().filter(|key| is_shown(&key.keyspace)) {
                 let Some(sum) = keys.get_mut(&(key.range_id, key.key_hash)) else {
                     keys.insert((key.range_id, key.key_hash), key.clone());
                     continue;
@@ -92,22 +90,22 @@ impl HotKeys {
                 sum.writes_per_s += key.writes_per_s;
                 sum.increments_per_s += key.increments_per_s;
             }
-            for range in &answer.ranges {
+            for range in &response.ranges {
                 *ranges.entry(range.range_id).or_insert(0) += range.calls_per_s;
             }
-            let names = answer.withheld_keyspaces.iter().filter(|name| is_shown(name));
+            let names = response.withheld_keyspaces.iter().filter(|name| is_shown(name));
             withheld.extend(names.cloned());
         }
         let mut keys: Vec<HotKey> = keys.into_values().collect();
-        keys.sort_by_key(|key| Reverse(calls(key)));
-        keys.truncate(most);
+        keys.sort_by_key(|key| Reverse(request_rate(key)));
+        keys.truncate(keys_max);
         Self { keys, ranges, withheld }
     }
 
-    /// Returns the share of a key in the calls of its range, in percent.
+    /// Returns a key's share of the requests to its range, in percent.
     fn share(&self, key: &HotKey) -> u64 {
-        let all = self.ranges.get(&key.range_id).copied().unwrap_or(0).max(calls(key));
-        (calls(key) * 100).checked_div(all).unwrap_or(0)
+        let all = self.ranges.get(&key.range_id).copied().unwrap_or(0).max(request_rate(key));
+        (request_rate(key) * 100).checked_div(all).unwrap_or(0)
     }
 
     fn table(&self) -> Table {
@@ -115,7 +113,7 @@ impl HotKeys {
         let mut table = Table::new(heads);
         for key in &self.keys {
             let mut name = output::readable(&key.key);
-            if is_cut(key) {
+            if is_truncated(key) {
                 name += &format!("… ({} bytes)", key.key_bytes);
             }
             table.row(vec![
@@ -131,12 +129,12 @@ impl HotKeys {
         table
     }
 
-    fn document(&self, silent: &BTreeMap<u64, String>) -> Value {
+    fn document(&self, failures: &BTreeMap<u64, String>) -> Value {
         let key = |key: &HotKey| {
             let mut object = serde_json::Map::new();
             object.insert("keyspace".into(), json!(key.keyspace));
             bytes_json(&mut object, "key", &key.key);
-            object.insert("key_is_cut".into(), json!(is_cut(key)));
+            object.insert("key_is_cut".into(), json!(is_truncated(key)));
             object.insert("reads_per_s".into(), json!(key.reads_per_s));
             object.insert("writes_per_s".into(), json!(key.writes_per_s));
             object.insert("share_percent".into(), json!(self.share(key)));
@@ -145,27 +143,28 @@ impl HotKeys {
             Value::Object(object)
         };
         let keys: Value = self.keys.iter().map(key).collect();
-        let silent = silent.iter().map(|(node, reason)| json!({"node": node, "reason": reason}));
-        let silent: Value = silent.collect();
-        json!({"keys": keys, "no_answer": silent, "withheld_keyspaces": self.withheld})
+        let failures =
+            failures.iter().map(|(node, reason)| json!({"node": node, "reason": reason}));
+        let failures: Value = failures.collect();
+        json!({"keys": keys, "no_answer": failures, "withheld_keyspaces": self.withheld})
     }
 }
 
-fn calls(key: &HotKey) -> u64 {
+fn request_rate(key: &HotKey) -> u64 {
     key.reads_per_s + key.writes_per_s
 }
 
-/// Whether the node has left out the end of a key.
-fn is_cut(key: &HotKey) -> bool {
+/// Whether the node has truncated the key.
+fn is_truncated(key: &HotKey) -> bool {
     key.key_bytes as usize > key.key.len()
 }
 
-/// Returns what helps a key that gets most of its calls in one way.
+/// Returns advice for a hot key, depending on the kind of most of its requests.
 fn remedy(key: &HotKey) -> &'static str {
-    let is_most = |part: u64| part * 2 > calls(key);
-    if is_most(key.linearizable_reads_per_s) {
+    let is_majority = |part: u64| part * 2 > request_rate(key);
+    if is_majority(key.linearizable_reads_per_s) {
         "lease or follower reads"
-    } else if is_most(key.increments_per_s) {
+    } else if is_majority(key.increments_per_s) {
         "a counter in several keys"
     } else {
         "spread the data over several keys, or cache it"
@@ -191,29 +190,29 @@ mod tests {
         }
     }
 
-    fn answer(
+    fn response(
         node_id: u64,
         keys: Vec<HotKey>,
         calls_per_s: u64,
     ) -> (NodeId, Result<HotKeysResponse>) {
         let ranges = vec![RangeCalls { range_id: 4, calls_per_s, writes_per_s: 0 }];
-        let answer = HotKeysResponse { node_id, keys, ranges, ..<_>::default() };
-        (NodeId(node_id), Ok(answer))
+        let response = HotKeysResponse { node_id, keys, ranges, ..<_>::default() };
+        (NodeId(node_id), Ok(response))
     }
 
     #[test]
     fn the_calls_of_all_nodes_that_answer_are_added_up() {
         let down = (NodeId(3), Err(anyhow::anyhow!("Connection refused")));
-        let first = answer(1, vec![key("a", 300, 0), key("b", 0, 350)], 800);
-        let answers = Answers::from([first, answer(2, vec![key("a", 100, 0)], 200), down]);
-        let found = HotKeys::of(&answers, None, 10);
+        let first = response(1, vec![key("a", 300, 0), key("b", 0, 350)], 800);
+        let responses = Responses::from([first, response(2, vec![key("a", 100, 0)], 200), down]);
+        let found = HotKeys::of(&responses, None, 10);
         let shown: Vec<_> = found.keys.iter().map(|k| (&k.key[..], found.share(k))).collect();
         assert_eq!(shown, [(&b"a"[..], 40), (&b"b"[..], 35)]);
-        assert_eq!(HotKeys::of(&answers, None, 1).keys.len(), 1);
-        assert!(HotKeys::of(&answers, Some("orders"), 10).keys.is_empty());
-        let silent = silent(&answers);
-        assert_eq!(silent, BTreeMap::from([(3, "Connection refused".to_owned())]));
-        let document = found.document(&silent);
+        assert_eq!(HotKeys::of(&responses, None, 1).keys.len(), 1);
+        assert!(HotKeys::of(&responses, Some("orders"), 10).keys.is_empty());
+        let failures = failures(&responses);
+        assert_eq!(failures, BTreeMap::from([(3, "Connection refused".to_owned())]));
+        let document = found.document(&failures);
         assert_eq!(document["no_answer"][0]["node"], 3, "{document}");
         assert_eq!(document["keys"][0]["reads_per_s"], 400, "{document}");
     }
@@ -221,8 +220,8 @@ mod tests {
     #[test]
     fn a_cut_key_says_how_long_it_is() {
         let long = HotKey { key_bytes: 4_000, ..key("long", 10, 0) };
-        let answers = Answers::from([answer(1, vec![long], 10)]);
-        let found = HotKeys::of(&answers, None, 10);
+        let responses = Responses::from([response(1, vec![long], 10)]);
+        let found = HotKeys::of(&responses, None, 10);
         let table = found.table().render();
         assert!(table.contains("long… (4000 bytes)") && table.contains("100 %"), "{table}");
         assert_eq!(found.document(&BTreeMap::new())["keys"][0]["key_is_cut"], true);

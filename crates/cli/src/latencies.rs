@@ -1,4 +1,4 @@
-//! The sync times and round trips in `holdfast cluster status`.
+//! The latency columns of `holdfast cluster status`: disk sync times, and round trips to peers.
 
 use std::cmp::Reverse;
 
@@ -30,7 +30,7 @@ fn millis(us: u64) -> String {
     if ms < 10.0 { format!("{ms:.1}") } else { format!("{ms:.0}") }
 }
 
-/// Adds the same to the JSON object of a node.
+/// Adds the latencies to the JSON object of a node.
 pub fn extend(mut node: Value, status: Option<&StatusResponse>, health: &Health) -> Value {
     let latencies = status.and_then(|status| status.latencies.as_ref());
     let trip = |t: &RoundTrip| json!({"node": t.node_id, "time_us": t.time_us, "min_us": t.min_us});

@@ -16,7 +16,7 @@ use crate::output::{self, Table};
 /// Transfers the leadership of a range, and reports whether that will last.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn transfer(cli: &Cli, range: u64, to: u64) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, cli.timeout()).await?;
     if !map.ranges.contains_key(&RangeId(range)) {
@@ -62,7 +62,7 @@ async fn show(cli: &Cli) -> Result<Exit> {
     let mut table = Table::new(["node", "zone", "leads", "pinned", "obstacle"]);
     let mut nodes = Vec::new();
     for node in health.map.nodes.values() {
-        let status = health.answers.get(&node.id).and_then(|answer| answer.as_ref().ok());
+        let status = health.answers.get(&node.id).and_then(|response| response.as_ref().ok());
         let NodeLeadership { obstacle, pinned_range_ids: pinned, .. } =
             status.map(leadership).unwrap_or_default();
         let obstacle = if status.is_some() { obstacle } else { "does not respond".into() };

@@ -1,4 +1,7 @@
-//! The commands of `holdfast local`.
+//! `holdfast local`: starts, stops and inspects a development cluster on this machine.
+//!
+//! A [`Layout`] describes the directories and ports of its nodes. The `holdfast-local` crate
+//! manages the processes.
 
 use std::fs;
 use std::path::Path;
@@ -27,15 +30,15 @@ const NODES_DEFAULT: u16 = 3;
 fn layout(arguments: &LocalArgs) -> Result<Layout> {
     let existing = u16::try_from(Layout::existing(&arguments.dir).len())?;
     let nodes = match (arguments.nodes, existing) {
-        (Some(asked), 0) => asked,
-        (Some(asked), there) if asked < there => {
+        (Some(requested), 0) => requested,
+        (Some(requested), current) if requested < current => {
             let dir = arguments.dir.display();
             return Err(refused(format!(
-                "{dir} already has {there} nodes; --nodes cannot reduce them to {asked}"
+                "{dir} already has {current} nodes; --nodes cannot reduce them to {requested}"
             )));
         }
         (None, 0) => NODES_DEFAULT,
-        (_, there) => there,
+        (_, current) => current,
     };
     let mut layout = Layout::standard(&arguments.dir, nodes)?;
     if let Some(address) = &arguments.address {
@@ -63,8 +66,8 @@ fn existing(arguments: &LocalArgs) -> Result<Layout> {
 
 /// Refuses a command that starts or deletes nodes while one of them has a damaged file. The other
 /// commands warn of it, and work for the nodes that it does not affect.
-fn check_damage(verb: &Local) -> Result<()> {
-    let (arguments, is_refused) = match verb {
+fn check_damage(command: &Local) -> Result<()> {
+    let (arguments, is_refused) = match command {
         Local::Start(arguments) | Local::Restart(arguments) | Local::Wipe(arguments) => {
             (arguments, true)
         }
@@ -104,7 +107,7 @@ fn check_start(layout: &Layout, arguments: &LocalArgs) -> Result<()> {
     }
     let client = layout.client(1);
     let (address, port) = client.rsplit_once(':').unwrap_or_default();
-    let is_other_address = arguments.address.as_ref().is_some_and(|asked| asked != address);
+    let is_other_address = arguments.address.as_ref().is_some_and(|requested| requested != address);
     let is_other_port = arguments.port_base.is_some_and(|base| (base + 1).to_string() != port);
     if is_other_address || is_other_port {
         return Err(refused(format!(
@@ -137,21 +140,21 @@ fn listed(layout: &Layout) -> String {
     layout.numbers().map(|i| i.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Reports what was done to programs. People get no answer if all went well.
-fn tell(form: Output, document: &Value) -> Result<Exit> {
+/// Prints the result as JSON. In the other formats, success prints nothing.
+fn print_json(form: Output, document: &Value) -> Result<Exit> {
     if form == Output::Json {
         output::line(&document.to_string())?;
     }
     Ok(Exit::Done)
 }
 
-/// Runs one of the commands, which answers in this `form`.
+/// Runs a subcommand, and prints its result in the format `form`.
 ///
 /// # Errors
 /// Usage errors and errors of the environment; the text says what to do.
-pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
-    check_damage(verb)?;
-    match verb {
+pub async fn run(command: &Local, form: Output) -> Result<Exit> {
+    check_damage(command)?;
+    match command {
         Local::Start(arguments) => start(arguments, form).await,
         Local::Stop(arguments) => {
             let layout = layout(arguments)?;
@@ -159,20 +162,20 @@ pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
             let (known, unknown): (Vec<u16>, Vec<u16>) =
                 nodes.partition(|i| layout.unknown_process(*i).is_none());
             lifecycle::stop(&layout, &known);
-            tell(form, &json!({"stopped": known}))?;
+            print_json(form, &json!({"stopped": known}))?;
             Ok(if unknown.is_empty() { Exit::Done } else { Exit::Failed })
         }
         Local::Kill(arguments) => {
             let node = signal(arguments, Signal::KILL)?;
-            tell(form, &json!({"killed": [node]}))
+            print_json(form, &json!({"killed": [node]}))
         }
         Local::Pause(arguments) => {
             let node = signal(arguments, Signal::STOP)?;
-            tell(form, &json!({"paused": [node]}))
+            print_json(form, &json!({"paused": [node]}))
         }
         Local::Resume(arguments) => {
             let node = signal(arguments, Signal::CONT)?;
-            tell(form, &json!({"resumed": [node]}))
+            print_json(form, &json!({"resumed": [node]}))
         }
         Local::Restart(arguments) => {
             let mut layout = existing(arguments)?;
@@ -182,7 +185,7 @@ pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
             for i in &nodes {
                 lifecycle::restart(&layout, *i).await?;
             }
-            tell(form, &json!({"restarted": nodes}))
+            print_json(form, &json!({"restarted": nodes}))
         }
         Local::Status(arguments) => status(&existing(arguments)?, form).await,
         Local::Pids(arguments) => {
@@ -204,7 +207,7 @@ fn pids(layout: &Layout, nodes: &[u16], form: Output) -> Result<Exit> {
     let running = nodes.iter().filter_map(|i| Some((i, layout.process(*i)?.pid)));
     if form == Output::Json {
         let running: Value = running.map(|(i, pid)| json!({"node": i, "pid": pid})).collect();
-        return tell(form, &running);
+        return print_json(form, &running);
     }
     for (i, pid) in running {
         output::line(&format!("{i} {pid}"))?;
@@ -235,7 +238,7 @@ fn wipe(arguments: &LocalArgs, form: Output) -> Result<Exit> {
         return Err(refused("wipe deletes all nodes; omit the node number"));
     }
     if !arguments.dir.exists() {
-        return tell(form, &json!({"deleted": false}));
+        return print_json(form, &json!({"deleted": false}));
     }
     let layout = layout(arguments)?;
     if !layout.is_cluster() {
@@ -247,7 +250,7 @@ fn wipe(arguments: &LocalArgs, form: Output) -> Result<Exit> {
             "the cluster was deleted; {dir} was kept because it contains other files"
         ));
     }
-    tell(form, &json!({"deleted": true}))
+    print_json(form, &json!({"deleted": true}))
 }
 
 /// Returns the addresses of all nodes, and the page of the console.
@@ -268,15 +271,15 @@ fn console(layout: &Layout) -> Option<String> {
 }
 
 async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
-    let there = layout(arguments)?;
-    let mut layout = there.clone();
-    layout.nodes = arguments.nodes.unwrap_or(there.nodes);
+    let current = layout(arguments)?;
+    let mut layout = current.clone();
+    layout.nodes = arguments.nodes.unwrap_or(current.nodes);
     check_start(&layout, arguments)?;
-    let is_new = !there.is_cluster();
+    let is_new = !current.is_cluster();
     let mut launched = Vec::new();
-    if there.is_cluster() && layout.nodes > there.nodes {
-        launched = lifecycle::launch_missing(&there)?;
-        check_growth(&there).await?;
+    if current.is_cluster() && layout.nodes > current.nodes {
+        launched = lifecycle::launch_missing(&current)?;
+        check_can_add_nodes(&current).await?;
     }
     if let Some(node) = arguments.node {
         chosen(&layout, arguments)?;
@@ -288,7 +291,7 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
         }
         lifecycle::await_answer(&layout, node).await?;
         keep_settings(&layout, &[node], is_down.then_some(node).as_slice())?;
-        return tell(form, &addresses(&layout));
+        return print_json(form, &addresses(&layout));
     }
     launched.extend(lifecycle::launch_missing(&layout)?);
     lifecycle::found_and_wait(&layout).await?;
@@ -301,7 +304,7 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     let first = layout.client(layout.numbers().next().unwrap_or(1));
     splits::confirm_default(&first, arguments.splits.map(Into::into), is_new).await?;
     match form {
-        Output::Json => tell(form, &addresses(&layout)),
+        Output::Json => print_json(form, &addresses(&layout)),
         _ => {
             output::line(&greeting(&layout, &arguments.dir)?)?;
             Ok(Exit::Done)
@@ -316,7 +319,7 @@ fn greeting(layout: &Layout, dir: &Path) -> Result<String> {
     if !is_found(layout) {
         flags = format!(" --endpoints {}", layout.endpoints());
     }
-    // Those of the usual folder are found.
+    // Commands find the certificates in the default directory by themselves.
     if layout.is_encrypted && dir != Path::new(FOLDER) {
         let certs = layout.certificates();
         let certs = certs.display();
@@ -343,20 +346,23 @@ fn greeting(layout: &Layout, dir: &Path) -> Result<String> {
 /// Whether commands that name no endpoints reach this cluster from here.
 fn is_found(layout: &Layout) -> bool {
     let here = endpoints_here();
-    let is_reached = |i| match here.is_empty() {
-        true => layout.client(i) == format!("127.0.0.1:{}", 7400 + i),
-        false => here.contains(&layout.client(i)),
+    let is_reached = |i| {
+        if here.is_empty() {
+            layout.client(i) == format!("127.0.0.1:{}", 7400 + i)
+        } else {
+            here.contains(&layout.client(i))
+        }
     };
     !profile::names_endpoints() && layout.numbers().all(is_reached)
 }
 
-/// Waits for the nodes of a cluster, and refuses to add others that it would not take in.
-async fn check_growth(there: &Layout) -> Result<()> {
-    for i in there.numbers() {
-        lifecycle::await_answer(there, i).await?;
+/// Waits for the nodes of a cluster, and fails if its version does not allow adding nodes.
+async fn check_can_add_nodes(current: &Layout) -> Result<()> {
+    for i in current.numbers() {
+        lifecycle::await_answer(current, i).await?;
         let end = Instant::now() + UPGRADE_LIMIT;
         loop {
-            let status = admin::status(&there.client(i), ASK_TIMEOUT).await?;
+            let status = admin::status(&current.client(i), ASK_TIMEOUT).await?;
             if status.state == "empty" || status.cluster_version >= VERSION_THAT_MOVES {
                 break;
             }
@@ -372,7 +378,7 @@ async fn check_growth(there: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Saves the settings of the nodes that were launched with them, and names the other `nodes`.
+/// Saves the settings of the `launched` nodes, and reports the other `nodes` as already running.
 fn keep_settings(layout: &Layout, nodes: &[u16], launched: &[u16]) -> Result<()> {
     launched.iter().try_for_each(|i| layout.keep_settings(*i))?;
     for i in nodes.iter().filter(|i| !layout.settings.is_empty() && !launched.contains(i)) {
@@ -414,22 +420,23 @@ fn signal(arguments: &LocalArgs, signal: Signal) -> Result<u16> {
 async fn status(layout: &Layout, form: Output) -> Result<Exit> {
     certificates::use_for(layout)?;
     let mut table = output::Table::new(["node", "process", "state", "leads", "ranges", "client"]);
-    let (mut answering, mut documents) = (Vec::new(), Vec::new());
+    let (mut reachable, mut documents) = (Vec::new(), Vec::new());
     let mut statuses = Vec::new();
     for i in layout.numbers() {
-        let told = admin::status(&layout.client(i), ASK_TIMEOUT).await.ok();
-        answering.extend(told.as_ref().map(|_| layout.client(i)));
-        statuses.push((i, told));
+        let reported = admin::status(&layout.client(i), ASK_TIMEOUT).await.ok();
+        reachable.extend(reported.as_ref().map(|_| layout.client(i)));
+        statuses.push((i, reported));
     }
-    let health = health(&answering, ASK_TIMEOUT).await;
-    for (i, told) in statuses {
+    let health = health(&reachable, ASK_TIMEOUT).await;
+    for (i, reported) in statuses {
         let process = layout.process(i);
         let client = layout.client(i);
         let is_paused = process.is_some_and(|process| process.is_paused());
         let pid = process.map(|process| process.pid);
-        let state = told.as_ref().map_or("no answer", |status| status.state.as_str());
-        let leads = told.as_ref().map(|status| health.assessment.led_by(NodeId(status.node_id)));
-        let ranges = told.as_ref().map(|status| status.replicas.len());
+        let state = reported.as_ref().map_or("no answer", |status| status.state.as_str());
+        let leads =
+            reported.as_ref().map(|status| health.assessment.led_by(NodeId(status.node_id)));
+        let ranges = reported.as_ref().map(|status| status.replicas.len());
         let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |n| n.to_string());
         let shown = match pid {
             None if layout.unknown_process(i).is_some() => "unknown".to_owned(),
@@ -437,7 +444,7 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
             Some(pid) if is_paused => format!("{pid} paused"),
             Some(pid) => pid.to_string(),
         };
-        let shown_state = if told.is_some() { state } else { "unreachable" };
+        let shown_state = if reported.is_some() { state } else { "unreachable" };
         let cells = [i.to_string(), shown, shown_state.to_owned()];
         let address = client.clone();
         table.row(cells.into_iter().chain([count(leads), count(ranges), address]).collect());
@@ -446,9 +453,10 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
             "replicas": ranges, "client": client,
         }));
     }
-    let problems = match answering.is_empty() {
-        true => vec!["no node is reachable".to_owned()],
-        false => health.problems,
+    let problems = if reachable.is_empty() {
+        vec!["no node is reachable".to_owned()]
+    } else {
+        health.problems
     };
     documents.iter_mut().for_each(|document| document["cluster_problems"] = json!(problems));
     match form {
@@ -456,7 +464,7 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
         _ => output::emit(table.render().as_bytes())?,
     }
     problems.iter().for_each(|problem| output::note(problem));
-    let healthy = problems.is_empty() && answering.len() == usize::from(layout.nodes);
+    let healthy = problems.is_empty() && reachable.len() == usize::from(layout.nodes);
     let is_known = layout.numbers().all(|i| layout.unknown_process(i).is_none());
     Ok(if healthy && is_known { Exit::Done } else { Exit::Failed })
 }

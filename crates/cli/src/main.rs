@@ -5,7 +5,8 @@
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard
 //!   error.
-//! * The exit code distinguishes done, no, refused, failed and unknown.
+//! * The exit code distinguishes success, a negative result, a rejection, a failure and an unknown
+//!   outcome.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod args;
@@ -61,8 +62,8 @@ use crate::backup::args::Backup;
 use crate::exit::{Exit, refused};
 use crate::reach::{Obstacle, obstacle};
 
-/// Time after which a running command checks whether any node answers at all.
-const LOOK_AFTER: Duration = Duration::from_millis(300);
+/// Time after which a running command checks whether any endpoint is reachable.
+const PROBE_AFTER: Duration = Duration::from_millis(300);
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -76,8 +77,8 @@ fn main() -> ExitCode {
         output::note(&args::grammar().render_help().to_string());
         return Exit::Usage.code().into();
     }
-    let matches = args::grammar().try_get_matches().unwrap_or_else(|error| misused(&error));
-    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| misused(&error));
+    let matches = args::grammar().try_get_matches().unwrap_or_else(|error| exit_with_usage(&error));
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with_usage(&error));
     args::settings::clean(&mut cli, &matches);
     let mut files = ["certificate_file", "key_file"].into_iter();
     cli.names_certificate = files.any(|id| args::is_typed(&matches, id));
@@ -99,8 +100,8 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(cli.output, &error).code().into(),
     };
-    let result = match settle(&mut cli, &matches) {
-        Ok(()) => runtime.block_on(reaching(&cli)),
+    let result = match normalize(&mut cli, &matches) {
+        Ok(()) => runtime.block_on(run_with_diagnosis(&cli)),
         Err(error) => Err(error),
     };
     // Background tasks do not matter once the command has its result.
@@ -111,8 +112,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Ends the program because its arguments cannot be understood or ask for help.
-fn misused(error: &clap::Error) -> ! {
+/// Prints the help or the error of the argument parser, and exits.
+fn exit_with_usage(error: &clap::Error) -> ! {
     let explained = holdfast_terminal::arguments::mistaken_help(error, std::env::args_os(), true);
     let explained = explained.or_else(|| args::errors::explained(error, std::env::args_os()));
     let explained = explained.or_else(|| args::settings::of_variable(error));
@@ -147,7 +148,7 @@ fn has_endpoints(command: &Command) -> bool {
 }
 
 /// Converts the parsed arguments into the form that the commands expect.
-fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
+fn normalize(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     if has_endpoints(&cli.command) {
         args::settings::check(cli, matches)?;
         profile::complete(cli, args::is_given(matches, "endpoints"))?;
@@ -170,7 +171,7 @@ fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
 }
 
 /// Runs the command; if no node can be reached, reports that early, with the reason.
-async fn reaching(cli: &Cli) -> Result<Exit> {
+async fn run_with_diagnosis(cli: &Cli) -> Result<Exit> {
     if let Some(files) = &cli.tls {
         network::encrypt(files)?;
     }
@@ -178,21 +179,21 @@ async fn reaching(cli: &Cli) -> Result<Exit> {
     if !has_endpoints(&cli.command) || matches!(cli.command, Command::Version | Command::Bench(_)) {
         return run(cli).await;
     }
-    let look = async {
-        tokio::time::sleep(LOOK_AFTER).await;
+    let probe = async {
+        tokio::time::sleep(PROBE_AFTER).await;
         obstacle(&cli.endpoints).await
     };
     let mut work = std::pin::pin!(run(cli));
     let found = tokio::select! {
         biased;
         done = &mut work => match done {
-            Err(error) if is_of_connection(&error) => match obstacle(&cli.endpoints).await {
-                Some(Obstacle::Refusal(why)) => return Err(refused(why)),
+            Err(error) if is_connection_error(&error) => match obstacle(&cli.endpoints).await {
+                Some(Obstacle::Unusable(why)) => return Err(refused(why)),
                 // Programs get one document for both.
-                Some(Obstacle::Silence(why)) if cli.output == Output::Json => {
+                Some(Obstacle::Unreachable(why)) if cli.output == Output::Json => {
                     return Err(error.context(why));
                 }
-                Some(Obstacle::Silence(why)) => {
+                Some(Obstacle::Unreachable(why)) => {
                     output::note(&why);
                     return Err(error);
                 }
@@ -200,18 +201,18 @@ async fn reaching(cli: &Cli) -> Result<Exit> {
             },
             done => return done,
         },
-        found = look => found,
+        found = probe => found,
     };
     match found {
-        Some(Obstacle::Refusal(why)) => return Err(refused(why)),
-        Some(Obstacle::Silence(why)) => output::note(&format!("{why}; still trying")),
+        Some(Obstacle::Unusable(why)) => return Err(refused(why)),
+        Some(Obstacle::Unreachable(why)) => output::note(&format!("{why}; still trying")),
         None => {}
     }
     work.await
 }
 
 /// Whether the error may come from endpoints that are not nodes.
-fn is_of_connection(error: &anyhow::Error) -> bool {
+fn is_connection_error(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<Error>() {
         Some(error) => matches!(
             error,
@@ -227,7 +228,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
         admin::use_endpoints(&cli.endpoints);
     }
     match &cli.command {
-        Command::Local(verb) => local::run(verb, cli.output).await,
+        Command::Local(command) => local::run(command, cli.output).await,
         Command::Backup(command) => backup::run(cli, command).await,
         Command::Restore(arguments) => restore::run(cli, arguments).await,
         Command::Etcd(command) => Box::pin(etcd::run(cli, command)).await,

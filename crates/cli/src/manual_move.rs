@@ -1,4 +1,5 @@
-//! `holdfast cluster move`, and the report of moves that the cluster has cancelled.
+//! `holdfast cluster move`, which moves a replica to another node, and the report of moves that the
+//! cluster has cancelled.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,13 +18,13 @@ use crate::cluster::{STATUS_LIMIT, changes, say};
 use crate::exit::{Exit, refused, unfinished};
 use crate::{moves, output, session};
 
-/// Pause between two looks at a move.
+/// Interval at which a move is polled.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Looks in a row that show neither the move nor its result, after which it counts as given up. A
-/// node may respond from an old copy of range 0 for a moment.
+/// Number of consecutive polls that show neither the move nor its result, after which it counts as
+/// cancelled. A node may briefly respond from a stale copy of the system range (range 0).
 const MISSING_MIN: u32 = 10;
 
-/// Asks for a replica to move, and waits for that if `waits`.
+/// Requests the move of a replica. If `waits` is set, waits until it has finished.
 ///
 /// # Errors
 /// The refusal of the cluster, with the remedy; the reason why it cancelled the move; the time
@@ -55,10 +56,10 @@ async fn until_moved(cli: &Cli, planned: &Move, from: NodeId) -> Result<()> {
             Err(error) if error.is_retryable() => continue,
             Err(error) => return Err(error.into()),
         };
-        let answers = health(&cli.endpoints, STATUS_LIMIT).await.answers;
+        let statuses = health(&cli.endpoints, STATUS_LIMIT).await.answers;
         if current.iter().any(|moved| is_same(moved.range.0, moved.since_ms)) {
             missing = 0;
-            let reason = moves::reasons(&answers).remove(&range);
+            let reason = moves::reasons(&statuses).remove(&range);
             if let Some(reason) = reason.filter(|reason| shown.insert(reason.clone())) {
                 output::note(&format!("range {range} is waiting: {reason}"));
             }
@@ -71,7 +72,7 @@ async fn until_moved(cli: &Cli, planned: &Move, from: NodeId) -> Result<()> {
         let is_this = |one: &&CancelledMove| {
             one.planned.as_ref().is_some_and(|one| is_same(one.range_id, one.since_ms))
         };
-        let cancelled = cancelled_in(&map, &answers, STATUS_LIMIT).await;
+        let cancelled = cancelled_in(&map, &statuses, STATUS_LIMIT).await;
         if let Some(line) = cancelled.iter().find(is_this).and_then(line) {
             return Err(refused(line));
         }
@@ -96,24 +97,25 @@ fn has_moved(map: &ClusterMap, planned: &Move, from: NodeId) -> bool {
     })
 }
 
-/// Returns the moves that were cancelled lately. `answers` says which nodes can be asked.
-pub async fn cancelled(cli: &Cli, answers: &Answers, limit: Duration) -> Vec<CancelledMove> {
+/// Returns the recently cancelled moves. The `statuses` of the nodes show the
+/// reachable ones.
+pub async fn cancelled(cli: &Cli, statuses: &Answers, limit: Duration) -> Vec<CancelledMove> {
     match admin::map(&cli.endpoints, limit).await {
-        Ok(map) => cancelled_in(&map, answers, limit).await,
+        Ok(map) => cancelled_in(&map, statuses, limit).await,
         Err(_) => Vec::new(),
     }
 }
 
-/// Asks the nodes that may have led range 0: only the one that cancelled a move knows of it.
-async fn cancelled_in(map: &ClusterMap, answers: &Answers, limit: Duration) -> Vec<CancelledMove> {
+/// Queries the nodes that may have led range 0: only the one that cancelled a move knows of it.
+async fn cancelled_in(map: &ClusterMap, statuses: &Answers, limit: Duration) -> Vec<CancelledMove> {
     let system_range = map.ranges.get(&RangeId(0));
     let may_know = |node: NodeId| {
-        answers.get(&node).is_some_and(Result::is_ok)
+        statuses.get(&node).is_some_and(Result::is_ok)
             && system_range.is_none_or(|range| range.replicas.iter().any(|one| one.node == node))
     };
-    let asked = map.nodes.values().filter(|node| may_know(node.id));
-    let asked = asked.map(|node| admin::Member::of(map, node).moves(limit));
-    join_all(asked).await.into_iter().flatten().flat_map(|response| response.cancelled).collect()
+    let requests = map.nodes.values().filter(|node| may_know(node.id));
+    let requests = requests.map(|node| admin::Member::of(map, node).moves(limit));
+    join_all(requests).await.into_iter().flatten().flat_map(|response| response.cancelled).collect()
 }
 
 /// Describes a cancelled move.

@@ -1,5 +1,7 @@
-//! Replicas on their way: `holdfast cluster moves`, and what `cluster status` says about them.
-//! Both also show splits.
+//! `holdfast cluster moves`, and the notes on moves in `cluster status`. Both also show splits.
+//!
+//! A *move* transfers a replica to another node, which receives its data as a Raft snapshot. The
+//! *standing* of a node is its membership state: joining, active, draining or removed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,8 @@ use crate::output::{self, Table};
 use crate::splits::report;
 use crate::{manual_move, session};
 
-/// Maximum number of reasons for waits that are listed. Those with figures differ for every range.
+/// Maximum number of reasons for waiting that are listed. Those with figures differ for every
+/// range.
 const REASONS_MAX: usize = 10;
 /// The column heads of `cluster moves`.
 const HEADS: [&str; 9] = [
@@ -36,8 +39,8 @@ const HEADS: [&str; 9] = [
 ];
 
 /// Returns why ranges wait to move or split.
-pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
-    holdfast_health::waits(answers.values().flatten())
+pub fn reasons(statuses: &Answers) -> BTreeMap<u64, String> {
+    holdfast_health::waits(statuses.values().flatten())
 }
 
 /// Returns the moves and the standing of all nodes.
@@ -50,8 +53,8 @@ pub async fn current(cli: &Cli, cluster: &Cluster) -> Result<Moves, Error> {
 
 /// Returns the moves, the standing of all nodes, and the splits.
 ///
-/// The SDK may ask a new node at the address of an old one. That node knows no nodes until it has
-/// joined, not even itself, so the endpoints are asked then.
+/// The SDK may reach a new node at the address of an old one. Until that node has joined, it knows
+/// no nodes, not even itself. In that case the endpoints are queried instead.
 ///
 /// # Errors
 /// No member of the cluster responds, or the one that does runs an earlier release.
@@ -74,9 +77,9 @@ pub async fn with_splits(cli: &Cli, cluster: &Cluster) -> Result<(Moves, Vec<Spl
 /// The progress of the snapshots that fill new replicas, by range.
 pub type Snapshots = BTreeMap<u64, SnapshotProgress>;
 
-/// Asks for the progress of the snapshots that belong to `moves`. Only the leader of a range knows
-/// it, and `answers` says which node leads.
-pub async fn snapshots(cli: &Cli, moves: &Moves, answers: &Answers, limit: Duration) -> Snapshots {
+/// Fetches the progress of the snapshots that belong to `moves`. Only the leader of a range knows
+/// it, and the `statuses` of the nodes identify the leaders.
+pub async fn snapshots(cli: &Cli, moves: &Moves, statuses: &Answers, limit: Duration) -> Snapshots {
     let filled = moves.moves.iter().filter(|moved| !moved.to.is_empty());
     let filled: BTreeSet<u64> = filled.map(|moved| moved.range.0).collect();
     if filled.is_empty() {
@@ -84,14 +87,14 @@ pub async fn snapshots(cli: &Cli, moves: &Moves, answers: &Answers, limit: Durat
     }
     let Ok(map) = admin::map(&cli.endpoints, limit).await else { return Snapshots::new() };
     let sends = |node: NodeId| {
-        let status = answers.get(&node).and_then(|answer| answer.as_ref().ok());
+        let status = statuses.get(&node).and_then(|reply| reply.as_ref().ok());
         let mut replicas = status.into_iter().flat_map(|status| &status.replicas);
         replicas.any(|r| r.role == "leader" && filled.contains(&r.range_id))
     };
-    let asked = map.nodes.values().filter(|node| sends(node.id));
-    let asked = asked.map(|node| admin::Member::of(&map, node).moves(limit));
-    let told = join_all(asked).await.into_iter().flatten().flat_map(|answer| answer.moves);
-    told.filter_map(|moved| Some((moved.range_id, moved.snapshot?))).collect()
+    let requests = map.nodes.values().filter(|node| sends(node.id));
+    let requests = requests.map(|node| admin::Member::of(&map, node).moves(limit));
+    let reported = join_all(requests).await.into_iter().flatten().flat_map(|reply| reply.moves);
+    reported.filter_map(|moved| Some((moved.range_id, moved.snapshot?))).collect()
 }
 
 /// Describes the progress of a snapshot.
@@ -101,7 +104,8 @@ fn sent(snapshot: &SnapshotProgress) -> String {
     format!("{} of {}{pace}", HumanBytes(sent_bytes), HumanBytes(total_bytes))
 }
 
-/// Describes the rate at which bytes go, and the time until none are left; empty if none go.
+/// Formats a transfer rate and the remaining time. Returns an empty string if nothing is being
+/// sent.
 pub fn pace(left_bytes: u64, bytes_per_second: u64) -> String {
     match left_bytes.checked_div(bytes_per_second) {
         Some(seconds) if left_bytes > 0 => {
@@ -135,16 +139,16 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Returns what `cluster status` adds about nodes that come and go, moves and splits.
-/// Clients can use the cluster in spite of all of it.
+/// Returns the notes of `cluster status` on membership changes, moves and splits. None of these
+/// keeps clients from using the cluster.
 pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
-    // Nodes of earlier releases do not know the call, and do not move anything.
+    // Nodes of earlier releases do not support the request, and move no replicas.
     let moves = match session::client(cli) {
         Ok(client) => tokio::time::timeout(limit, with_splits(cli, &client.cluster())).await,
         Err(_) => return Vec::new(),
     };
     let (moves, splits) = moves.ok().and_then(Result::ok).unwrap_or_default();
-    let mut notes = told(&moves, now());
+    let mut notes = membership_notes(&moves, now());
     notes.extend(report::lines(&splits));
     notes.extend(report::progress(&health.map, &health.answers));
     notes.extend(lines(&reasons(&health.answers)));
@@ -153,7 +157,7 @@ pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
     notes
 }
 
-fn told(moves: &Moves, now: Duration) -> Vec<String> {
+fn membership_notes(moves: &Moves, now: Duration) -> Vec<String> {
     let mut notes: Vec<String> =
         moves.nodes.iter().filter_map(|node| standing(node, now)).collect();
     match moves.moves.len() {
@@ -164,7 +168,7 @@ fn told(moves: &Moves, now: Duration) -> Vec<String> {
     notes
 }
 
-/// Describes a node that is not simply in use.
+/// Describes a node that is joining, draining or under maintenance.
 fn standing(node: &NodeStanding, now: Duration) -> Option<String> {
     let id = node.node.0;
     let maintained = Duration::from_millis(node.maintained_until_ms).saturating_sub(now);
@@ -190,10 +194,10 @@ pub fn nodes(nodes: &[NodeId]) -> String {
     }
 }
 
-/// Shows the moves and splits in progress, and why those wait that do.
+/// Shows the moves and splits in progress, and the reasons why some are waiting.
 ///
 /// # Errors
-/// No node answers, or the one that does runs an earlier release.
+/// No node responds, or the one that does runs an earlier release.
 pub async fn list(cli: &Cli) -> Result<Exit> {
     let (moves, splits) = with_splits(cli, &session::client(cli)?.cluster()).await?;
     let health = health(&cli.endpoints, cli.timeout()).await;
@@ -243,9 +247,10 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
         output::line(&document.to_string())?;
         return Ok(Exit::Done);
     }
-    match moves.moves.is_empty() {
-        true => output::line("no moves in progress")?,
-        false => output::emit(table.render().as_bytes())?,
+    if moves.moves.is_empty() {
+        output::line("no moves in progress")?;
+    } else {
+        output::emit(table.render().as_bytes())?;
     }
     if !splits.is_empty() {
         output::emit(format!("\n{}", split_table.render()).as_bytes())?;
@@ -288,22 +293,22 @@ mod tests {
     #[test]
     fn the_reason_of_a_ranges_leader_counts_whoever_answers_first() {
         for (leader, driver) in [(1, 2), (2, 1)] {
-            let answers = Answers::from([
+            let statuses = Answers::from([
                 (NodeId(leader), status(&[4], &[(4, "near")])),
                 (NodeId(driver), status(&[0], &[(4, "far"), (5, "far")])),
             ]);
             let expected = BTreeMap::from([(4, "near".to_owned()), (5, "far".to_owned())]);
-            assert_eq!(reasons(&answers), expected);
+            assert_eq!(reasons(&statuses), expected);
         }
     }
 
     #[test]
     fn the_reasons_for_a_move_and_for_a_split_do_not_hide_each_other() {
-        let answers = Answers::from([
+        let statuses = Answers::from([
             (NodeId(1), status(&[4], &[(4, "cannot split yet: near")])),
             (NodeId(2), status(&[0], &[(4, "move"), (4, "cannot split yet: far")])),
         ]);
-        assert_eq!(reasons(&answers)[&4], "move; cannot split yet: near");
+        assert_eq!(reasons(&statuses)[&4], "move; cannot split yet: near");
     }
 
     #[test]
@@ -311,8 +316,8 @@ mod tests {
         let mut current = status(&[0, 4], &[]).unwrap();
         current.replicas.iter_mut().for_each(|replica| replica.term = 2);
         let cut_off = status(&[0, 4, 6], &[(4, "old"), (5, "old"), (6, "current")]);
-        let answers = Answers::from([(NodeId(1), Ok(current)), (NodeId(2), cut_off)]);
-        assert_eq!(reasons(&answers), BTreeMap::from([(6, "current".to_owned())]));
+        let statuses = Answers::from([(NodeId(1), Ok(current)), (NodeId(2), cut_off)]);
+        assert_eq!(reasons(&statuses), BTreeMap::from([(6, "current".to_owned())]));
     }
 
     #[test]
@@ -372,7 +377,7 @@ mod tests {
             "1 range is moving: see `holdfast cluster moves`",
         ];
         let now = Duration::from_secs(100);
-        assert_eq!(told(&Moves { moves, nodes }, now), expected);
-        assert!(told(&Moves::default(), now).is_empty());
+        assert_eq!(membership_notes(&Moves { moves, nodes }, now), expected);
+        assert!(membership_notes(&Moves::default(), now).is_empty());
     }
 }

@@ -1,4 +1,7 @@
-//! Nodes that leave or rest: `holdfast cluster drain`, `remove` and `maintain`.
+//! `holdfast cluster drain`, `remove` and `maintain`.
+//!
+//! A *drain* moves all replicas off a node, which can then be removed. During *maintenance*, the
+//! replicas of an unreachable node are not replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,9 +20,10 @@ use crate::moves::Snapshots;
 use crate::occupant::Occupant;
 use crate::{arrival, moves, output, recover, session};
 
-/// Pause between two looks at a node that is being drained.
+/// Interval at which a draining node is polled.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Answers in a row without the mark of a drain after which it counts as cancelled.
+/// Number of consecutive polls without the state `draining`, after which a drain counts as
+/// cancelled.
 const MISSING_MIN: u32 = 5;
 /// Time limit of a node's status during the wait.
 const STATUS_LIMIT: Duration = Duration::from_secs(2);
@@ -32,7 +36,7 @@ const REMOVED_BEFORE: &str = "It had already been removed, which is automatic if
                               over its peer address. Check `holdfast cluster nodes` before you \
                               change anything on its machine";
 
-/// Has a node give its replicas away, and waits for that if `waits`.
+/// Starts moving all replicas off a node. If `waits` is set, waits until it is empty.
 ///
 /// # Errors
 /// The refusal of the cluster, with the remedy; the time limit.
@@ -50,7 +54,7 @@ pub async fn drain(cli: &Cli, node: u64, waits: bool) -> Result<Exit> {
 /// Lets a node that was being drained take replicas again.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.cancel_drain(NodeId(node)).await?;
     say(
@@ -60,7 +64,7 @@ pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
     )
 }
 
-/// Removes a drained node for good.
+/// Permanently removes a drained node.
 ///
 /// # Errors
 /// The refusal of the cluster: it is not drained.
@@ -74,7 +78,7 @@ pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
             .await
             .is_ok_and(|map| !map.nodes.contains_key(&NodeId(node)));
     cluster.remove_node(NodeId(node)).await.map_err(recover::with_remedy)?;
-    let advice = if was_removed { REMOVED_BEFORE.to_owned() } else { aftercare(occupant) };
+    let advice = if was_removed { REMOVED_BEFORE.to_owned() } else { cleanup_advice(occupant) };
     let sentence = format!("node {node} is removed. {advice}");
     let successor = match occupant {
         Occupant::Member(successor) => Some(successor.0),
@@ -83,9 +87,9 @@ pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
     say(cli, &sentence, &json!({"node": node, "removed": true, "address_used_by": successor}))
 }
 
-/// Says what to do on the machine of a removed node. Nothing is to be stopped or deleted there
-/// without proof that it belongs to that node.
-fn aftercare(occupant: Occupant) -> String {
+/// Returns advice for the machine of a removed node. It suggests stopping or deleting something
+/// only with proof that it belongs to that node.
+fn cleanup_advice(occupant: Occupant) -> String {
     let user = match occupant {
         Occupant::Itself => {
             return "It exits now: disable its service, and then delete its data directory".into();
@@ -102,15 +106,16 @@ fn aftercare(occupant: Occupant) -> String {
     format!("{user} now uses its address: keep the service and the data directory there")
 }
 
-/// Sets the time for which a silent node is not replaced; none ends the maintenance.
+/// Sets the time for which an unreachable node is not replaced. Zero turns maintenance off.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn maintain(cli: &Cli, node: u64, time: Duration) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.maintain_node(NodeId(node), time).await?;
-    let sentence = match time.is_zero() {
-        true => format!("node {node} is no longer under maintenance"),
-        false => format!("node {node} is under maintenance for {} s", time.as_secs()),
+    let sentence = if time.is_zero() {
+        format!("node {node} is no longer under maintenance")
+    } else {
+        format!("node {node} is under maintenance for {} s", time.as_secs())
     };
     say(cli, &sentence, &json!({"node": node, "maintained_ms": time.as_millis() as u64}))
 }
@@ -126,28 +131,29 @@ enum Drained {
     Cancelled,
 }
 
-/// The mark of a node that is being drained, as the answers show it.
+/// Detects a cancelled drain: the node was seen draining, and then repeatedly was not.
 #[derive(Debug, Default)]
-struct Mark {
+struct CancelDetector {
     was_seen: bool,
-    /// Answers in a row without it.
+    /// Consecutive responses in which the node was not draining.
     missing: u32,
 }
 
-impl Mark {
-    /// Notes whether an answer has the mark, and returns whether the drain was cancelled. A node
-    /// that has just started may answer from an old copy of range 0 for a moment.
-    fn note(&mut self, is_there: bool) -> bool {
-        self.was_seen |= is_there;
-        self.missing = if is_there { 0 } else { self.missing + 1 };
+impl CancelDetector {
+    /// Records whether a response shows the node as draining, and returns whether the drain was
+    /// cancelled. A node that has just started may briefly respond from a stale copy of range 0.
+    fn note(&mut self, is_listed: bool) -> bool {
+        self.was_seen |= is_listed;
+        self.missing = if is_listed { 0 } else { self.missing + 1 };
         self.was_seen && self.missing >= MISSING_MIN
     }
 }
 
-/// Judges the standing of a node that is to be drained.
-fn drained(moves: &Moves, node: NodeId, mark: &mut Mark) -> Drained {
+/// Returns the progress of the drain of `node`.
+fn drained(moves: &Moves, node: NodeId, detector: &mut CancelDetector) -> Drained {
     let standing = moves.nodes.iter().find(|standing| standing.node == node);
-    let was_cancelled = mark.note(standing.is_some_and(|standing| standing.state == "draining"));
+    let was_cancelled =
+        detector.note(standing.is_some_and(|standing| standing.state == "draining"));
     match standing.map(|standing| (standing.state.as_str(), standing.replicas)) {
         Some(("removed" | "draining", 0)) => Drained::Completely,
         Some(("removed" | "draining", left)) => Drained::Partly(left),
@@ -160,22 +166,23 @@ fn drained(moves: &Moves, node: NodeId, mark: &mut Mark) -> Drained {
 async fn until_empty(cli: &Cli, node: NodeId, end: Option<Instant>) -> Result<Exit> {
     let cluster = session::client(cli)?.cluster();
     let mut progress = Progress::new(node);
-    let (mut mark, mut left) = (Mark::default(), None);
+    let (mut detector, mut left) = (CancelDetector::default(), None);
     loop {
         match moves::current(cli, &cluster).await {
-            Ok(moves) => match drained(&moves, node, &mut mark) {
+            Ok(moves) => match drained(&moves, node, &mut detector) {
                 Drained::Completely => break,
                 Drained::Cancelled => {
                     return Err(refused(format!("the drain of node {} was cancelled", node.0)));
                 }
                 Drained::Partly(replicas) => {
                     left = Some(replicas);
-                    let answers = health(&cli.endpoints, STATUS_LIMIT).await.answers;
-                    let snapshots = match progress.bar.is_hidden() {
-                        true => Snapshots::new(),
-                        false => moves::snapshots(cli, &moves, &answers, STATUS_LIMIT).await,
+                    let statuses = health(&cli.endpoints, STATUS_LIMIT).await.answers;
+                    let snapshots = if progress.bar.is_hidden() {
+                        Snapshots::new()
+                    } else {
+                        moves::snapshots(cli, &moves, &statuses, STATUS_LIMIT).await
                     };
-                    progress.show(replicas, &moves, &answers, &snapshots);
+                    progress.show(replicas, &moves, &statuses, &snapshots);
                 }
             },
             // The node that was asked may just be restarting.
@@ -196,14 +203,14 @@ async fn until_empty(cli: &Cli, node: NodeId, end: Option<Instant>) -> Result<Ex
     say(cli, &sentence, &json!({"node": node.0, "drained": true}))
 }
 
-/// Shows how the data of a node becomes less, and why it does not.
+/// Shows how much data is left on a draining node, and why ranges are waiting.
 struct Progress {
     node: NodeId,
     bar: ProgressBar,
     /// The bytes that were left at first, and when that was.
     first: Option<(u64, Instant)>,
-    /// The last news of the snapshots of each range that leaves the node. A snapshot is not
-    /// shown any more once all of it has arrived.
+    /// The latest snapshot progress of each range that leaves the node. It is kept here because a
+    /// snapshot is no longer reported once it is complete.
     sent: Snapshots,
     /// Reasons that were shown already.
     shown: BTreeSet<String>,
@@ -211,30 +218,28 @@ struct Progress {
 
 impl Progress {
     fn new(node: NodeId) -> Self {
-        let bar = match output::decorated() {
-            true => ProgressBar::new_spinner(),
-            false => ProgressBar::hidden(),
-        };
+        let bar =
+            if output::decorated() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
         bar.set_style(style(SPINNER));
         Self { node, bar, first: None, sent: Snapshots::new(), shown: BTreeSet::new() }
     }
 
-    fn show(&mut self, replicas: u32, moves: &Moves, answers: &Answers, snapshots: &Snapshots) {
+    fn show(&mut self, replicas: u32, moves: &Moves, statuses: &Answers, snapshots: &Snapshots) {
         let leaving = moves.moves.iter().filter(|moved| moved.from.contains(&self.node));
         let leaving: Vec<u64> = leaving.map(|moved| moved.range.0).collect();
-        let status = answers.get(&self.node).and_then(|answer| answer.as_ref().ok());
+        let status = statuses.get(&self.node).and_then(|response| response.as_ref().ok());
         let mut message = format!("node {}, replicas left: {replicas}", self.node.0);
         self.sent.extend(snapshots);
         self.sent.retain(|range, _| leaving.contains(range));
         if let Some(status) = status {
             let left = unsent(&status.replicas, &self.sent);
             let (first, since) = *self.first.get_or_insert((left, Instant::now()));
-            message += &rest(first, left, since.elapsed());
+            message += &remaining_text(first, left, since.elapsed());
             advance(&self.bar, first, left);
         }
         self.bar.set_message(message);
         self.bar.tick();
-        for (range, reason) in obstacles(self.node, &leaving, answers) {
+        for (range, reason) in obstacles(self.node, &leaving, statuses) {
             if self.shown.insert(reason.clone()) {
                 self.bar.suspend(|| output::note(&format!("range {range} is waiting: {reason}")));
             }
@@ -259,13 +264,13 @@ fn advance(bar: &ProgressBar, first: u64, left: u64) {
     bar.set_position(first.saturating_sub(left));
 }
 
-/// Returns why ranges do not leave `node` now: those that are `leaving`, and those that have not
-/// begun to. If it does not answer, any range that waits may be one of them.
-fn obstacles(node: NodeId, leaving: &[u64], answers: &Answers) -> BTreeMap<u64, String> {
-    let mut reasons = moves::reasons(answers);
-    if let Some(Ok(status)) = answers.get(&node) {
-        let is_there = |range| status.replicas.iter().any(|replica| replica.range_id == range);
-        reasons.retain(|range, _| leaving.contains(range) || is_there(*range));
+/// Returns why ranges are waiting to leave `node`, both those that are `leaving` and those that
+/// have not started to. If the node does not respond, all waiting ranges are included.
+fn obstacles(node: NodeId, leaving: &[u64], statuses: &Answers) -> BTreeMap<u64, String> {
+    let mut reasons = moves::reasons(statuses);
+    if let Some(Ok(status)) = statuses.get(&node) {
+        let is_listed = |range| status.replicas.iter().any(|replica| replica.range_id == range);
+        reasons.retain(|range, _| leaving.contains(range) || is_listed(*range));
     }
     reasons
 }
@@ -281,8 +286,8 @@ fn unsent(replicas: &[ReplicaStatus], sent: &Snapshots) -> u64 {
     replicas.iter().map(unsent).sum()
 }
 
-/// Describes the bytes that are left, and once some have gone the rate and the time that it takes.
-fn rest(first: u64, left: u64, elapsed: Duration) -> String {
+/// Formats the remaining bytes, with the rate and the remaining time once some have been moved.
+fn remaining_text(first: u64, left: u64, elapsed: Duration) -> String {
     let gone = first.saturating_sub(left);
     let rate = gone.checked_div(elapsed.as_secs()).unwrap_or(0);
     format!(", {}{}", HumanBytes(left), moves::pace(left, rate))
@@ -297,24 +302,24 @@ mod tests {
 
     #[test]
     fn a_drain_is_cancelled_once_several_answers_in_a_row_do_not_have_its_mark_any_more() {
-        let mut mark = Mark::default();
-        assert!((0..10).all(|_| !mark.note(false)), "it was not marked yet");
+        let mut detector = CancelDetector::default();
+        assert!((0..10).all(|_| !detector.note(false)), "it was not marked yet");
         for _ in 0..2 {
-            assert!(!mark.note(true));
-            assert!((1..MISSING_MIN).all(|_| !mark.note(false)), "a node has just started");
+            assert!(!detector.note(true));
+            assert!((1..MISSING_MIN).all(|_| !detector.note(false)), "a node has just started");
         }
-        assert!(mark.note(false));
+        assert!(detector.note(false));
     }
 
     #[test]
     fn only_a_node_that_responds_itself_is_to_be_stopped_and_deleted() {
         use Occupant::{Empty, Foreign, Itself, Member, Starting, Unknown};
         for occupant in [Itself, Member(NodeId(4)), Empty, Starting, Foreign, Unknown] {
-            let advice = aftercare(occupant);
+            let advice = cleanup_advice(occupant);
             let is_destructive = ["disable", "delete"].iter().any(|word| advice.contains(word));
             assert_eq!(is_destructive, occupant == Itself, "{advice}");
         }
-        assert!(aftercare(Member(NodeId(4))).starts_with("Node 4 now uses its address: keep"));
+        assert!(cleanup_advice(Member(NodeId(4))).starts_with("Node 4 now uses its address: keep"));
     }
 
     #[test]
@@ -323,7 +328,7 @@ mod tests {
             let standing =
                 NodeStanding { node: NodeId(4), state: state.into(), replicas, ..<_>::default() };
             let moves = Moves { nodes: vec![standing], ..Moves::default() };
-            drained(&moves, NodeId(4), &mut Mark { was_seen, missing: MISSING_MIN })
+            drained(&moves, NodeId(4), &mut CancelDetector { was_seen, missing: MISSING_MIN })
         };
         assert_eq!(judge("active", 0, false), Drained::Partly(0));
         assert_eq!(judge("draining", 2, false), Drained::Partly(2));
@@ -342,13 +347,13 @@ mod tests {
         let driver = StatusResponse { waits: [7, 8].map(wait).to_vec(), ..<_>::default() };
         let replicas = vec![ReplicaStatus { range_id: 7, ..<_>::default() }];
         let drained = StatusResponse { replicas, ..<_>::default() };
-        let mut answers = Answers::from([(NodeId(1), Ok(driver)), (NodeId(4), Ok(drained))]);
-        let told = |answers: &Answers| -> Vec<u64> {
-            obstacles(NodeId(4), &[], answers).into_keys().collect()
+        let mut statuses = Answers::from([(NodeId(1), Ok(driver)), (NodeId(4), Ok(drained))]);
+        let told = |statuses: &Answers| -> Vec<u64> {
+            obstacles(NodeId(4), &[], statuses).into_keys().collect()
         };
-        assert_eq!(told(&answers), [7]);
-        answers.insert(NodeId(4), Err(refused("it is down")));
-        assert_eq!(told(&answers), [7, 8]);
+        assert_eq!(told(&statuses), [7]);
+        statuses.insert(NodeId(4), Err(refused("it is down")));
+        assert_eq!(told(&statuses), [7, 8]);
     }
 
     #[test]
@@ -375,8 +380,8 @@ mod tests {
             sent: Snapshots::new(),
             shown: BTreeSet::new(),
         };
-        let mut show = |answers: &Answers| {
-            progress.show(1, &Moves::default(), answers, &Snapshots::new());
+        let mut show = |statuses: &Answers| {
+            progress.show(1, &Moves::default(), statuses, &Snapshots::new());
             (progress.bar.length(), progress.bar.position())
         };
         assert_eq!(show(&Answers::new()), (None, 0));
@@ -392,8 +397,11 @@ mod tests {
     #[test]
     fn the_time_left_follows_from_what_has_gone() {
         let ten = Duration::from_secs(10);
-        assert_eq!(rest(5 << 30, 5 << 30, ten), ", 5.00 GiB");
-        assert_eq!(rest(5 << 30, 5 << 30, Duration::ZERO), ", 5.00 GiB");
-        assert_eq!(rest(5000 << 20, 4000 << 20, ten), ", 3.91 GiB, 100.00 MiB/s, 40 s remaining");
+        assert_eq!(remaining_text(5 << 30, 5 << 30, ten), ", 5.00 GiB");
+        assert_eq!(remaining_text(5 << 30, 5 << 30, Duration::ZERO), ", 5.00 GiB");
+        assert_eq!(
+            remaining_text(5000 << 20, 4000 << 20, ten),
+            ", 3.91 GiB, 100.00 MiB/s, 40 s remaining"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The node that uses the address of another one now.
+//! Finds the *occupant* of a node's address: the node that runs there now.
 //!
 //! After a disk replacement, a new node runs under the service, the data directory and the address
 //! of the old one. Advice about the old node's machine depends on who is there.
@@ -9,7 +9,7 @@ use holdfast_admin as admin;
 use holdfast_model::{ClusterId, ClusterMap, NodeId};
 use holdfast_wire::v1::StatusResponse;
 
-/// The user of a node's address.
+/// The node that runs at another node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occupant {
     /// The node itself responds. Only this proves that the service and the directory are its own.

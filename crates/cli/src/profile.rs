@@ -1,4 +1,5 @@
-//! The way to the cluster: options come first, then the profile, then the local cluster here.
+//! Determines the endpoints, certificates and token of a command. Options take precedence, then the
+//! profile, and then the local cluster in the working directory.
 //!
 //! The profile is the file `holdfast/config.toml` in `$XDG_CONFIG_HOME`, or in `~/.config`. Files
 //! that it names are looked for beside it.
@@ -11,8 +12,8 @@
 //! token = "…"
 //! ```
 //!
-//! Certificates and token of a profile are shown to its endpoints alone, so that they never reach
-//! another cluster. A token that belongs to an encrypted cluster is never sent without encryption.
+//! The certificates and token of a profile are presented only to its own cluster, so that they
+//! never reach another one. The token of a cluster with TLS is never sent without TLS.
 
 use std::ffi::OsString;
 use std::fs;
@@ -39,7 +40,7 @@ struct Profile {
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
-    /// A text. Errors of the parser would show a value of another type.
+    /// A string. It is parsed as any value, because a type error of the parser would print it.
     token: Option<toml::Value>,
 }
 
@@ -69,15 +70,15 @@ impl Profile {
         let wrong = |problem: String| refused(format!("{}: {problem}", path.display()));
         let text = match fs::read(path) {
             Ok(bytes) => decode(&bytes).map_err(|error| wrong(error.to_string()))?,
-            // It is missing, or in the folder of another user, as after `sudo`.
+            // It is missing, or in the directory of another user, as after `sudo`.
             Err(_) if !path.exists() => return Ok(Self::default()),
             Err(error) => return Err(wrong(error.to_string())),
         };
         let mut profile: Self = match toml::from_str(&text) {
             Ok(profile) => profile,
             // It is there for `holdfastd --config`.
-            Err(_) if is_of_node(&text) => return Ok(Self::default()),
-            Err(error) => return Err(wrong(told(&text, &error))),
+            Err(_) if is_node_config(&text) => return Ok(Self::default()),
+            Err(error) => return Err(wrong(syntax_error(&text, &error))),
         };
         if let Some(mistake) = profile.mistake() {
             return Err(wrong(mistake));
@@ -139,15 +140,15 @@ impl Profile {
 }
 
 /// Whether a text is the configuration of a node, which has one of these sections.
-fn is_of_node(text: &str) -> bool {
+fn is_node_config(text: &str) -> bool {
     text.parse::<toml::Table>().is_ok_and(|table| {
         ["node", "listen"].iter().any(|name| table.get(*name).is_some_and(toml::Value::is_table))
     })
 }
 
-/// Says what is wrong with the text of a profile. The error would repeat the line, which may be
-/// that of the token.
-fn told(text: &str, error: &toml::de::Error) -> String {
+/// Formats a syntax error of a profile. The parser's own text would quote the line, which may
+/// contain the token.
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     let line = before.map(|before| format!("line {}: ", before.matches('\n').count() + 1));
     line.unwrap_or_default() + error.message()
@@ -164,8 +165,8 @@ pub fn names_endpoints() -> bool {
     own().is_ok_and(|profile| !profile.endpoints.is_empty())
 }
 
-/// Completes what `cli` does not say: endpoints, certificates and the token. Afterwards endpoints
-/// are addresses.
+/// Fills in the endpoints, certificates and token that `cli` lacks, and normalizes the endpoints to
+/// `host:port`.
 ///
 /// # Errors
 /// An endpoint can never be reached, the profile is damaged, or two options contradict each other.
@@ -210,11 +211,11 @@ fn complete_with(
     let local = local(&cli.endpoints);
     let is_stripped = is_encrypted && wants_tls == Some(false);
     let is_own = profile.covers(&cli.endpoints) && !is_stripped;
-    // Another node proves by a certificate of the profile's authority that it is in the cluster.
+    // An unlisted node proves its membership with a certificate from the profile's CA.
     let is_proven =
         is_encrypted && wants_tls == Some(true) && given.ca.is_none() && local.is_none();
-    let is_meant = is_own || is_proven;
-    let others = profile.files().filter(|_| is_meant).or(local);
+    let uses_profile = is_own || is_proven;
+    let others = profile.files().filter(|_| uses_profile).or(local);
     if given.ca.is_none() && others.is_none() && !cli.names_certificate {
         // Variables of these names may be there for another purpose.
         (given.certificate, given.key) = (None, None);
@@ -223,7 +224,7 @@ fn complete_with(
     for path in cli.tls.iter().flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]).flatten() {
         check_named(path).map_err(|reason| refused(format!("--ca, --cert or --key: {reason}")))?;
     }
-    if is_meant && cli.token.as_deref().unwrap_or_default().is_empty() {
+    if uses_profile && cli.token.as_deref().unwrap_or_default().is_empty() {
         cli.token = profile.token().map(str::to_owned);
     }
     Ok(())

@@ -1,4 +1,6 @@
-//! Diagnosis of unreachable endpoints, made while a command waits and after it has failed.
+//! Diagnoses why the endpoints cannot be reached, while a command waits and after it has failed.
+//!
+//! It probes each endpoint to tell a node that is down from a wrong port or a TLS mismatch.
 
 use std::io;
 use std::time::Duration;
@@ -8,16 +10,16 @@ use holdfast_admin::{self as admin, network};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 
-/// Time limit of one answer of an endpoint.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for the response of an endpoint.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Offsets of a local node's other ports from its client port.
 const PEER_OFFSET: u16 = 10;
 const HTTP_OFFSET: u16 = 20;
-/// Bytes of a first answer that are looked at.
-const ANSWER_BYTES_MAX: usize = 1_024;
+/// Number of bytes of the first response that are examined.
+const RESPONSE_BYTES_MAX: usize = 1_024;
 /// The beginning of an HTTP/2 connection: its preface, and an empty frame with settings.
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// Words of an encrypted port to a client that does not encrypt.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// A word in the error with which a TLS port rejects a plaintext client.
 const ENCRYPTED: &[u8] = b"encrypted";
 /// The first bytes of an alert of TLS.
 const ALERT: [u8; 2] = [0x15, 0x03];
@@ -25,49 +27,49 @@ const ALERT: [u8; 2] = [0x15, 0x03];
 /// The reason why a command cannot reach a cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// No endpoint answers; one may do so later.
-    Silence(String),
-    /// No endpoint is a client port that can be used, however long a command waits.
-    Refusal(String),
+    /// No endpoint responds, but one may do so later.
+    Unreachable(String),
+    /// No endpoint is a usable client port, so waiting does not help.
+    Unusable(String),
 }
 
 /// The kind of port behind an endpoint.
 enum Port {
-    /// It answers like a node, with whatever result.
+    /// It responds like a client port, even if with an error.
     Clients,
     Peers,
     Http,
-    /// It does not take this client, or this client does not trust it.
+    /// It rejects this client, or this client does not trust its certificate.
     Refusing(String),
-    Silent(String),
+    Unresponsive(String),
 }
 
 /// Checks all endpoints; returns `None` if at least one is a client port.
 pub async fn obstacle(endpoints: &[String]) -> Option<Obstacle> {
-    let ports = join_all(endpoints.iter().map(|address| look(address))).await;
-    let (mut silent, mut wrong) = (Vec::new(), Vec::new());
+    let ports = join_all(endpoints.iter().map(|address| probe(address))).await;
+    let (mut unresponsive, mut wrong) = (Vec::new(), Vec::new());
     for (address, port) in endpoints.iter().zip(ports) {
         match port {
             Port::Clients => return None,
             Port::Peers => wrong.push(wrong_port(address, "a peer port", PEER_OFFSET)),
             Port::Http => wrong.push(wrong_port(address, "an HTTP port", HTTP_OFFSET)),
             Port::Refusing(why) => wrong.push(why),
-            Port::Silent(why) => silent.push(format!("{address} ({why})")),
+            Port::Unresponsive(why) => unresponsive.push(format!("{address} ({why})")),
         }
     }
-    if silent.is_empty() {
-        return Some(Obstacle::Refusal(wrong.join("; ")));
+    if unresponsive.is_empty() {
+        return Some(Obstacle::Unusable(wrong.join("; ")));
     }
     let mut text = format!(
         "no node is reachable at {}; start a cluster on this machine with `holdfast local start`, \
          or select another with --endpoints or HOLDFAST_ENDPOINTS",
-        silent.join(", ")
+        unresponsive.join(", ")
     );
     for wrong in wrong {
         text.push_str("; ");
         text.push_str(&wrong);
     }
-    Some(Obstacle::Silence(text))
+    Some(Obstacle::Unreachable(text))
 }
 
 fn wrong_port(address: &str, what: &str, offset: u16) -> String {
@@ -78,10 +80,10 @@ fn wrong_port(address: &str, what: &str, offset: u16) -> String {
     format!("{address} is {what}; use the client port (listen.client){local}")
 }
 
-async fn look(address: &str) -> Port {
-    let first = tokio::time::timeout(ASK_TIMEOUT, first_answer(address));
-    let (first, map) = tokio::join!(first, admin::map_of(address, ASK_TIMEOUT));
-    // Client ports answer HTTP/1.1 requests as well.
+async fn probe(address: &str) -> Port {
+    let first = tokio::time::timeout(PROBE_TIMEOUT, first_response(address));
+    let (first, map) = tokio::join!(first, admin::map_of(address, PROBE_TIMEOUT));
+    // Client ports serve HTTP/1.1 requests as well.
     let status = match &map {
         Ok(_) => return Port::Clients,
         Err(error) => error.downcast_ref::<tonic::Status>(),
@@ -98,8 +100,8 @@ async fn look(address: &str) -> Port {
         Some(_) => return Port::Clients,
     }
     match first {
-        Ok(Ok(answer)) if answer.starts_with(b"HTTP/1.1 200") => Port::Http,
-        Ok(Ok(answer)) if is_refusal(&answer) => Port::Refusing(format!(
+        Ok(Ok(response)) if response.starts_with(b"HTTP/1.1 200") => Port::Http,
+        Ok(Ok(response)) if requires_tls(&response) => Port::Refusing(format!(
             "{address} requires TLS: pass the CA certificate (ca.crt) with --ca or HOLDFAST_CA"
         )),
         // The errors of TLS are of this kind.
@@ -109,38 +111,37 @@ async fn look(address: &str) -> Port {
             let advice = if text.contains("`holdfast") { "" } else { advice };
             Port::Refusing(format!("{address}: {text}{advice}"))
         }
-        Ok(Err(error)) => Port::Silent(reason(&error)),
-        Ok(Ok(_)) | Err(_) => Port::Silent("no response".to_owned()),
+        Ok(Err(error)) => Port::Unresponsive(reason(&error)),
+        Ok(Ok(_)) | Err(_) => Port::Unresponsive("no response".to_owned()),
     }
 }
 
-/// Returns the beginning of a port's first answer.
+/// Returns the beginning of a port's first response.
 ///
-/// Without encryption it is asked for a page that only HTTP ports have. A slow client port or a
-/// proxy must not be mistaken for one, because a request sent there may still be executed. An
-/// encrypted port is greeted as client ports are: in TLS 1.3 it may refuse a client only then.
-async fn first_answer(address: &str) -> io::Result<Vec<u8>> {
+/// Without TLS, it requests a page that only HTTP ports have. A slow client port or a proxy must
+/// not be mistaken for an HTTP port, because a request sent there may still be executed. With TLS,
+/// it sends the HTTP/2 preface, because in TLS 1.3 a server may reject a client only after that.
+async fn first_response(address: &str) -> io::Result<Vec<u8>> {
     let page =
         format!("GET /console/icon.svg HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let greeting = if network::is_encrypted() { GREETING } else { page.as_bytes() };
+    let greeting = if network::is_encrypted() { HTTP2_PREFACE } else { page.as_bytes() };
     let mut stream = network::net().connect(address).await?;
     stream.write_all(greeting).await?;
     stream.flush().await?;
-    let mut answer = vec![0; ANSWER_BYTES_MAX];
-    match stream.read(&mut answer).await {
-        Ok(length) => answer.truncate(length),
+    let mut response = vec![0; RESPONSE_BYTES_MAX];
+    match stream.read(&mut response).await {
+        Ok(length) => response.truncate(length),
         Err(error) if network::is_encrypted() => return Err(error),
         // A port with another protocol may close the connection.
-        Err(_) => answer.clear(),
+        Err(_) => response.clear(),
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Whether `answer` is an encrypted port's refusal of a client without encryption, as text or as an
-/// alert.
-fn is_refusal(answer: &[u8]) -> bool {
-    let is_told = answer.windows(ENCRYPTED.len()).any(|words| words == ENCRYPTED);
-    is_told && answer.starts_with(b"HTTP/1.1 400") || answer.starts_with(&ALERT)
+/// Whether `response` is a TLS port's rejection of a plaintext client, as text or as a TLS alert.
+fn requires_tls(response: &[u8]) -> bool {
+    let mentions_tls = response.windows(ENCRYPTED.len()).any(|words| words == ENCRYPTED);
+    mentions_tls && response.starts_with(b"HTTP/1.1 400") || response.starts_with(&ALERT)
 }
 
 /// Returns the text of a system error without its number.

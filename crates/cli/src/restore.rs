@@ -1,4 +1,7 @@
-//! `holdfast restore`: its arguments, its plan, its progress and its result.
+//! `holdfast restore`: restores keyspaces, users and tenants from a backup store.
+//!
+//! `holdfast_backup::restore` does the work. This module parses the arguments, has the plan
+//! confirmed, and shows the progress and the result.
 
 use std::time::Duration;
 
@@ -83,7 +86,7 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     let mut plan = match restore::plan(&client, &catalog, &options, &*clock).await {
         Ok(plan) => plan,
         Err(error) => {
-            remember(cli, &catalog, &error).await;
+            record_damage(cli, &catalog, &error).await;
             return Err(with_remedy(error, &catalog, &options));
         }
     };
@@ -104,7 +107,7 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     let restored = restore::run(&client, &catalog, &mut plan, &progress).await;
     progress.0.finish_and_clear();
     if let Err(failed) = &restored {
-        remember(cli, &catalog, &failed.error).await;
+        record_damage(cli, &catalog, &failed.error).await;
     }
     let outcome = restored.map_err(explained)?;
     outcome.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
@@ -119,23 +122,24 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Records damage, if the credentials allow it. Those that can only read are enough to restore.
-async fn remember(cli: &Cli, catalog: &Catalog, error: &Error) {
+/// Records damage in the store, if the credentials allow it. A restore needs only read access.
+async fn record_damage(cli: &Cli, catalog: &Catalog, error: &Error) {
     if error.is_damage() && catalog.record_damage(error).await.is_ok() {
         inform::cluster(cli, catalog).await;
     }
 }
 
-/// Returns the error of a plan, with the way to an older backup if it is about the newest one.
+/// Returns the error of a plan, with advice on using an older backup if the newest one is at fault.
 fn with_remedy(error: Error, catalog: &Catalog, options: &Options) -> anyhow::Error {
     let is_of_backup = !matches!(error, Error::Invalid(_) | Error::Cluster(_));
     let is_search = matches!(options.point, Point::Latest | Point::Time(_));
-    match is_of_backup && is_search && !options.allow_partial && !catalog.backups().is_empty() {
-        true => failure(error).context(
+    if is_of_backup && is_search && !options.allow_partial && !catalog.backups().is_empty() {
+        failure(error).context(
             "the newest backup cannot be used; add --allow-partial to restore the newest sound \
              one, or choose one with --at. The cause",
-        ),
-        false => failure(error),
+        )
+    } else {
+        failure(error)
     }
 }
 

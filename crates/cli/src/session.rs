@@ -24,7 +24,7 @@ pub fn client(cli: &Cli) -> Result<Client, Error> {
         .build()
 }
 
-/// Names the keyspace of a tenant's client in the denial of another one.
+/// If a tenant's client is denied access to another keyspace, names its own keyspace in the error.
 pub async fn explain_denial(cli: &Cli, error: anyhow::Error) -> anyhow::Error {
     const DENIED: &str = "PermissionDenied";
     if !network::is_encrypted() || exit::name(&error) != DENIED {

@@ -22,9 +22,10 @@ const BATCH_KEYS_MAX: usize = holdfast_model::limits::BATCH_OPERATIONS_MAX;
 
 /// Refuses more keys than fit into one batch, because the SDK would split them into several.
 fn check_count(keys: usize) -> Result<()> {
-    match keys > BATCH_KEYS_MAX {
-        true => Err(refused(format!("batch of {keys} keys exceeds the limit of {BATCH_KEYS_MAX}"))),
-        false => Ok(()),
+    if keys > BATCH_KEYS_MAX {
+        Err(refused(format!("batch of {keys} keys exceeds the limit of {BATCH_KEYS_MAX}")))
+    } else {
+        Ok(())
     }
 }
 
@@ -52,7 +53,7 @@ pub async fn get(
     check_count(keys.len())?;
     let show = output::form(escaped);
     let names = keys.iter().map(|key| output::given(key, escaped)).collect::<Result<Vec<_>>>()?;
-    let mut answers: Vec<_> = if atomic {
+    let mut results: Vec<_> = if atomic {
         session::require_linearizable(read, "--atomic")?;
         client.get_together(names.clone()).await?.into_iter().map(Ok).collect()
     } else {
@@ -63,10 +64,10 @@ pub async fn get(
         batch.send().await?.into_iter().map(|answer| answer.map(|found| found.entry)).collect()
     };
     if cli.output == Output::Json {
-        to_wall_time(client, answers.iter_mut().flatten().flatten()).await;
+        to_wall_time(client, results.iter_mut().flatten().flatten()).await;
     }
     let mut exit = Exit::Done;
-    for ((key, name), answer) in keys.iter().zip(&names).zip(answers) {
+    for ((key, name), answer) in keys.iter().zip(&names).zip(results) {
         let entry = match answer {
             Ok(entry) => entry,
             Err(error) => {
@@ -90,11 +91,11 @@ pub async fn get(
     Ok(exit)
 }
 
-/// A pair of `mset`: its place in the line, the key and the value.
+/// A pair of `mset`: its index on the command line, the key and the value.
 type Pair<'a> = (usize, &'a str, &'a str);
 
-/// Sorts pairs into batches without repeated keys: writes of one batch may overtake each other, and
-/// the last pair of a key is to win.
+/// Groups pairs into batches without repeated keys. The writes of one batch are unordered, but the
+/// last pair of a key must win.
 fn rounds(pairs: Vec<Pair<'_>>) -> Vec<Vec<Pair<'_>>> {
     let mut counts: HashMap<&str, usize> = HashMap::new();
     let mut rounds: Vec<Vec<Pair<'_>>> = Vec::new();
@@ -112,8 +113,8 @@ fn rounds(pairs: Vec<Pair<'_>>) -> Vec<Vec<Pair<'_>>> {
 /// A pair with its result; `None` if it was not sent.
 type Written<'a> = (Pair<'a>, Option<Result<BatchAnswer, Error>>);
 
-/// Writes the rounds one after the other. Of a key whose pair has failed, no later value is sent:
-/// the earlier one may still arrive, and would replace it.
+/// Writes the batches in order. After a write to a key has failed, its later values are not sent,
+/// because the failed write may still arrive and overwrite them.
 ///
 /// # Errors
 /// An error of the SDK that concerns the whole first round.
@@ -153,13 +154,13 @@ async fn write<'a>(client: &Client, rounds: Vec<Vec<Pair<'a>>>) -> Result<Vec<Wr
 pub async fn set(cli: &Cli, client: &Client, pairs: &[String]) -> Result<Exit> {
     check_count(pairs.len())?;
     let mut given = Vec::new();
-    for (place, pair) in pairs.iter().enumerate() {
+    for (index, pair) in pairs.iter().enumerate() {
         let (key, value) =
             pair.split_once('=').ok_or_else(|| refused(format!("{pair:?} is not KEY=VALUE")))?;
-        given.push((place, key, value));
+        given.push((index, key, value));
     }
     let mut written = write(client, rounds(given)).await?;
-    written.sort_by_key(|((place, ..), _)| *place);
+    written.sort_by_key(|((index, ..), _)| *index);
     let mut exit = Exit::Done;
     for ((_, key, _), result) in written {
         match result {

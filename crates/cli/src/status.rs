@@ -1,4 +1,8 @@
-//! `holdfast cluster status` and `holdfast cluster wait`.
+//! `holdfast cluster status`, which shows the health of each node, and `holdfast cluster wait`,
+//! which waits until the cluster is healthy.
+//!
+//! The *verdict* is the summary of the cluster's health. The *margin* is the number of voters, and
+//! the zones, that the ranges can still lose.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +21,7 @@ use crate::{latencies, moves, tenant, upgrade};
 
 /// Time limit of `cluster wait` if `--timeout` is not set.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
-/// The same once ranges have been seen to gain voters. The new replicas of a range with one voter
+/// The time limit once ranges are seen to gain voters. The new replicas of a range with one voter
 /// vote only after a minute.
 const GROWTH_LIMIT: Duration = Duration::from_secs(180);
 /// Pause between two checks of `cluster wait`.
@@ -84,7 +88,7 @@ impl<'a> Row<'a> {
     }
 
     fn json(&self, health: &Health, margin: &serde_json::Value) -> serde_json::Value {
-        let told = self.status.as_ref().ok();
+        let status = self.status.as_ref().ok();
         let problems = match &self.status {
             Ok(status) => status.problems.clone(),
             Err(error) => vec![error.clone()],
@@ -93,21 +97,22 @@ impl<'a> Row<'a> {
             "verdict": health.assessment.verdict(), "margin": margin,
             "may_fail": health.assessment.survives(&[self.node.id].into()),
             "node": self.node.id.0,
-            "state": told.map_or("no answer", |status| status.state.as_str()),
-            "ready": told.map(|status| holdfast_health::is_ready(status)),
+            "state": status.map_or("no answer", |status| status.state.as_str()),
+            "ready": status.map(|status| holdfast_health::is_ready(status)),
             "address": self.node.client_address, "zone": self.node.zone,
-            "leads": told.map(|_| self.leads), "replicas": told.map(|status| status.replicas.len()),
-            "data_bytes": told.map(|status| data_bytes(status)),
-            "foreign_bytes": told.map(|status| foreign_bytes(status)),
-            "version": told.map(|status| &status.version),
-            "uptime_ms": told.map(|status| status.uptime_ms),
-            "disk_full": told.map(|status| status.disk_full),
-            "cannot_reach": told.map(|_| &self.unreachable), "problems": problems,
+            "leads": status.map(|_| self.leads),
+            "replicas": status.map(|status| status.replicas.len()),
+            "data_bytes": status.map(|status| data_bytes(status)),
+            "foreign_bytes": status.map(|status| foreign_bytes(status)),
+            "version": status.map(|status| &status.version),
+            "uptime_ms": status.map(|status| status.uptime_ms),
+            "disk_full": status.map(|status| status.disk_full),
+            "cannot_reach": status.map(|_| &self.unreachable), "problems": problems,
             "cluster_problems": health.problems, "cluster_warnings": health.warnings,
             "unwritable_ranges": health.assessment.unwritable(),
             "backups": health.assessment.backups.iter().map(schedule_json).collect::<Vec<_>>(),
         });
-        latencies::extend(node, told.copied(), health)
+        latencies::extend(node, status.copied(), health)
     }
 }
 

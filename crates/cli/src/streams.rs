@@ -1,4 +1,6 @@
-//! Commands that stream: scan and watch.
+//! `holdfast scan` and `holdfast watch`, which print a stream of results.
+//!
+//! A scan can write a *watch token* to a file, with which a watch starts exactly after that scan.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -77,11 +79,10 @@ pub async fn scan(cli: &Cli, client: &Client, arguments: &ScanArgs) -> Result<Ex
 fn read_token(path: &Path) -> Result<Vec<u8>> {
     let name = path.display();
     let mut text = Vec::new();
-    let read = match path == Path::new("-") {
-        true => io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text),
-        false => {
-            File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text))
-        }
+    let read = if path == Path::new("-") {
+        io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text)
+    } else {
+        File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text))
     };
     read.map_err(|error| refused(format!("cannot read {name}: {error}")))?;
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);

@@ -1,4 +1,9 @@
-//! `holdfast undelete`: which deletions are meant, the plan, and the result.
+//! `holdfast undelete`: restores deleted keys from the history of their ranges, or from backups.
+//!
+//! The deletions are selected by options, or by the *note* that the last `del --prefix` left on
+//! this machine. A *survey* first finds them without changing anything. A *gap* is a series of
+//! revisions that no source covers. A deletion is *uncertain* if its time is not known precisely
+//! enough to tell whether it is selected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +36,7 @@ const LISTED_MAX: usize = 20;
 /// Maximum number of gaps or deletions that a message lists.
 const MENTIONED_MAX: usize = 3;
 
-/// The deletions that the user means.
+/// The deletions to reverse.
 struct Target {
     keyspace: KeyspaceId,
     prefix: Bytes,
@@ -175,9 +180,10 @@ fn uncovered(
     if let Some(error @ (Error::WrongKey { .. } | Error::TooNew { .. })) = &survey.damage {
         return failure(error.clone());
     }
-    let (sources, store) = match has_store {
-        true => ("the history and the backups", ""),
-        false => ("the history", "add --from STORE to read them from backups, or "),
+    let (sources, store) = if has_store {
+        ("the history and the backups", "")
+    } else {
+        ("the history", "add --from STORE to read them from backups, or ")
     };
     let end_ms = survey.gaps.iter().map(|gap| gap.time.latest_ms).max().unwrap_or(0);
     let narrower = match target.selection {
@@ -194,7 +200,7 @@ fn uncovered(
     exit::failure("Compacted", Exit::Usage, text)
 }
 
-/// Refuses to decide on uncertain deletions.
+/// Returns the error that asks the user to decide on uncertain deletions.
 fn undecided(survey: &Survey) -> anyhow::Error {
     let uncertain = survey.deletions.iter().filter(|deletion| deletion.is_uncertain);
     let described = uncertain.map(|deletion| {
@@ -228,12 +234,11 @@ fn partial(error: Error, counts: Counts, survey: &Survey) -> anyhow::Error {
 }
 
 fn subject(keyspace: &KeyspaceDescriptor, target: &Target) -> String {
-    match target.prefix.is_empty() {
-        true => format!("in keyspace {}", keyspace.name),
-        false => {
-            let prefix = output::escaped(&target.prefix);
-            format!("with the prefix \"{prefix}\" in keyspace {}", keyspace.name)
-        }
+    if target.prefix.is_empty() {
+        format!("in keyspace {}", keyspace.name)
+    } else {
+        let prefix = output::escaped(&target.prefix);
+        format!("with the prefix \"{prefix}\" in keyspace {}", keyspace.name)
     }
 }
 

@@ -1,4 +1,7 @@
 //! `holdfast cluster upgrade`: the version of the cluster, and the versions that its nodes support.
+//!
+//! The *cluster version* determines which formats and features the nodes use. After all nodes run a
+//! new release, the operator *finalizes* the upgrade, which raises the cluster version.
 
 use std::time::{Duration, Instant};
 
@@ -21,14 +24,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// First cluster version in which nodes can join and replicas move.
 pub const VERSION_THAT_MOVES: u32 = 3;
 
-/// Returns the status of the member `node`, if it is the one that answered at its address. An empty
-/// node there, such as one with a replaced disk, says nothing about the cluster's version.
+/// Returns the status of the member `node`, if it is the one that responded at its address. An
+/// empty node there, such as one with a replaced disk, says nothing about the cluster's version.
 fn member(answers: &Answers, node: NodeId) -> Option<&StatusResponse> {
     let status = answers.get(&node)?.as_ref().ok()?;
     (status.node_id == node.0 && status.state != "empty").then_some(status)
 }
 
-/// Returns the members that answered.
+/// Returns the members that responded.
 fn members(answers: &Answers) -> impl Iterator<Item = (NodeId, &StatusResponse)> {
     answers.keys().filter_map(|node| Some((*node, member(answers, *node)?)))
 }
@@ -39,36 +42,39 @@ fn versions(status: &StatusResponse) -> (u32, u32) {
     (status.cluster_version.max(1), status.newest_version.max(1))
 }
 
-/// Returns the lowest version that an answering node uses, and the newest that one supports.
-fn extent(answers: &Answers) -> Option<(u32, u32)> {
-    let told = || members(answers).map(|(_, status)| versions(status));
-    Some((told().map(|(current, _)| current).min()?, told().map(|(_, newest)| newest).max()?))
+/// Returns the lowest version that a responding node uses, and the newest that one supports.
+fn version_bounds(answers: &Answers) -> Option<(u32, u32)> {
+    let reported = || members(answers).map(|(_, status)| versions(status));
+    Some((
+        reported().map(|(current, _)| current).min()?,
+        reported().map(|(_, newest)| newest).max()?,
+    ))
 }
 
 /// Whether the cluster's version lets replicas move. If so, it has no nodes of an earlier release,
 /// which ignore a new replication factor.
 pub fn allows_moves(answers: &Answers) -> bool {
-    extent(answers).is_none_or(|(current, _)| current >= VERSION_THAT_MOVES)
+    version_bounds(answers).is_none_or(|(current, _)| current >= VERSION_THAT_MOVES)
 }
 
 /// Returns a notice if an upgrade is not finalized.
 pub fn unfinished(answers: &Answers) -> Option<String> {
-    let (current, newest) = extent(answers).filter(|(current, newest)| current < newest)?;
+    let (current, newest) = version_bounds(answers).filter(|(current, newest)| current < newest)?;
     Some(format!(
         "upgrade not finalized: the cluster is at version {current}, nodes support up to {newest}; \
          see `holdfast cluster upgrade`"
     ))
 }
 
-/// Shows the versions, or raises the cluster's version and waits until every node has followed, but
-/// for the lost ones in `without`.
+/// Shows the versions. With `finalize`, raises the cluster version and waits until every node has
+/// switched to it, except for the lost ones in `without`.
 ///
 /// # Errors
 /// The refusal of the cluster, which names the node that prevents the upgrade.
 pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(LIMIT);
     let health = health(&cli.endpoints, limit).await.permitted()?;
-    let Some((current, newest)) = extent(&health.answers) else {
+    let Some((current, newest)) = version_bounds(&health.answers) else {
         return Err(unavailable(health.problems.join("; ")));
     };
     if finalize {
@@ -78,16 +84,18 @@ pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     let mut nodes = Vec::new();
     for node in health.answers.keys() {
         let status = member(&health.answers, *node);
-        let told = status.map(|status| (status.version.clone(), versions(status)));
-        let (program, at, speaks) = match &told {
-            Some((program, (at, speaks))) => (program.as_str(), at.to_string(), speaks.to_string()),
+        let reported = status.map(|status| (status.version.clone(), versions(status)));
+        let (program, at, supported) = match &reported {
+            Some((program, (at, supported))) => {
+                (program.as_str(), at.to_string(), supported.to_string())
+            }
             None => ("unreachable", "-".to_owned(), "-".to_owned()),
         };
-        table.row(vec![node.0.to_string(), program.to_owned(), at, speaks]);
-        let (at, speaks) = told.as_ref().map(|(_, told)| *told).unzip();
+        table.row(vec![node.0.to_string(), program.to_owned(), at, supported]);
+        let (at, supported) = reported.as_ref().map(|(_, reported)| *reported).unzip();
         nodes.push(json!({
-            "node": node.0, "program": told.map(|(program, _)| program),
-            "cluster_version": at, "newest_version": speaks,
+            "node": node.0, "program": reported.map(|(program, _)| program),
+            "cluster_version": at, "newest_version": supported,
         }));
     }
     if cli.output == Output::Json {
@@ -127,17 +135,17 @@ fn straggler(answers: &Answers, version: u32, without: &[u64]) -> Option<NodeId>
 async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(LIMIT);
     let map = admin::map(&cli.endpoints, limit).await?;
-    let asked = finalizer(answers, newest, without).and_then(|node| map.nodes.get(&node));
-    let Some(asked) = asked.filter(|_| newest > 1) else {
+    let target = finalizer(answers, newest, without).and_then(|node| map.nodes.get(&node));
+    let Some(target) = target.filter(|_| newest > 1) else {
         return Err(refused("no node supports a version above 1: there is nothing to finalize"));
     };
-    let asked = admin::Member::of(&map, asked);
-    let mut client = asked.connect(limit).await?;
+    let target = admin::Member::of(&map, target);
+    let mut client = target.connect(limit).await?;
     let request =
         admin::within(limit, FinalizeUpgradeRequest { without_node_ids: without.to_vec() });
-    let answer =
-        client.finalize_upgrade(asked.to(request)).await.map_err(|status| failed(&status))?;
-    let version = answer.into_inner().cluster_version;
+    let response =
+        client.finalize_upgrade(target.to(request)).await.map_err(|status| failed(&status))?;
+    let version = response.into_inner().cluster_version;
     let end = Instant::now() + limit;
     loop {
         let health = health(&cli.endpoints, limit).await;
@@ -188,7 +196,7 @@ mod tests {
     fn only_members_tell_the_version_of_the_cluster() {
         let away = Err(anyhow::anyhow!("away"));
         let all = answers([Ok(status(0, 1, 5)), Ok(status(9, 1, 5)), away, Ok(status(4, 4, 4))]);
-        assert_eq!(extent(&all), Some((4, 4)));
+        assert_eq!(version_bounds(&all), Some((4, 4)));
         assert_eq!(unfinished(&all), None);
         assert!(allows_moves(&all));
         assert_eq!(members(&all).map(|(node, _)| node.0).collect::<Vec<_>>(), [4]);

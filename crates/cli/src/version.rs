@@ -1,4 +1,4 @@
-//! Versions of this program, of the servers it reaches, and of their data formats.
+//! `holdfast version`: the versions of this binary, of the servers, and of their data formats.
 
 use anyhow::Result;
 use futures_util::future::join_all;
@@ -12,7 +12,7 @@ use crate::output::{self, Table};
 /// Version of the package.
 const SHORT: &str = env!("CARGO_PKG_VERSION");
 
-/// Prints the versions, including the servers that do not answer.
+/// Prints the versions. Unreachable servers are listed too.
 ///
 /// # Errors
 /// Standard output is closed.
@@ -20,10 +20,10 @@ pub async fn run(cli: &Cli) -> Result<Exit> {
     let mut table = Table::new(["component", "version", "data format"]);
     table.row(vec!["holdfast".into(), SHORT.into(), "-".into()]);
     let mut servers = Vec::new();
-    let asked = cli.endpoints.iter().map(|address| admin::status(address, cli.timeout()));
-    for (address, answer) in cli.endpoints.iter().zip(join_all(asked).await) {
-        let is_reachable = answer.is_ok();
-        let (version, format) = match answer {
+    let requests = cli.endpoints.iter().map(|address| admin::status(address, cli.timeout()));
+    for (address, response) in cli.endpoints.iter().zip(join_all(requests).await) {
+        let is_reachable = response.is_ok();
+        let (version, format) = match response {
             Ok(status) => (status.version, status.format_version.to_string()),
             Err(_) => ("no answer".into(), "-".into()),
         };

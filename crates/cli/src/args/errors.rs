@@ -1,4 +1,4 @@
-//! Command lines that cannot be parsed: clap's errors, reworded for people and for programs.
+//! Rewords clap's errors about invalid command lines, as text and as JSON.
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -9,8 +9,8 @@ use holdfast_model::setting::unquoted;
 
 use crate::args::grammar;
 
-/// Lets options take every value that begins with a minus. Only for lines that are refused anyway:
-/// if a value was forgotten, the next option would stand in for it.
+/// Lets options take any value that begins with a minus. Use this only to explain a command line
+/// that is already rejected: if a value was forgotten, the next option would be taken for it.
 fn lenient(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|argument| {
         let takes_values = argument.get_action().takes_values() && !argument.is_positional();
@@ -19,8 +19,8 @@ fn lenient(command: clap::Command) -> clap::Command {
     command.mut_subcommands(lenient)
 }
 
-/// Returns an error of the grammar that says what is accepted, if `error` of `line` is about a
-/// value or a guard and does not.
+/// Returns a clearer error if `error` is about a number or a misplaced `--guarded` in the command
+/// line `line`.
 pub fn explained(
     error: &clap::Error,
     line: impl IntoIterator<Item = OsString>,
@@ -34,7 +34,7 @@ pub fn explained(
                        writes, use `holdfast txn --guarded`\n";
         return Some(clap::Error::raw(error.kind(), message).with_cmd(&grammar()));
     }
-    // `-5s` is no number to clap, but an option that does not exist.
+    // clap takes `-5s` for an unknown option, not for a negative value.
     let digits = argument.strip_prefix('-')?;
     if !digits.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
@@ -43,14 +43,15 @@ pub fn explained(
     let of_option = lenient(grammar()).try_get_matches_from(&line).err()?;
     let error = match of_option.kind() {
         ErrorKind::ValueValidation => of_option,
-        _ => refused_without_name(line, &argument)?,
+        _ => positional_error(line, &argument)?,
     };
     Some(explained_number(&error).unwrap_or(error))
 }
 
-/// Returns the error about a value of an argument without a name, if clap takes that value for the
-/// option `taken_for`. The line ends with it here, behind `--`: options before it keep their sense.
-fn refused_without_name(mut line: Vec<OsString>, taken_for: &str) -> Option<clap::Error> {
+/// Returns the validation error of a positional argument that clap mistook for the option
+/// `taken_for`. It parses the line again, up to that argument and with `--` before it, so that
+/// earlier options keep their meaning.
+fn positional_error(mut line: Vec<OsString>, taken_for: &str) -> Option<clap::Error> {
     let is_taken = |word: &OsString| {
         let word = word.to_string_lossy();
         word.starts_with(taken_for) && word.parse::<f64>().is_err()
@@ -76,8 +77,8 @@ fn explained_number(error: &clap::Error) -> Option<clap::Error> {
     Some(clap::Error::raw(error.kind(), message).with_cmd(&grammar()))
 }
 
-/// Whether a command line that cannot be understood asks for JSON. The value of the environment
-/// counts if it names no form.
+/// Whether an invalid command line requests JSON output. The value from the environment applies if
+/// the line has no `--output`.
 pub fn asks_for_json(
     line: impl IntoIterator<Item = OsString>,
     environment: Option<OsString>,

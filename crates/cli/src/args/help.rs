@@ -29,9 +29,8 @@ pub fn arranged(root: Command) -> Command {
         }
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}");
-    root.help_template(template).mut_args(|option: Arg| match option.is_global_set() {
-        true => option.help_heading("Global options"),
-        false => option,
+    root.help_template(template).mut_args(|option: Arg| {
+        if option.is_global_set() { option.help_heading("Global options") } else { option }
     })
 }
 

@@ -106,9 +106,10 @@ fn path(given: OsString) -> OsString {
 /// Names the option or variable and a valid form, and the value unless it is a secret.
 pub fn check(cli: &Cli, matches: &ArgMatches) -> Result<()> {
     let refuse = |id: &str, problem: &str| {
-        let source = match is_typed(matches, id) {
-            true => format!("--{id}"),
-            false => format!("HOLDFAST_{}", id.to_uppercase()),
+        let source = if is_typed(matches, id) {
+            format!("--{id}")
+        } else {
+            format!("HOLDFAST_{}", id.to_uppercase())
         };
         refused(format!("{source}: {problem}"))
     };

@@ -9,7 +9,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     holdfast_model::parse_duration(text).map_err(|error| error.to_string())
 }
 
-/// Parses the time limit of a command. No clock can be asked for the time after the longest ones.
+/// Parses the time limit of a command. It is capped so that adding it to a time cannot overflow.
 pub fn time_limit(text: &str) -> Result<Duration, String> {
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
     duration(text).map(|limit| limit.min(CENTURY))

@@ -1,4 +1,5 @@
-//! `holdfast backup create` and `holdfast backup run`.
+//! `holdfast backup create`, which takes one backup, and `holdfast backup run`, which keeps taking
+//! backups on a schedule. This module sets up the job, handles signals and shows progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +99,8 @@ pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
     let stop = Interrupt::listen()?.wait();
     tokio::select! {
         stopped = job.run(timetable, stop) => stopped.map_err(failure)?,
-        // The claim and the marks are gone with the cluster, so there is nothing to release.
+        // The cluster held the schedule's lock and retained revisions, so nothing is left to
+        // release.
         error = replaced::wait(cli, &client) => return Err(error),
     }
     log.line("stopped", "stopped", json!({}));

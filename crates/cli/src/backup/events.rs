@@ -1,4 +1,4 @@
-//! The texts and JSON documents of new backups, and the log of `holdfast backup run`.
+//! Formats a new backup as text or JSON, and prints the event log of `holdfast backup run`.
 
 use holdfast_backup::create::{Created, Event, Observer};
 use holdfast_backup::format::{Summary, format_time};

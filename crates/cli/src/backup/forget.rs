@@ -1,4 +1,4 @@
-//! `holdfast backup forget`.
+//! `holdfast backup forget`: deletes a backup schedule from the cluster, but keeps its backups.
 
 use anyhow::Result;
 use holdfast_wire::v1::ForgetScheduleRequest;

@@ -1,4 +1,7 @@
-//! Reports the state of a store to its cluster, for the commands that also work without one.
+//! Reports the damage and verifications recorded in a backup store to the cluster that it backs up.
+//!
+//! `backup verify` and `backup prune` also work without a cluster, so the report is best effort. A
+//! *catalog* is the list of one cluster's backups in a store.
 
 use std::time::Duration;
 
@@ -13,9 +16,9 @@ use super::store::{ArchiveArgs, ClusterChoice, failure};
 use crate::args::Cli;
 use crate::{output, profile, session};
 
-/// The time for which each endpoint is waited for.
+/// Timeout for each endpoint.
 const ENDPOINT_LIMIT: Duration = Duration::from_secs(2);
-/// The time for which a cluster without a quorum is waited for.
+/// Timeout of the report, which cannot succeed while the cluster has no quorum.
 const QUORUM_LIMIT: Duration = Duration::from_secs(3);
 
 /// Lists the backups of the chosen cluster. Among several, the default is that of the endpoints, so

@@ -1,4 +1,8 @@
-//! `holdfast backup list`.
+//! `holdfast backup list`: prints the backups in a store, and the times that can be restored.
+//!
+//! Backups are grouped into *chains*: a full backup with the incremental ones that build on it.
+//! Each backup has one or more *cuts*, which are the consistent states that can be restored. A
+//! *salvage* is a backup of the remaining replicas, taken without a quorum.
 
 use anyhow::Result;
 use holdfast_backup::Error;
@@ -130,9 +134,10 @@ fn scope_text(scope: &Scope) -> String {
         [] => "all keyspaces".to_owned(),
         names => format!("keyspace {}", names.join(" and ")),
     };
-    match scope.prefix.is_empty() {
-        true => keyspaces,
-        false => format!("{keyspaces}, prefix {}", output::readable(&scope.prefix)),
+    if scope.prefix.is_empty() {
+        keyspaces
+    } else {
+        format!("{keyspaces}, prefix {}", output::readable(&scope.prefix))
     }
 }
 

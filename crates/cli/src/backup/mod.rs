@@ -1,4 +1,9 @@
 //! `holdfast backup`: creates, lists, verifies and prunes backups.
+//!
+//! Backups are kept in a *store*, which is a directory or a bucket. A *chain* is a full backup with
+//! the incremental backups that build on it. A *schedule* is the name under which the cluster
+//! tracks a series of backups. The `holdfast-backup` crate does the work; these modules parse the
+//! arguments and print the results.
 
 pub mod args;
 mod create;

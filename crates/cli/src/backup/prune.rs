@@ -1,4 +1,7 @@
-//! `holdfast backup prune`.
+//! `holdfast backup prune`: deletes the backups that the retention period no longer needs.
+//!
+//! It deletes only whole *chains* (a full backup with its incremental backups), and the objects
+//! that failed backups have left behind.
 
 use anyhow::{Context, Result};
 use holdfast_backup::format::format_time;
@@ -15,7 +18,7 @@ use crate::confirm;
 use crate::exit::{Exit, refused};
 use crate::output::{self, Table};
 
-/// Prints the plan, asks, and deletes.
+/// Prints the plan, asks for confirmation, and deletes.
 pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
     let form = cli.output;
     let catalog = inform::catalog(cli, &arguments.archive, &arguments.choice).await?;

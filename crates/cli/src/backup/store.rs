@@ -1,4 +1,5 @@
-//! The arguments that name a store and its keys, and the exit codes of errors of backups.
+//! The arguments that select a backup store (a directory or a bucket) and its encryption keys, and
+//! the mapping from backup errors to exit codes.
 
 use std::path::{Path, PathBuf};
 

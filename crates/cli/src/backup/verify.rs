@@ -1,4 +1,7 @@
-//! `holdfast backup verify`.
+//! `holdfast backup verify`: checks that the backups in a store can be restored.
+//!
+//! The result has a *verdict* for each backup, and a *fault* for each corrupt or missing object. A
+//! *salvage* is a backup that was taken without a quorum, and may lack ranges.
 
 use anyhow::Result;
 use holdfast_backup::catalog::Catalog;
@@ -129,9 +132,12 @@ pub fn verdict_json(verdict: &Verdict) -> Value {
 
 /// Returns the line for a fault.
 pub fn fault_text(fault: &Fault) -> String {
-    let times = fault.wall_ms.map(|(first_ms, last_ms)| match first_ms == last_ms {
-        true => format!(" ({})", format_time(last_ms)),
-        false => format!(" ({} to {})", format_time(first_ms), format_time(last_ms)),
+    let times = fault.wall_ms.map(|(first_ms, last_ms)| {
+        if first_ms == last_ms {
+            format!(" ({})", format_time(last_ms))
+        } else {
+            format!(" ({} to {})", format_time(first_ms), format_time(last_ms))
+        }
     });
     let backups = counted(fault.backups.len(), "backup");
     format!("{}; this affects {backups}{}", fault.error, times.unwrap_or_default())

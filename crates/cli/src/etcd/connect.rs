@@ -1,4 +1,4 @@
-//! The client of etcd for the given flags.
+//! Builds the client of the source etcd from the `--etcd-*` flags: TLS, user and password.
 
 use std::sync::Arc;
 

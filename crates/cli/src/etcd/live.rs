@@ -1,4 +1,8 @@
-//! `holdfast etcd follow` and `holdfast etcd cut-over`: their plans and their results.
+//! `holdfast etcd follow` and `holdfast etcd cut-over`: confirmation and output.
+//!
+//! `follow` copies a running etcd into a keyspace that rejects clients meanwhile. `cut-over` blocks
+//! etcd's writers, copies the last changes, and puts the keyspace into service after the *switch*,
+//! in which the operator stops etcd and points its addresses at Holdfast.
 
 use anyhow::Result;
 use holdfast_migrate::{
@@ -105,17 +109,18 @@ pub async fn cut_over(
 
 fn plan_text(name: &str, plan: &CutOverPlan, arguments: &CutOverArgs) -> String {
     let (id, state) = (cluster_id(&plan.identity), existing_words(plan.existing).1);
-    let mut lines = match plan.is_continued {
-        true => vec![format!(
+    let mut lines = if plan.is_continued {
+        vec![format!(
             "Continue the interrupted cut-over from etcd cluster {id} to keyspace {name}, at \
              revision {}:",
             plan.revision
-        )],
-        false => vec![
+        )]
+    } else {
+        vec![
             format!("Replace etcd cluster {id} with keyspace {name}, which {state}:"),
             "* bring the copy up to date, and compare it with etcd".into(),
             "* block etcd's writers with a CORRUPT alarm, and copy the last changes".into(),
-        ],
+        ]
     };
     lines.push(match &arguments.switch {
         Some(command) => {

@@ -1,4 +1,8 @@
 //! `holdfast etcd`: migration from etcd, and back.
+//!
+//! `import` and `export` use snapshot files. `follow` keeps a copy of a running etcd up to date,
+//! and `cut-over` replaces etcd with that copy. The `holdfast-migrate` crate does the work; these
+//! modules parse the arguments, ask for confirmation and print the results.
 
 pub mod args;
 mod connect;
@@ -51,7 +55,7 @@ fn random() -> u64 {
     RandomState::new().hash_one(std::process::id()).max(1)
 }
 
-/// Gives an error its exit code.
+/// Converts a migration error into an error with the right exit code.
 pub fn failure(error: Error) -> anyhow::Error {
     match (error.kind(), error) {
         (_, Error::Cluster(error)) => error.into(),

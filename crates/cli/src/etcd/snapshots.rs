@@ -1,4 +1,4 @@
-//! `holdfast etcd import` and `holdfast etcd export`: their plans and their results.
+//! `holdfast etcd import` and `holdfast etcd export`, which read and write etcd snapshot files.
 
 use std::path::Path;
 
@@ -67,9 +67,10 @@ pub async fn import(
         count(contents.users, "user"),
         count(contents.roles, "role"),
         if contents.has_auth { "; authentication is enabled" } else { "" },
-        match is_exact {
-            true => "Revisions continue from there, so etcd must have had no later write.",
-            false => "Revisions continue far above that one, and old watches start over.",
+        if is_exact {
+            "Revisions continue from there, so etcd must have had no later write."
+        } else {
+            "Revisions continue far above that one, and old watches start over."
         }
     );
     let shown = Plan { text: with_warnings(text, &warnings), document: document.clone() };

@@ -1,4 +1,5 @@
-//! The operator's switch command.
+//! Runs the `--switch` command of `holdfast etcd cut-over`, with which the operator stops etcd and
+//! points its addresses at Holdfast.
 
 use std::io::{self, IsTerminal};
 

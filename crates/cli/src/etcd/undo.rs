@@ -1,4 +1,5 @@
-//! `holdfast etcd abort` and `holdfast etcd resume`: their plans and their results.
+//! `holdfast etcd abort`, which discards an unfinished migration, and `holdfast etcd resume`, which
+//! makes a suspended keyspace serve clients again.
 
 use anyhow::Result;
 use holdfast_migrate::{self as migrate, ClusterKeyspace, Etcd, Existing};
@@ -32,9 +33,10 @@ pub async fn abort(
     let aborted = migrate::abort(keyspace, etcd).await.map_err(failure)?;
     document["discarded"] = aborted.has_discarded.into();
     document["disarmed"] = aborted.alarms.into();
-    let mut text = match aborted.has_discarded {
-        true => format!("discarded the copy; keyspace {name} is empty"),
-        false => format!("keyspace {name} had no unfinished copy"),
+    let mut text = if aborted.has_discarded {
+        format!("discarded the copy; keyspace {name} is empty")
+    } else {
+        format!("keyspace {name} had no unfinished copy")
     };
     if etcd.is_some() {
         text += &format!("; disarmed {}", count(aborted.alarms as u64, "alarm"));

@@ -1,4 +1,6 @@
-//! The confirmation of a lower replication factor that leaves a range without fault tolerance.
+//! Asks for confirmation before a lower replication factor leaves a range without fault tolerance.
+//!
+//! A *doubt* is a reason why a node's replicas may be unhealthy. With one, scripts need `--yes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
@@ -78,8 +80,8 @@ fn doubts(ranges: &[&RangeDescriptor], answers: &Answers) -> Doubts {
         }
         let mut others =
             holders.iter().filter(|other| **other != node && serving(**other).is_some());
-        let is_cut_off = others.any(|other| !status.connected_node_ids.contains(&other.0));
-        is_cut_off.then_some("is not connected to all other replicas")
+        let is_partitioned = others.any(|other| !status.connected_node_ids.contains(&other.0));
+        is_partitioned.then_some("is not connected to all other replicas")
     };
     holders.iter().filter_map(|node| Some((*node, doubt(*node)?))).collect()
 }
@@ -115,9 +117,10 @@ fn decide(consequence: &str, doubt: Option<&str>) -> Result<()> {
         if let Some(doubt) = doubt {
             output::note(&format!("warning: {doubt}"));
         }
-        return match is_agreed().context("cannot read the confirmation")? {
-            true => Ok(()),
-            false => Err(refused("not confirmed; nothing was changed")),
+        return if is_agreed().context("cannot read the confirmation")? {
+            Ok(())
+        } else {
+            Err(refused("not confirmed; nothing was changed"))
         };
     }
     let Some(doubt) = doubt else {

@@ -1,4 +1,4 @@
-//! Commands on keyspaces.
+//! `holdfast keyspace`: creates, lists, shows, alters and drops keyspaces.
 
 mod lowering;
 mod replace;
@@ -89,7 +89,7 @@ pub fn limits_text(limits: KeyspaceLimits, requests: RequestLimits) -> String {
     if given.is_empty() { "none".into() } else { given }
 }
 
-/// Formats the number of replicas, with the factor that was set if the nodes do not allow it.
+/// Formats the number of replicas, and the requested one if the current nodes do not allow it.
 fn replicas_text(keyspace: &KeyspaceDescriptor) -> String {
     let possible = keyspace.replication_factor;
     match keyspace.replication_factor_requested {
@@ -332,11 +332,11 @@ fn note_range_size(keyspace: &KeyspaceDescriptor, given: Option<u64>) {
 }
 
 /// Whether a keyspace has the limits that were asked for.
-fn has_limits(keyspace: &KeyspaceDescriptor, asked: LimitArgs) -> bool {
+fn has_limits(keyspace: &KeyspaceDescriptor, wanted: LimitArgs) -> bool {
     let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = keyspace.limits;
-    asked.quota_keys.is_none_or(|asked| asked == keys)
-        && asked.rate.is_none_or(|asked| asked == operations_per_second)
-        && asked.rate_bytes.is_none_or(|asked| asked == bytes_per_second)
+    wanted.quota_keys.is_none_or(|wanted| wanted == keys)
+        && wanted.rate.is_none_or(|wanted| wanted == operations_per_second)
+        && wanted.rate_bytes.is_none_or(|wanted| wanted == bytes_per_second)
 }
 
 /// Reports that a keyspace does not have a setting that was asked for.
@@ -411,7 +411,7 @@ pub async fn alter(
     }
     let keyspace = cluster.alter_keyspace_with_splits(name, altered, splitting).await?;
     note_range_size(&keyspace, splitting.range_bytes);
-    note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
+    note_unless(quota.is_none_or(|wanted| wanted == keyspace.quota_bytes), "quota");
     note_unless(has_limits(&keyspace, limits), "limit");
     if let Some(wanted) = factor {
         warn_of_two_replicas(name, wanted);
@@ -421,7 +421,7 @@ pub async fn alter(
 }
 
 /// Reports a keyspace that was altered, once it has the `awaited` number of ranges.
-async fn say_altered(
+async fn report_altered(
     cli: &Cli,
     mut keyspace: KeyspaceDescriptor,
     limits: LimitArgs,
@@ -440,7 +440,7 @@ async fn say_altered(
 /// Runs `holdfast keyspace …`.
 ///
 /// # Errors
-/// The refusal of the cluster.
+/// The cluster rejects the request.
 pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
     match command {
         Keyspace::Create {
@@ -495,7 +495,7 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             };
             let splitting = split_changes(*splitting, *ranges);
             let keyspace = alter(cli, name, altered, splitting, *limits, *yes).await?;
-            say_altered(cli, keyspace, *limits, ranges.filter(|_| *wait)).await
+            report_altered(cli, keyspace, *limits, ranges.filter(|_| *wait)).await
         }
         Keyspace::Drop { name, force, .. } => drop_keyspace(cli, name, *force).await,
     }
@@ -503,9 +503,10 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
 
 async fn drop_keyspace(cli: &Cli, name: &str, is_forced: bool) -> Result<Exit> {
     let cluster = changes(cli, CREATE_LIMIT).await?;
-    match is_forced {
-        true => cluster.force_drop_keyspace(name).await?,
-        false => cluster.drop_keyspace(name).await?,
+    if is_forced {
+        cluster.force_drop_keyspace(name).await?;
+    } else {
+        cluster.drop_keyspace(name).await?;
     }
     let document = json!({"keyspace": name, "dropped": true});
     say(cli, &format!("keyspace {name} dropped"), &document)

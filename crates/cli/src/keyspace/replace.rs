@@ -1,4 +1,6 @@
-//! `holdfast keyspace replace`: its plan, and the request.
+//! `holdfast keyspace replace`: gives one keyspace the name, and so the clients, of another.
+//!
+//! The replaced keyspace keeps its data, and is suspended: it rejects all clients.
 
 use anyhow::Result;
 use holdfast_backup::restore::is_partial;
@@ -69,7 +71,7 @@ pub async fn run(cli: &Cli, name: &str, with: &str, confirmation: Confirmation) 
     say(cli, &sentence, &json!({"keyspace": name, "id": id, "replaced": kept}))
 }
 
-/// Refuses before the question what the cluster would refuse after it.
+/// Rejects a request that the cluster would reject, before the user is asked to confirm it.
 fn check(
     name: &str,
     replaced: Option<&KeyspaceDescriptor>,

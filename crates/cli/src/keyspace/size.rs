@@ -24,7 +24,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub live_keys: Option<u64>,
-    /// Of the newest versions alone.
+    /// The size of the newest versions only.
     pub live_bytes: Option<u64>,
     pub data_bytes: Option<u64>,
 }
@@ -53,13 +53,13 @@ pub async fn measure(cli: &Cli, map: &ClusterMap, name: &str) -> Size {
     size
 }
 
-/// A count by the cluster.
+/// A request that makes the cluster count the keys of a keyspace.
 struct Count<'a> {
     map: &'a ClusterMap,
     name: &'a str,
     /// Time limit of each step.
     limit: Duration,
-    /// Whether a node of a release without counts was in the way.
+    /// Whether a node has rejected the request because its release cannot count keys.
     has_met_older: AtomicBool,
 }
 

@@ -1,4 +1,5 @@
-//! The descendants of a process, read from `/proc`.
+//! Finds and signals the descendants of a process through `/proc`, so that `holdfast lock` can stop
+//! everything that its command has started.
 
 use std::fs;
 use std::path::Path;
@@ -7,12 +8,12 @@ use std::time::{Duration, Instant};
 use holdfast_local::{fields_of, has_living_thread};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The folder in which the kernel shows all processes.
+/// The directory in which the kernel lists all processes.
 const PROCESSES: &str = "/proc";
 /// Pause between two checks of processes that are being killed.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A process that has not ended.
+/// A process that has not exited.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
     pid: i32,
@@ -23,14 +24,15 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns the process that the kernel shows in `folder`, unless all of its threads have ended.
-    fn of(folder: &Path) -> Option<Self> {
-        let pid = folder.file_name()?.to_str()?.parse().ok()?;
-        let fields = fields_of(folder)?;
+    /// Reads the process from its directory in `/proc`. Returns `None` if all its threads have
+    /// exited.
+    fn of(directory: &Path) -> Option<Self> {
+        let pid = directory.file_name()?.to_str()?.parse().ok()?;
+        let fields = fields_of(directory)?;
         let number = |index: usize| fields.get(index)?.parse::<i32>().ok();
         // The state is that of the first thread.
         let state = fields.first()?;
-        if (state == "Z" || state == "X") && !has_living_thread(folder) {
+        if (state == "Z" || state == "X") && !has_living_thread(directory) {
             return None;
         }
         let start = fields.get(19)?.parse().ok()?;
@@ -96,7 +98,7 @@ pub fn kill_all(root: Pid, limit: Duration) -> bool {
             return false;
         }
         send(&members, Signal::KILL);
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -104,12 +106,12 @@ pub fn kill_all(root: Pid, limit: Duration) -> bool {
 mod tests {
     use super::*;
 
-    /// Writes what the kernel shows of a thread. `folder` is that of its process or its own.
-    fn show(folder: &Path, state: char, parent: i32) {
-        fs::create_dir_all(folder).unwrap();
+    /// Writes what the kernel shows of a thread. `directory` is that of its process or its own.
+    fn show(directory: &Path, state: char, parent: i32) {
+        fs::create_dir_all(directory).unwrap();
         let between = "0 ".repeat(16);
         let stat = format!("7 (a program) {state} {parent} 1 {between}100 0\n");
-        fs::write(folder.join("stat"), stat).unwrap();
+        fs::write(directory.join("stat"), stat).unwrap();
     }
 
     #[test]
@@ -119,10 +121,10 @@ mod tests {
         for (pid, state, other, parent) in
             [(11, 'Z', 'S', 10), (12, 'Z', 'Z', 10), (13, 'S', 'S', 11), (14, 'S', 'S', 9)]
         {
-            let folder = processes.path().join(pid.to_string());
-            show(&folder, state, parent);
-            show(&folder.join(format!("task/{pid}")), state, parent);
-            show(&folder.join("task/90"), other, parent);
+            let directory = processes.path().join(pid.to_string());
+            show(&directory, state, parent);
+            show(&directory.join(format!("task/{pid}")), state, parent);
+            show(&directory.join("task/90"), other, parent);
         }
         let family = below_in(processes.path(), 10);
         assert_eq!(family.iter().map(|member| member.pid).collect::<Vec<_>>(), [11, 13]);

@@ -1,4 +1,5 @@
-//! The process between `holdfast lock` and its command, which kills the command when the lock ends.
+//! The *keeper*: a supervisor process between `holdfast lock` and its command, which kills the
+//! command when the lock is lost.
 //!
 //! ```text
 //! holdfast lock     holds the lock, forwards signals, writes to a pipe while the lock is held
@@ -9,16 +10,16 @@
 //! Invariants:
 //! * Every process that was started under the lock stays below the keeper, even if its parent has
 //!   ended: both `holdfast lock` and the keeper adopt such orphans.
-//! * If the pipe closes or stays silent for too long, the keeper ends all processes below it. If
-//!   the keeper is killed, `holdfast lock` does so, and the kernel kills the command itself.
+//! * If the pipe closes or has no heartbeat for too long, the keeper kills all processes below it.
+//!   If the keeper is killed, `holdfast lock` does so, and the kernel kills the command itself.
 //! * The keeper has no argument in common with the command or with `holdfast lock`: `pkill -f`
 //!   with the name of the command or of the lock does not reach it.
 //!
 //! If both are killed by their ids at the same moment, the kernel still kills the command, but not
-//! what the command has started: a death signal (`PR_SET_PDEATHSIG`) is not inherited, and a pipe
-//! helps only processes that read it. The kernel ends whole families in two ways, both of which
-//! would break commands. In a PID namespace, which takes a user namespace without privileges, and
-//! under `PTRACE_O_EXITKILL`, `sudo` and other setuid programs get no rights. Control groups can
+//! its descendants. A death signal (`PR_SET_PDEATHSIG`) is not inherited, and a pipe helps only
+//! processes that read it. The kernel has two ways to kill a whole process tree: a PID namespace
+//! (which needs a user namespace if unprivileged) and `PTRACE_O_EXITKILL`. Both would break
+//! commands, because `sudo` and other setuid programs would get no privileges. A control group can
 //! only be killed by a third process, which could be killed as well.
 
 use std::ffi::{OsStr, OsString};
@@ -54,11 +55,11 @@ const NOT_FOUND: u8 = 127;
 const NOT_RUN: u8 = 126;
 /// Exit code of a command that was killed.
 pub const KILLED: Exit = Exit::Child(137);
-/// Time for which processes that a command left running may end by themselves.
+/// Grace period in which the processes that a command left running may exit by themselves.
 const LINGER: Duration = Duration::from_millis(500);
-/// Extra time for the holder's next message: after a pause of the machine, its processes
-/// wake up one after another.
-const WAKE: Duration = Duration::from_millis(100);
+/// Extra time for the next heartbeat: after the machine was paused, its processes wake up one after
+/// another.
+const WAKE_GRACE: Duration = Duration::from_millis(100);
 
 /// Runs as a keeper or becomes a command if the arguments ask for it.
 pub fn other_role() -> Option<Exit> {
@@ -115,11 +116,11 @@ fn keep(arguments: &[OsString]) -> io::Result<u8> {
     child.arg(COMMAND).arg(own).args(command).process_group(group);
     let child = i32::try_from(child.spawn()?.id()).map_err(io::Error::other)?;
     let (sender, events) = sync_channel(16);
-    let beats = sender.clone();
-    std::thread::spawn(move || tell_beats(pipe, &beats));
-    std::thread::spawn(move || tell_ends(&sender));
+    let heartbeats = sender.clone();
+    std::thread::spawn(move || forward_heartbeats(pipe, &heartbeats));
+    std::thread::spawn(move || forward_exits(&sender));
     let trusted_until = Instant::now() + trust;
-    Ok(Keeper { command: child, code: None, trusted_until, phase: Phase::Runs }.run(&events))
+    Ok(Keeper { command: child, code: None, trusted_until, phase: Phase::Running }.run(&events))
 }
 
 /// Returns the last `count` arguments in `line`, the content of `/proc/PID/cmdline`.
@@ -134,13 +135,13 @@ fn last_arguments(line: &[u8], count: usize) -> io::Result<Vec<OsString>> {
 
 enum Event {
     /// The lock is held until this time, by [`uptime`].
-    Beat(Duration),
-    /// `holdfast lock` has ended.
-    Gone,
-    /// A process has ended.
-    Ended(Pid, WaitStatus),
+    Heartbeat(Duration),
+    /// `holdfast lock` has exited.
+    HolderExited,
+    /// A process has exited.
+    ChildExited(Pid, WaitStatus),
     /// No process is left.
-    Alone,
+    NoChildren,
 }
 
 /// Returns the time since the machine started, which is the same for both processes.
@@ -149,32 +150,32 @@ fn uptime() -> Duration {
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
-/// Tells the keeper that the lock is held for `remaining`. It does not matter if the
-/// keeper has already ended.
+/// Sends the keeper a heartbeat, which says that the lock is held for `remaining`. Errors are
+/// ignored, because the keeper may already have exited.
 pub fn beat(pipe: &mut PipeWriter, remaining: Duration) {
     let until_ms = millis(uptime() + remaining);
     let _ = pipe.write(&until_ms.to_le_bytes());
 }
 
-fn tell_beats(mut pipe: File, events: &SyncSender<Event>) {
+fn forward_heartbeats(mut pipe: File, events: &SyncSender<Event>) {
     let mut until_ms = [0; size_of::<u64>()];
     while pipe.read_exact(&mut until_ms).is_ok() {
         let until = Duration::from_millis(u64::from_le_bytes(until_ms));
-        if events.send(Event::Beat(until)).is_err() {
+        if events.send(Event::Heartbeat(until)).is_err() {
             return;
         }
     }
-    let _ = events.send(Event::Gone);
+    let _ = events.send(Event::HolderExited);
 }
 
-fn tell_ends(events: &SyncSender<Event>) {
+fn forward_exits(events: &SyncSender<Event>) {
     loop {
         let event = match wait(WaitOptions::empty()) {
-            Ok(Some((pid, status))) => Event::Ended(pid, status),
+            Ok(Some((pid, status))) => Event::ChildExited(pid, status),
             Ok(None) | Err(rustix::io::Errno::INTR) => continue,
-            Err(_) => Event::Alone,
+            Err(_) => Event::NoChildren,
         };
-        let is_last = matches!(event, Event::Alone);
+        let is_last = matches!(event, Event::NoChildren);
         if events.send(event).is_err() || is_last {
             return;
         }
@@ -183,11 +184,11 @@ fn tell_ends(events: &SyncSender<Event>) {
 
 #[derive(Clone, Copy)]
 enum Phase {
-    Runs,
-    /// The command has ended; processes that it left running get SIGTERM at this time.
-    Lingers(Instant),
+    Running,
+    /// The command has exited. Processes that it left running get SIGTERM at this time.
+    Lingering(Instant),
     /// All processes got SIGTERM; they are killed at this time.
-    Ends(Instant),
+    Terminating(Instant),
 }
 
 struct Keeper {
@@ -201,27 +202,29 @@ struct Keeper {
 impl Keeper {
     fn run(mut self, events: &Receiver<Event>) -> u8 {
         loop {
-            let event = match events.recv_timeout(self.patience()) {
+            let event = match events.recv_timeout(self.time_to_next_action()) {
                 Err(RecvTimeoutError::Timeout) if self.trusted_until <= Instant::now() => {
-                    events.recv_timeout(WAKE)
+                    events.recv_timeout(WAKE_GRACE)
                 }
                 event => event,
             };
             match event {
-                Ok(Event::Beat(until)) => {
+                Ok(Event::Heartbeat(until)) => {
                     self.trusted_until = Instant::now() + until.saturating_sub(uptime());
                 }
-                Ok(Event::Gone) => self.ask_to_end(),
-                Ok(Event::Ended(pid, status)) if pid.as_raw_nonzero().get() == self.command => {
+                Ok(Event::HolderExited) => self.terminate(),
+                Ok(Event::ChildExited(pid, status))
+                    if pid.as_raw_nonzero().get() == self.command =>
+                {
                     self.code = Some(code_of(status));
-                    if matches!(self.phase, Phase::Runs) {
-                        self.phase = Phase::Lingers(Instant::now() + LINGER);
+                    if matches!(self.phase, Phase::Running) {
+                        self.phase = Phase::Lingering(Instant::now() + LINGER);
                     }
                 }
-                Ok(Event::Ended(..)) => {}
-                Ok(Event::Alone) | Err(RecvTimeoutError::Disconnected) => break,
+                Ok(Event::ChildExited(..)) => {}
+                Ok(Event::NoChildren) | Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => match self.phase {
-                    Phase::Lingers(_) if self.trusted_until > Instant::now() => self.ask_to_end(),
+                    Phase::Lingering(_) if self.trusted_until > Instant::now() => self.terminate(),
                     _ => {
                         family::kill_all(getpid(), END_LIMIT);
                         break;
@@ -233,20 +236,20 @@ impl Keeper {
     }
 
     /// Returns the time until the next action.
-    fn patience(&self) -> Duration {
+    fn time_to_next_action(&self) -> Duration {
         let next = match self.phase {
-            Phase::Runs => self.trusted_until,
-            Phase::Lingers(end) | Phase::Ends(end) => end.min(self.trusted_until),
+            Phase::Running => self.trusted_until,
+            Phase::Lingering(end) | Phase::Terminating(end) => end.min(self.trusted_until),
         };
         next.saturating_duration_since(Instant::now())
     }
 
-    fn ask_to_end(&mut self) {
+    fn terminate(&mut self) {
         let members = family::below(getpid());
         family::send(&members, Signal::TERM);
         // A stopped process cannot react to SIGTERM.
         family::send(&members, Signal::CONT);
-        self.phase = Phase::Ends(Instant::now() + END_LIMIT);
+        self.phase = Phase::Terminating(Instant::now() + END_LIMIT);
     }
 }
 

@@ -1,4 +1,8 @@
-//! `lock` and `elect`: work that runs only while a lock, a permit or a leadership is held.
+//! `holdfast lock`, which runs a command while it holds a lock or a semaphore permit, and `holdfast
+//! elect`, which holds a leadership until it is interrupted.
+//!
+//! The command runs under a supervisor process, the [`keeper`]. This process sends it heartbeats
+//! while the lock is held, and the keeper kills the command if they stop.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::AsRawFd;
@@ -24,12 +28,12 @@ mod signals;
 pub use keeper::other_role;
 pub use signals::Signals;
 
-/// Time limit for processes to end, after SIGTERM and again after SIGKILL.
+/// Time limit for processes to exit, after SIGTERM and again after SIGKILL.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// Least time that has to be left for another call that waits for a lock.
+/// Minimum remaining time for another request that waits for the lock.
 const WAIT_MIN: Duration = Duration::from_secs(1);
-/// Number of times per TTL that the keeper is told that the lock is held.
-const BEATS_PER_TTL: u32 = 10;
+/// Number of heartbeats to the keeper per TTL.
+const HEARTBEATS_PER_TTL: u32 = 10;
 /// Pause before a signal is forwarded again to a command that has not started yet.
 const SIGNAL_PAUSE: Duration = Duration::from_millis(5);
 
@@ -44,7 +48,7 @@ pub struct LockArgs<'a> {
     pub ttl: Duration,
     /// Time limit of the wait; `None` = no limit.
     pub limit: Option<Duration>,
-    /// The form in which it is told who holds it.
+    /// The output format for reporting the current holders.
     pub output: Output,
     /// The command to run.
     pub command: &'a [String],
@@ -145,7 +149,7 @@ async fn holders(client: &Client, args: LockArgs<'_>) -> Result<Vec<Holder>, Err
 }
 
 /// Reports that others hold the lock or all permits.
-async fn tell_holders(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
+async fn report_holders(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
     let (mut lines, mut documents) = (Vec::new(), Vec::new());
     for (value, token, slot) in holders(client, args).await? {
         let place = slot.map(|slot| format!("slot {slot}, ")).unwrap_or_default();
@@ -182,9 +186,9 @@ pub async fn run(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
     };
     let held = match held {
         Ok(Some(held)) => held,
-        Ok(None) => return tell_holders(client, args).await,
+        Ok(None) => return report_holders(client, args).await,
         Err(Error::Unknown(_)) if others_hold(client, args, &holder).await => {
-            return tell_holders(client, args).await;
+            return report_holders(client, args).await;
         }
         Err(Error::Unknown(why)) => {
             let text = format!(
@@ -194,15 +198,15 @@ pub async fn run(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
         }
         Err(error) => return Err(error.into()),
     };
-    let ended = match Guarded::start(args, &held, client.keyspace_name()) {
-        Ok(command) => command.attend(args, &held, &mut signals).await,
+    let ended = match Supervised::start(args, &held, client.keyspace_name()) {
+        Ok(command) => command.supervise(args, &held, &mut signals).await,
         Err(error) => Err(error),
     };
     if matches!(ended, Ok(None)) {
         let text = format!("the lock {} was lost; the command was killed", args.name);
         return Ok(lost(args.output, &text));
     }
-    give_back(args.name, held.release().await);
+    report_release(args.name, held.release().await);
     Ok(ended?.unwrap_or(Exit::Failed))
 }
 
@@ -218,26 +222,26 @@ pub fn ended_by(signal: Signal) -> Exit {
 
 /// Reports a lock or leadership that could not be released. The work under it is complete in any
 /// case, so the exit code remains that of the command.
-fn give_back(name: &str, released: Result<(), Error>) {
+fn report_release(name: &str, released: Result<(), Error>) {
     if let Err(error) = released {
         output::note(&format!("cannot release {name}; it becomes free after its TTL: {error}"));
     }
 }
 
-/// A command and the process that watches over it; see [`keeper`].
-struct Guarded {
+/// A running command, supervised by a [`keeper`] process.
+struct Supervised {
     keeper: Child,
-    /// Tells the keeper that the lock is held; its end tells the keeper that this process is gone.
-    beats: PipeWriter,
+    /// Carries the heartbeats. When it closes, the keeper knows that this process has exited.
+    heartbeats: PipeWriter,
     /// Kept open, because the keeper opens it through `/proc` by its number in this process.
     _pipe: PipeReader,
 }
 
-impl Guarded {
+impl Supervised {
     fn start(args: LockArgs<'_>, held: &Held, keyspace: &str) -> io::Result<Self> {
         // This process adopts the children of a killed keeper.
         set_child_subreaper(Some(getpid()))?;
-        let (pipe, beats) = io::pipe()?;
+        let (pipe, heartbeats) = io::pipe()?;
         let trust = held.remaining();
         let mut command = Command::new(keeper::OWN);
         command.arg(keeper::KEEPER).arg(std::process::id().to_string());
@@ -250,18 +254,18 @@ impl Guarded {
         if let Held::Permit(permit) = held {
             command.env("HOLDFAST_SLOT", permit.slot().to_string());
         }
-        Ok(Self { keeper: command.spawn()?, beats, _pipe: pipe })
+        Ok(Self { keeper: command.spawn()?, heartbeats, _pipe: pipe })
     }
 
     /// Waits for the command and forwards signals; kills it and returns `None` if the lock is lost.
-    async fn attend(
+    async fn supervise(
         mut self,
         args: LockArgs<'_>,
         held: &Held,
         signals: &mut Signals,
     ) -> io::Result<Option<Exit>> {
         let keeper = self.keeper.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let mut beat = tokio::time::interval(args.ttl / BEATS_PER_TTL);
+        let mut beat = tokio::time::interval(args.ttl / HEARTBEATS_PER_TTL);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // A signal that arrived before the command had started.
         let mut early = None;
@@ -269,30 +273,31 @@ impl Guarded {
             tokio::select! {
                 status = self.keeper.wait() => break status?,
                 () = held.lost() => {
-                    end_all();
+                    kill_descendants();
                     return Ok(None);
                 }
-                _ = beat.tick() => keeper::beat(&mut self.beats, held.remaining()),
+                _ = beat.tick() => keeper::beat(&mut self.heartbeats, held.remaining()),
                 signal = signals.next() => {
-                    let is_there = hand_on(keeper, signal, signals::is_of_terminal(signal));
-                    early = (!is_there).then_some(signal);
+                    let is_delivered = signals::is_of_terminal(signal);
+                    let is_running = forward_signal(keeper, signal, is_delivered);
+                    early = (!is_running).then_some(signal);
                 }
                 () = tokio::time::sleep(SIGNAL_PAUSE), if early.is_some() => {
-                    early = early.filter(|signal| !hand_on(keeper, *signal, false));
+                    early = early.filter(|signal| !forward_signal(keeper, *signal, false));
                 }
             }
         };
         // No process is left, unless the keeper was killed.
-        end_all();
+        kill_descendants();
         let exit = exit_of(status);
         // The keeper may notice the end of the lock a moment earlier.
-        let is_lost = held.remaining() < args.ttl / BEATS_PER_TTL;
+        let is_lost = held.remaining() < args.ttl / HEARTBEATS_PER_TTL;
         Ok((exit != keeper::KILLED || !is_lost).then_some(exit))
     }
 }
 
 /// Kills all processes below this one.
-fn end_all() {
+fn kill_descendants() {
     if !family::kill_all(getpid(), END_LIMIT) {
         output::note("some processes of the command could not be killed");
     }
@@ -300,9 +305,9 @@ fn end_all() {
 
 /// Sends `signal` to the command's process group, unless the whole group has already received it.
 /// Returns `false` if the command has not started yet.
-fn hand_on(keeper: Option<Pid>, signal: Signal, is_known: bool) -> bool {
+fn forward_signal(keeper: Option<Pid>, signal: Signal, is_delivered: bool) -> bool {
     let group = keeper.map(family::first_group).unwrap_or_default();
-    if !is_known {
+    if !is_delivered {
         family::send(&group, signal);
     }
     !group.is_empty()
@@ -358,6 +363,6 @@ pub async fn elect(
         () = guard.lost() => return Ok(lost(output, "the leadership was lost")),
         _ = signals.next() => {}
     }
-    give_back(name, guard.release().await);
+    report_release(name, guard.release().await);
     Ok(Exit::Done)
 }

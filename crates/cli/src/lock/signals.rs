@@ -1,4 +1,7 @@
-//! Signals that end a measurement, or are forwarded to a command that has not received them yet.
+//! Handles termination signals, so that a command can clean up or forward them to its child.
+//!
+//! It also records whether a signal came from the terminal, since the child has then received it
+//! too.
 
 #![allow(unsafe_code)]
 
@@ -11,7 +14,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
 /// Signals that would kill this process by default; a command may use them as requests.
-const HANDED_ON: [Signal; 7] = [
+const HANDLED: [Signal; 7] = [
     Signal::HUP,
     Signal::INT,
     Signal::QUIT,
@@ -23,9 +26,9 @@ const HANDED_ON: [Signal; 7] = [
 
 /// By signal number: whether the kernel sent the latest one, as it does for keys of the terminal.
 /// The whole process group has received it then.
-static OF_KERNEL: [AtomicBool; 32] = [const { AtomicBool::new(false) }; 32];
+static SENT_BY_KERNEL: [AtomicBool; 32] = [const { AtomicBool::new(false) }; 32];
 
-/// The signals that this process handles instead of ending.
+/// The signals that this process handles instead of exiting.
 pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
@@ -37,12 +40,12 @@ impl Signals {
     pub fn listen() -> io::Result<Self> {
         let ignored = ignored();
         let mut streams = Vec::new();
-        for signal in HANDED_ON {
+        for signal in HANDLED {
             let number = signal.as_raw();
             if ignored & (1 << (number - 1)) != 0 {
                 continue;
             }
-            let slot = usize::try_from(number).ok().and_then(|number| OF_KERNEL.get(number));
+            let slot = usize::try_from(number).ok().and_then(|number| SENT_BY_KERNEL.get(number));
             let slot = slot.ok_or(io::ErrorKind::InvalidInput)?;
             // SAFETY: the action runs in a signal handler. It reads a number and stores to an
             // atomic: it neither allocates nor locks, and it cannot panic.
@@ -72,7 +75,7 @@ impl Signals {
 
 /// Whether the whole process group got the latest `signal` from the terminal.
 pub fn is_of_terminal(signal: Signal) -> bool {
-    let slot = usize::try_from(signal.as_raw()).ok().and_then(|number| OF_KERNEL.get(number));
+    let slot = usize::try_from(signal.as_raw()).ok().and_then(|number| SENT_BY_KERNEL.get(number));
     slot.is_some_and(|slot| slot.load(Ordering::Relaxed))
 }
 

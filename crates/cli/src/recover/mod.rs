@@ -1,4 +1,9 @@
 //! `holdfast cluster recover`: rebuilds the ranges that have permanently lost their majority.
+//!
+//! The command fetches a plan from the cluster, compares it with the backup store if there is one,
+//! and asks for confirmation. It then saves the remaining replicas in the store (a *salvage*) and
+//! runs the recovery. A range is rebuilt from its *survivor*, the remaining replica with the newest
+//! log. If it has none, or the backup is newer, it is created empty and *filled* from the backup.
 
 mod report;
 
@@ -32,9 +37,10 @@ use crate::confirm::Confirmation;
 use crate::exit::{Exit, refused, unfinished};
 use crate::{output, session};
 
-/// Plans that one command presents. A plan becomes worse only if something else fails meanwhile.
+/// Maximum number of plans that one command presents. A new one is needed only if something else
+/// fails meanwhile.
 const PLANS_MAX: usize = 4;
-/// The time that a lost node gets to show that it still runs.
+/// Timeout for checking whether a supposedly lost node still runs.
 const PROBE_LIMIT: Duration = Duration::from_secs(3);
 
 /// The arguments of `holdfast cluster recover`.
@@ -66,7 +72,7 @@ pub struct RecoverArgs {
     archive: ArchiveOptions,
 }
 
-/// One command, while it runs.
+/// The state of one run of the command.
 struct Recovery<'a> {
     cli: &'a Cli,
     arguments: &'a RecoverArgs,
@@ -91,12 +97,13 @@ pub async fn run(cli: &Cli, arguments: &RecoverArgs) -> Result<Exit> {
 pub fn with_remedy(error: Error) -> anyhow::Error {
     let may_lack_quorum = error.is_retryable() || error.is_unknown();
     let error = anyhow::Error::from(error);
-    match may_lack_quorum {
-        true => error.context(
+    if may_lack_quorum {
+        error.context(
             "the command needs a majority of the system range (range 0); if that is permanently \
              lost, see `holdfast cluster recover`",
-        ),
-        false => error,
+        )
+    } else {
+        error
     }
 }
 
@@ -107,7 +114,7 @@ fn needs_lost(error: Error) -> anyhow::Error {
     }
 }
 
-/// Returns the way to the data of a `backup` that a finished recovery has not used.
+/// Returns advice on reading the data of a `backup` that a finished recovery has not used.
 fn late_remedy(backup: &str) -> String {
     format!(
         "check the last backup from before the recovery with `holdfast restore STORE --at \
@@ -124,7 +131,7 @@ impl Recovery<'_> {
         };
         if plan.ranges.is_empty()
             && !plan.is_unfinished
-            && let Some(exit) = self.without_need(&plan).await?
+            && let Some(exit) = self.finish_if_unneeded(&plan).await?
         {
             return Ok(exit);
         }
@@ -140,12 +147,12 @@ impl Recovery<'_> {
             });
         }
         let mut saved = Ok(None);
-        for asked in 0..PLANS_MAX {
+        for round in 0..PLANS_MAX {
             let report = self.report(plan).await?;
             match self.confirm(&report) {
                 Ok(true) => {}
                 Ok(false) => return Ok(Exit::Done),
-                Err(error) if asked == 0 => return Err(error),
+                Err(error) if round == 0 => return Err(error),
                 Err(_) => {
                     return Err(unfinished(
                         "the new plan was not carried out, but the nodes may already refuse the \
@@ -153,7 +160,7 @@ impl Recovery<'_> {
                     ));
                 }
             }
-            if asked == 0 {
+            if round == 0 {
                 saved = self.save_survivors(&report.plan.cluster).await;
             }
             match self.client.recovery().recover(&report.plan.cluster, self.unrecoverable()).await?
@@ -172,8 +179,8 @@ impl Recovery<'_> {
         ))
     }
 
-    /// Refuses to give up nodes that respond to this command. They may be the majority, and the
-    /// node that has made the plan may be cut off from them.
+    /// Refuses to treat nodes as lost if they respond to this command. They may be the majority,
+    /// and the node that made the plan may be partitioned from them.
     async fn refuse_running(&self, lost: &[NodeId]) -> Result<()> {
         let cluster = self.client.with_deadline(PROBE_LIMIT)?.cluster();
         let map = cluster.map().await?;
@@ -234,8 +241,9 @@ impl Recovery<'_> {
         Catalog::load(&archive, &cluster).await.map_err(failure)
     }
 
-    /// Ends a command for which no range needs recovery, unless keyspaces may await their names.
-    async fn without_need(&self, plan: &RecoveryPlan) -> Result<Option<Exit>> {
+    /// Finishes the command if no range needs recovery. Returns `None` if restored keyspaces may
+    /// still have to be renamed.
+    async fn finish_if_unneeded(&self, plan: &RecoveryPlan) -> Result<Option<Exit>> {
         let map = self.client.backups().map().await?;
         if let Some(member) = map.nodes.iter().find(|node| plan.lost.contains(&NodeId(node.id))) {
             return Err(refused(format!(
@@ -263,9 +271,10 @@ impl Recovery<'_> {
             self.note(&format!("warning: {warning}"));
             report.warnings.push(warning);
         }
-        let sentence = match plan.lost.is_empty() {
-            true => "nothing to do: all nodes respond, and every range has a majority",
-            false => "nothing to do: the nodes are removed, and every range has a majority",
+        let sentence = if plan.lost.is_empty() {
+            "nothing to do: all nodes respond, and every range has a majority"
+        } else {
+            "nothing to do: the nodes are removed, and every range has a majority"
         };
         say(self.cli, sentence, &report.result_json()).map(Some)
     }
@@ -278,17 +287,16 @@ impl Recovery<'_> {
                 recover::plan_without_store(self.client, plan, self.arguments.lost.is_empty());
             return Ok(Report::new(planned.await.map_err(failure)?, false));
         };
-        let preference = match self.arguments.keep_survivors {
-            true => Preference::Survivors,
-            false => Preference::Newest,
-        };
+        let preference =
+            if self.arguments.keep_survivors { Preference::Survivors } else { Preference::Newest };
         self.note("comparing the remaining replicas with the store");
         let planned = recover::plan(self.client, catalog, &plan.lost, preference).await;
-        let plan = planned.map_err(|error| match error.is_damage() {
-            true => {
+        let plan = planned.map_err(|error| {
+            if error.is_damage() {
                 failure(error).context("nothing was changed; --allow-partial skips damaged backups")
+            } else {
+                failure(error)
             }
-            false => failure(error),
         })?;
         Ok(Report::new(plan, true))
     }
@@ -354,9 +362,10 @@ impl Recovery<'_> {
         let is_waiting = |range: &RangeRecovery| range.action == RecoveryAction::Fill;
         let may_wait = |range| is_waiting(range) || (self.catalog.is_some() && lacks_data(range));
         let recovery = self.client.recovery();
-        let rest = match plan.cluster.ranges.iter().any(may_wait) {
-            true => Some(recovery.plan(&plan.cluster.lost).await?),
-            false => None,
+        let rest = if plan.cluster.ranges.iter().any(may_wait) {
+            Some(recovery.plan(&plan.cluster.lost).await?)
+        } else {
+            None
         };
         // Another search could skip a backup that is unreadable for a moment.
         let chosen = std::mem::take(&mut plan.sources);

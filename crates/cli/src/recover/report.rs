@@ -1,4 +1,7 @@
-//! The plan and the result of a recovery, for people and for programs.
+//! Formats the plan and the result of `holdfast cluster recover`, as text and as JSON.
+//!
+//! A range's *survivor* is the remaining replica from which it is rebuilt. The *store* holds the
+//! backups, and a *salvage* is a backup of the survivors. Range 0 has the cluster's own metadata.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +66,8 @@ impl Report {
         Plan { text, document: self.json() }
     }
 
-    /// Returns a sentence about the lost nodes, with the verb in its right form; none without any.
+    /// Returns a sentence about the lost nodes, in the singular or plural. It is empty if there are
+    /// none.
     fn about_lost(&self, [singular, plural]: [&str; 2], rest: &str) -> String {
         let nodes = lost_nodes(&self.plan.cluster).replace(',', ", ");
         match self.plan.cluster.lost.len() {

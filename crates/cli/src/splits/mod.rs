@@ -1,4 +1,7 @@
-//! Ranges that split: `holdfast cluster split`, waits for splits, and reports of their progress.
+//! `holdfast cluster split`, and waiting for splits to finish.
+//!
+//! A split divides a range into two halves and increases its *epoch*, which is how the cluster map
+//! shows that the split has finished.
 
 pub mod report;
 
@@ -19,7 +22,7 @@ use crate::{moves, output, session};
 
 /// The first cluster version in which ranges split.
 pub const VERSION_THAT_SPLITS: u32 = 5;
-/// Pause between two looks at the cluster map.
+/// Interval at which the cluster map is polled.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval between two reports of the progress, and of the reasons why splits wait.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -122,8 +125,8 @@ pub async fn until_ranges(
 struct Wait<'a> {
     cli: &'a Cli,
     end: Option<Instant>,
-    has_looked: bool,
-    /// The time since which every look has missed the request.
+    has_polled: bool,
+    /// The time since which every poll has lacked the request.
     missing_since: Option<Instant>,
     reported_at: Instant,
     /// The lines of the last report.
@@ -135,13 +138,14 @@ impl<'a> Wait<'a> {
         let now = Instant::now();
         let end = cli.patience.map(|limit| now + limit);
         let shown = BTreeSet::new();
-        Self { cli, end, has_looked: false, missing_since: None, reported_at: now, shown }
+        Self { cli, end, has_polled: false, missing_since: None, reported_at: now, shown }
     }
 
-    /// Returns the current map; `None` at the time limit. Splits outlast an outage, so this does.
+    /// Returns the current map, or `None` at the time limit. It retries during an outage, because
+    /// splits continue afterwards.
     async fn next_map(&mut self) -> Option<ClusterMap> {
         loop {
-            if std::mem::replace(&mut self.has_looked, true) {
+            if std::mem::replace(&mut self.has_polled, true) {
                 if self.end.is_some_and(|end| Instant::now() >= end) {
                     return None;
                 }
@@ -155,18 +159,19 @@ impl<'a> Wait<'a> {
     }
 
     /// Notes whether the request is still there, and returns whether it is known to be gone.
-    fn is_withdrawn(&mut self, is_there: bool) -> bool {
-        self.missing_since = self.missing_since.or(Some(Instant::now())).filter(|_| !is_there);
+    fn is_withdrawn(&mut self, is_listed: bool) -> bool {
+        self.missing_since = self.missing_since.or(Some(Instant::now())).filter(|_| !is_listed);
         self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MAX)
     }
 
-    /// Reports `progress` on a terminal, and why the ranges wait that are meant, if it is time.
-    async fn report(&mut self, progress: Option<String>, is_meant: impl Fn(RangeId) -> bool) {
+    /// If a report is due, prints `progress` on a terminal, and why the selected ranges are
+    /// waiting.
+    async fn report(&mut self, progress: Option<String>, is_selected: impl Fn(RangeId) -> bool) {
         if self.reported_at.elapsed() < REPORT_INTERVAL {
             return;
         }
         let mut reasons = moves::reasons(&health(&self.cli.endpoints, STATUS_LIMIT).await.answers);
-        reasons.retain(|range, _| is_meant(RangeId(*range)));
+        reasons.retain(|range, _| is_selected(RangeId(*range)));
         let progress = progress.filter(|_| output::is_followed());
         self.show(progress.into_iter().chain(moves::lines(&reasons)).collect());
         self.reported_at = Instant::now();

@@ -1,4 +1,6 @@
-//! The splits in `holdfast cluster status` and `holdfast cluster moves`.
+//! Formats the splits for `holdfast cluster status` and `holdfast cluster moves`.
+//!
+//! After a split, each half *rewrites* its files to drop the data of the other half.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! The certificates and server names that the options give a tenant.
+//! Applies the certificate and server name options of `holdfast tenant add` and `alter`.
+//!
+//! A tenant is an etcd keyspace whose clients authenticate with certificates from its own CA.
 
 use std::path::PathBuf;
 

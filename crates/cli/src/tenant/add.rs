@@ -1,4 +1,4 @@
-//! `holdfast tenant add`.
+//! `holdfast tenant add`: creates an etcd keyspace, and a CA whose clients can access only that.
 //!
 //! The keyspace comes first, because the cluster may refuse its limits. Then the credentials are
 //! saved, and then the tenant gets access. A repeated command recognizes the results of each step.
@@ -18,7 +18,7 @@ use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
 use crate::output::{self, word};
 
-/// Pause between two looks for the result of another command.
+/// Interval for polling the result of a concurrent command.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result<Exit> {
@@ -28,9 +28,9 @@ pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result
     let signer = directory.as_ref().map(|directory| &directory.signer);
     let client_ca = access::apply(&mut tenant, &arguments.access, signer)?;
     let began = Instant::now();
-    // The request of an interrupted command can take effect after the survey.
+    // The request of an interrupted command can take effect after the state was read.
     while let Err(error) = complete(cli, &survey, arguments, &tenant, directory.as_mut()).await {
-        if !is_overtaken(&error) {
+        if !already_exists(&error) {
             return Err(error);
         }
         if began.elapsed() >= cli.patience.unwrap_or(CREATE_LIMIT) {
@@ -60,7 +60,7 @@ pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result
     say(cli, &format!("tenant {name} {state}: {settings}\n{}", flags.text()), &document)
 }
 
-/// Takes the steps whose results `survey` lacks.
+/// Runs the steps that have not been done according to `survey`.
 async fn complete(
     cli: &Cli,
     survey: &Survey,
@@ -81,9 +81,12 @@ async fn complete(
     } else if stored.is_none() && arguments.existing_keyspace {
         storage::alter(cli, name, arguments.storage, false).await?;
     }
-    let halfway = |error| match is_overtaken(&error) {
-        true => error,
-        false => incomplete("the keyspace exists, but the tenant may not", &error),
+    let halfway = |error| {
+        if already_exists(&error) {
+            error
+        } else {
+            incomplete("the keyspace exists, but the tenant may not", &error)
+        }
     };
     if let Some(directory) = directory {
         if stored.is_none() && directory.had_ca() {
@@ -100,7 +103,7 @@ async fn complete(
 }
 
 /// Whether another command has created the keyspace or the tenant, or is creating it.
-fn is_overtaken(error: &anyhow::Error) -> bool {
+fn already_exists(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(holdfast_client::Error::AlreadyExists(_)))
 }
 

@@ -1,4 +1,4 @@
-//! The flags with which kube-apiserver and etcdctl reach a tenant.
+//! Builds the flags with which kube-apiserver and etcdctl connect to a tenant's keyspace.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf, absolute};
@@ -45,9 +45,10 @@ impl Flags {
             Ok(file) => (file.map(Path::to_owned), None),
             Err(obstacle) => (None, Some(format!("{obstacle}, so clients need a plain copy."))),
         };
-        let ca = match has_server_names {
-            true => file,
-            false => cli.tls.as_ref().and_then(|files| files.ca.clone()),
+        let ca = if has_server_names {
+            file
+        } else {
+            cli.tls.as_ref().and_then(|files| files.ca.clone())
         };
         let shown = |path: PathBuf| absolute(&path).unwrap_or(path).display().to_string();
         let [ca, certificate, key] = [ca, certificate, key].map(|path| path.map(shown));
@@ -98,9 +99,12 @@ pub fn urls(map: &MapResponse, tenant: &Tenant) -> Vec<String> {
         return nodes.iter().map(|address| format!("https://{address}")).collect();
     }
     let ports: BTreeSet<&str> = nodes.iter().filter_map(|node| node.rsplit(':').next()).collect();
-    let of_name = |name: &String| match name.contains(':') {
-        true => vec![format!("https://{name}")],
-        false => ports.iter().map(|port| format!("https://{name}:{port}")).collect(),
+    let of_name = |name: &String| {
+        if name.contains(':') {
+            vec![format!("https://{name}")]
+        } else {
+            ports.iter().map(|port| format!("https://{name}:{port}")).collect()
+        }
     };
     tenant.server_names.iter().flat_map(of_name).collect()
 }

@@ -21,7 +21,7 @@ use crate::cluster::{failed, say};
 use crate::exit::{Exit, late, refused};
 use crate::{auth, session};
 
-/// The tenants, keyspaces and nodes of the cluster.
+/// A snapshot of the cluster's tenants, roles, keyspaces and nodes.
 struct Survey {
     requests: Backups,
     tenants: Vec<v1::Tenant>,
@@ -101,9 +101,12 @@ async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exi
     }
     storage::alter(cli, name, *storage, *yes).await?;
     if alters_access {
-        store(cli, tenant).await.map_err(|error| match alters_storage {
-            true => incomplete("the keyspace was altered, but perhaps not the tenant", &error),
-            false => error,
+        store(cli, tenant).await.map_err(|error| {
+            if alters_storage {
+                incomplete("the keyspace was altered, but perhaps not the tenant", &error)
+            } else {
+                error
+            }
         })?;
     }
     let survey = survey.after_change(cli).await?;

@@ -33,7 +33,7 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         None => one.owner_name() == Some(name),
     };
     let own = current.filter(is_own);
-    let doomed = own.filter(|_| !keeps_data).map(|keyspace| keyspace.id);
+    let id_to_drop = own.filter(|_| !keeps_data).map(|keyspace| keyspace.id);
     let is_done = current.is_none() && survey.removed_tenants.iter().any(|one| one == name);
     if tenant.is_some() {
         auth::change(cli, Change::DeleteTenant(name.to_owned())).await?;
@@ -47,17 +47,17 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         return Err(refused(format!("tenant {name:?} does not exist; {remedy}")));
     }
     let mut revoked = Vec::new();
-    if (tenant.is_some() || doomed.is_some()) && !defect!(GRANTS_OUTLIVE_TENANT) {
+    if (tenant.is_some() || id_to_drop.is_some()) && !defect!(GRANTS_OUTLIVE_TENANT) {
         let state = "the tenant was removed, but roles may still have permissions for it";
         revoke_remaining(cli, survey, name).await.map_err(|error| incomplete(state, &error))?;
         let names_it = |role: &&Role| role.permissions.iter().any(|one| one.keyspace == name);
         revoked.extend(survey.roles.iter().filter(names_it).map(|role| role.name.as_str()));
     }
-    if let Some(id) = doomed {
+    if let Some(id) = id_to_drop {
         let state = "the tenant was removed, but its keyspace may still exist";
         drop_keyspace(cli, name, id).await.map_err(|error| incomplete(state, &error))?;
     }
-    let data = match (doomed, current) {
+    let data = match (id_to_drop, current) {
         (Some(_), _) => ", and its keyspace dropped",
         (None, Some(_)) if is_closed(survey, name).await => {
             "; its keyspace was kept, and only the cluster's roles have access"
@@ -78,7 +78,7 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         text +=
             &format!("\nthese roles have lost their permissions for it: {}", revoked.join(", "));
     }
-    let document = json!({"tenant": name, "removed": true, "dropped": doomed.is_some(),
+    let document = json!({"tenant": name, "removed": true, "dropped": id_to_drop.is_some(),
         "copies": copies, "revoked_roles": revoked});
     say(cli, &text, &document)
 }

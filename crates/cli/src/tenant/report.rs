@@ -1,4 +1,6 @@
-//! The descriptions of tenants, for people and for programs.
+//! `holdfast tenant list` and `show`, and the text and JSON forms of a tenant.
+//!
+//! A tenant is an etcd keyspace with its own CA. A [`Survey`] is a snapshot of the cluster's state.
 
 use anyhow::Result;
 use holdfast_backup::format::format_time;

@@ -1,4 +1,5 @@
-//! The keyspace of a tenant.
+//! Creates and alters the etcd keyspace of a tenant, with default limits that protect other
+//! tenants.
 
 use std::time::Duration;
 
