@@ -22,17 +22,18 @@ use std::time::Duration;
 
 use holdfast_env::defect;
 use holdfast_model::{NodeId, Revision, millis};
+use holdfast_runtime::Backoff;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Code;
 
 use crate::call::{CallError, Kind, Limit, Plan, Prefer};
 use crate::error::{Error, error_of_failure, error_of_info, error_of_status};
 use crate::map::Range;
-use crate::pauses::Pauses;
 use crate::transport::{Connection, Dial, Failure, Traffic};
 
 /// The backoff between attempts.
-pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(4), Duration::from_millis(200));
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(4), Duration::from_millis(200));
 /// No attempt starts with less time left than this. Its response would probably be late, which
 /// would turn a known outcome into an unknown one.
 pub(crate) const ATTEMPT_MIN: Duration = Duration::from_millis(20);
@@ -122,7 +123,7 @@ pub(crate) struct Attempts {
     first: Duration,
     pub(crate) count: u32,
     /// Grows with each attempt, including one that is followed by the next at once.
-    pauses: Pauses,
+    backoff: Backoff,
     timeouts: u32,
     /// Whether a leader hint has already been followed without a delay.
     hinted: bool,
@@ -151,7 +152,7 @@ impl Attempts {
             waits: plan.waits,
             first: if plan.prefer == Prefer::Nearest { FOLLOWER_TIMEOUT } else { FIRST_TIMEOUT },
             count: 0,
-            pauses: PAUSES.at_once(),
+            backoff: BACKOFF.immediate_first(),
             timeouts: 0,
             hinted: false,
             avoided: None,
@@ -306,7 +307,7 @@ impl Attempts {
 
     fn begin_next(&mut self) {
         self.count += 1;
-        self.pauses.grow();
+        self.backoff.advance();
         self.avoided = None;
         // The node may be permanently gone, so refresh the map after every eighth failure.
         self.wants_map = self.count.is_multiple_of(8);
@@ -374,7 +375,7 @@ impl Attempts {
     }
 
     fn pause(&self, retry_after: Duration) -> Duration {
-        self.pauses.next().max(retry_after)
+        self.backoff.peek().max(retry_after)
     }
 
     /// Records that nothing was sent because no node is reachable. Returns the next delay.
@@ -454,7 +455,7 @@ impl Attempts {
     /// Forgets earlier failures, because the call or stream works again.
     pub(crate) fn recovered(&mut self) {
         (self.count, self.timeouts, self.hinted) = (0, 0, false);
-        self.pauses = PAUSES.at_once();
+        self.backoff = BACKOFF.immediate_first();
     }
 
     /// Returns the error to report when the deadline has passed.

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_model::RangeId;
-use holdfast_runtime::{BoxFuture, Deadline, sleep};
+use holdfast_runtime::{BoxFuture, Deadline, jitter, sleep};
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::attempts::{ATTEMPT_MIN, ATTEMPTS_MAX, Attempts, Next, PAUSES};
+use crate::attempts::{ATTEMPT_MIN, ATTEMPTS_MAX, Attempts, BACKOFF, Next};
 use crate::client::Inner;
 use crate::error::Error;
 use crate::map::{Missing, Peer, Range};
@@ -391,7 +391,7 @@ impl Inner {
         if self.config.direct || matches!(target, Target::Anyone) {
             return Ok(None);
         }
-        let mut pauses = PAUSES.at_once();
+        let mut backoff = BACKOFF.immediate_first();
         let mut failure = None;
         let attempt_min = ATTEMPT_MIN.min(limit.total / 2);
         for round in 0..ATTEMPTS_MAX {
@@ -418,7 +418,8 @@ impl Inner {
                 }
             };
             // The time is checked after the lookup, because the latest map may have the range.
-            if round > 0 && !pauses.wait_within(limit.deadline, &self.environment).await {
+            if round > 0 && !backoff.sleep_within(limit.deadline, &*self.environment.entropy).await
+            {
                 break;
             }
             let refreshed = match (&missing, target) {
@@ -508,6 +509,6 @@ impl Inner {
 
     /// Returns a random half to all of `pause`, so that clients that failed together spread out.
     pub(crate) fn jitter(&self, pause: Duration) -> Duration {
-        self.environment.jitter(pause)
+        jitter(pause, &*self.environment.entropy)
     }
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use holdfast_model::Revision;
+use holdfast_runtime::Backoff;
 
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
-use crate::fair_queue::{FairQueue, HeldSlot, PAUSES, QueueKeys};
+use crate::fair_queue::{BACKOFF, FairQueue, HeldSlot, QueueKeys};
 use crate::guard::Guard;
 use crate::options::with_deadline;
-use crate::pauses::Pauses;
 use crate::spawned::SpawnedAttempt;
 use crate::types::{Entry, ReadLevel};
 use crate::watch::{EventKind, Watch};
@@ -144,7 +144,7 @@ impl Election {
         let election = self.clone();
         let pending = VecDeque::new();
         let (starting, watch) = (None, None);
-        Leaders { election, starting, watch, pending, last_token: None, pauses: PAUSES }
+        Leaders { election, starting, watch, pending, last_token: None, backoff: BACKOFF }
     }
 
     fn keys(&self) -> Result<QueueKeys, Error> {
@@ -179,12 +179,12 @@ type Followed = (Option<Leader>, Watch);
 pub struct Leaders {
     election: Election,
     /// The read of the current leader that is in flight. It also returns the advanced backoff.
-    starting: Option<SpawnedAttempt<(Pauses, Result<Followed, Error>)>>,
+    starting: Option<SpawnedAttempt<(Backoff, Result<Followed, Error>)>>,
     watch: Option<Watch>,
     pending: VecDeque<Option<Leader>>,
     /// Token of the last returned leader, 0 for a vacancy; `None` before the first.
     last_token: Option<u64>,
-    pauses: Pauses,
+    backoff: Backoff,
 }
 
 impl Leaders {
@@ -236,16 +236,16 @@ impl Leaders {
         let Some(watch) = &mut self.watch else {
             let starting = self.starting.get_or_insert_with(|| {
                 let election = self.election.clone();
-                let mut pauses = self.pauses;
+                let mut backoff = self.backoff;
                 SpawnedAttempt::new(async move {
-                    pauses.wait(&election.client.inner.environment).await;
-                    (pauses, election.follow().await)
+                    backoff.sleep_with_jitter(&*election.client.inner.environment.entropy).await;
+                    (backoff, election.follow().await)
                 })
             });
             let ended = starting.result().await;
             self.starting = None;
-            let (pauses, followed) = ended?;
-            self.pauses = pauses;
+            let (backoff, followed) = ended?;
+            self.backoff = backoff;
             let (leader, watch) = followed?;
             self.watch = Some(watch);
             self.pending.push_back(leader);
@@ -254,7 +254,7 @@ impl Leaders {
         let batch = watch.next().await?;
         // Reset the backoff only after an event, because a watch may keep failing right after it
         // starts.
-        self.pauses = PAUSES;
+        self.backoff = BACKOFF;
         for event in batch.events {
             self.pending.push_back(match event.kind {
                 EventKind::Put => Some(Leader::from(event.entry)),

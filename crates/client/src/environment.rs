@@ -1,7 +1,6 @@
 //! The clock, randomness and network of a client, bundled.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use holdfast_env::real::{RealClock, RealEntropy};
 use holdfast_env::{Clock, Entropy};
@@ -22,16 +21,5 @@ pub struct Environment {
 impl Default for Environment {
     fn default() -> Self {
         Self { clock: Arc::new(RealClock), entropy: Arc::new(RealEntropy), net: Arc::new(RealNet) }
-    }
-}
-
-impl Environment {
-    /// Returns a random half to all of `pause`, so that clients that failed together spread out.
-    pub(crate) fn jitter(&self, pause: Duration) -> Duration {
-        if pause.is_zero() {
-            return pause;
-        }
-        let part = u32::try_from(self.entropy.u64() % 1_000).unwrap_or(0);
-        pause / 2 + (pause / 2) * part / 1_000
     }
 }

@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_model::limits::SCAN_PAGE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
-use holdfast_runtime::{Deadline, Elapsed, sleep};
+use holdfast_runtime::{Backoff, Deadline, Elapsed, sleep};
 
 use crate::attempts::as_unknown;
 use crate::client::Client;
@@ -40,7 +40,6 @@ use crate::error::{Error, SLOTS_HELD};
 use crate::guard::Guard;
 use crate::lease::{KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
-use crate::pauses::Pauses;
 use crate::streams::shared_position;
 use crate::tenure::RENEWALS_PER_TTL;
 use crate::types::{Entry, ReadLevel};
@@ -58,9 +57,9 @@ const VALUE_BYTES_MAX: usize = 1_024;
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a party that stops waiting tries to revoke its lease before it returns.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Pauses between attempts at a queue or an election; after a success the next follows at once.
-pub(crate) const PAUSES: Pauses =
-    Pauses::new(Duration::from_millis(5), Duration::from_millis(500)).at_once();
+/// The backoff for a queue or an election. After a success, the next attempt is not delayed.
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(5), Duration::from_millis(500)).immediate_first();
 /// Longest time without events before the queue is read again, unless the TTL is longer.
 const REREAD_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
@@ -265,10 +264,10 @@ impl FairQueue {
     async fn join_and_try(&self) -> Result<Result<HeldSlot, View>, Error> {
         self.check()?;
         let total = self.client.deadline;
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         let deadline = Deadline::after(total);
         let late = |Elapsed| Error::Deadline { deadline: total, last: "no response".to_owned() };
-        while pauses.wait_within(deadline, &self.client.inner.environment).await {
+        while backoff.sleep_within(deadline, &*self.client.inner.environment.entropy).await {
             let ticket = deadline.limit(self.join()).await.map_err(late)??;
             let mut view = deadline.limit(self.read_queue()).await.map_err(late)??;
             match view.position_of(ticket.lease.id(), self.slots)? {
@@ -329,14 +328,14 @@ impl FairQueue {
 
     /// Waits for the turn of `ticket` and takes a slot; returns `None` if its lease has ended.
     async fn wait_for_turn(&self, ticket: &QueueTicket) -> Result<Option<(u32, u64)>, Error> {
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         // The lease bounds this loop: without responses, it is lost after its TTL.
         while !ticket.alive.is_lost() {
-            pauses.wait(&self.client.inner.environment).await;
+            backoff.sleep_with_jitter(&*self.client.inner.environment.entropy).await;
             match self.step(ticket).await {
                 Ok(SlotAttempt::Taken(slot, token)) => return Ok(Some((slot, token))),
                 Ok(SlotAttempt::Gone) => break,
-                Ok(SlotAttempt::Again) => pauses = PAUSES,
+                Ok(SlotAttempt::Again) => backoff = BACKOFF,
                 Ok(SlotAttempt::Refused(error)) => return Err(error),
                 // The watch cannot follow the queue from where it was read.
                 Err(Error::Compacted { .. } | Error::FutureRevision { .. }) => {}

@@ -94,7 +94,6 @@ mod method;
 mod mutate;
 mod operation;
 mod options;
-mod pauses;
 mod prefix;
 mod reachability;
 mod read;

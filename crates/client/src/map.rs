@@ -21,7 +21,7 @@ use holdfast_model::{
     ClusterId, ClusterMap, DEFAULT_KEYSPACE, NodeId, RangeDescriptor, RangeId, ReplicaRole,
     Revision,
 };
-use holdfast_runtime::{BoxFuture, Deadline, Elapsed, Stop, sleep, timeout};
+use holdfast_runtime::{Backoff, BoxFuture, Deadline, Elapsed, Stop, jitter, sleep, timeout};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
 
@@ -30,7 +30,6 @@ use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
 use crate::home::Home;
 use crate::method;
-use crate::pauses::Pauses;
 use crate::reachability::Urgency;
 use crate::session::RangeSessions;
 use crate::splits::anticipated;
@@ -46,8 +45,8 @@ const MAJORITY_HEAD_START: Duration = Duration::from_millis(100);
 const HIDDEN_MAX: usize = 65_536;
 /// Delay before the map stream is opened; clients that live shorter never open one.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
-/// Pauses before a broken map stream is opened again.
-const WATCH_PAUSES: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(2));
+/// The backoff before a broken map stream is opened again.
+const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// A map stream that has lasted this long counts as working.
 const WATCH_PROVEN_AFTER: Duration = Duration::from_secs(2);
 
@@ -665,7 +664,7 @@ impl MapCache {
 
     /// Follows the changes of the map until `stop`.
     pub(crate) async fn follow(self: Arc<Self>, stop: Stop) {
-        let (mut pauses, mut wait) = (WATCH_PAUSES, WATCH_DELAY);
+        let (mut backoff, mut wait) = (WATCH_BACKOFF, WATCH_DELAY);
         let mut last: Option<Arc<Connection>> = None;
         while stop.or(sleep(wait)).await.is_some() {
             let all = self.sources();
@@ -677,10 +676,9 @@ impl MapCache {
             if stop.or(self.follow_one(&connection)).await.is_none() {
                 return;
             }
-            wait = self.pool.environment.jitter(pauses.next());
-            pauses.grow();
+            wait = jitter(backoff.advance(), &*self.pool.environment.entropy);
             if proven.has_passed() {
-                pauses = WATCH_PAUSES;
+                backoff.reset();
             }
             last = Some(connection);
         }

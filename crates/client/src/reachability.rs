@@ -6,16 +6,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Backoff, Deadline};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::pauses::Pauses;
-
 /// Longest time for which requests wait for a probe while another node could forward them.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Pauses between the probes of an unreachable address, while requests would go there.
-const PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(2));
+/// The backoff between probes of an unreachable address, while requests would go there.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// The state of one address.
 #[derive(Debug, Default)]
@@ -43,7 +41,7 @@ struct Running {
 #[derive(Clone, Copy, Debug)]
 struct Failed {
     next_probe: Deadline,
-    pauses: Pauses,
+    backoff: Backoff,
 }
 
 /// Whether a probe waits for the backoff after a failed one.
@@ -110,10 +108,9 @@ impl Reachability {
         let mut probes = self.probes.lock();
         probes.running = None;
         probes.failed = (!is_reached).then(|| {
-            let mut pauses = probes.failed.map_or(PAUSES, |failed| failed.pauses);
-            let next_probe = Deadline::after(pauses.next());
-            pauses.grow();
-            Failed { next_probe, pauses }
+            let mut backoff = probes.failed.map_or(BACKOFF, |failed| failed.backoff);
+            let next_probe = Deadline::after(backoff.advance());
+            Failed { next_probe, backoff }
         });
         self.is_confirmed.store(is_reached, Ordering::Relaxed);
         drop(probes);

@@ -22,7 +22,7 @@ use holdfast_model::{ClusterMap, RangeEpoch, RangeId};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1;
 
-use crate::attempts::{ATTEMPTS_MAX, PAUSES};
+use crate::attempts::{ATTEMPTS_MAX, BACKOFF};
 use crate::call::Limit;
 use crate::client::Inner;
 use crate::error::Error;
@@ -96,13 +96,14 @@ impl Inner {
         epoch: RangeEpoch,
         limit: Limit,
     ) -> Result<(), Error> {
-        let mut pauses = PAUSES.at_once();
+        let mut backoff = BACKOFF.immediate_first();
         for round in 0..ATTEMPTS_MAX {
             let seen = self.cache.version();
             if self.cache.routes().range(range).is_none_or(|now| now.descriptor.epoch >= epoch) {
                 return Ok(());
             }
-            if round > 0 && !pauses.wait_within(limit.deadline, &self.environment).await {
+            if round > 0 && !backoff.sleep_within(limit.deadline, &*self.environment.entropy).await
+            {
                 break;
             }
             match self.cache.refresh(seen, limit.deadline).await {

@@ -10,18 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_model::Revision;
+use holdfast_runtime::Backoff;
 use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::operation::{Compare, Operation, Relation};
-use crate::pauses::Pauses;
 use crate::txn::Txn;
 use crate::types::{Entry, ReadLevel};
 
 /// The backoff after conflicts.
-pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(2), Duration::from_millis(250));
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 const CONFLICT: &str = "a key that the transaction read was changed concurrently";
 
 impl Client {
@@ -56,7 +57,7 @@ impl Client {
         F: Future<Output = Result<T, E>>,
     {
         let limit = self.limit();
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
             let shared = Arc::<Mutex<State>>::default();
             let result = body(Transaction { client: self.clone(), state: shared.clone() }).await;
@@ -69,7 +70,7 @@ impl Client {
                 }
             }
             tracing::debug!("repeating a transaction after a conflict");
-            if !pauses.wait_within(limit.deadline, &self.inner.environment).await {
+            if !backoff.sleep_within(limit.deadline, &*self.inner.environment.entropy).await {
                 let last = CONFLICT.to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last }.into());
             }

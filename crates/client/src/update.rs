@@ -9,7 +9,7 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::options::{with_deadline, with_guard};
-use crate::transact::PAUSES;
+use crate::transact::BACKOFF;
 use crate::types::{Entry, ReadLevel};
 
 impl Client {
@@ -67,7 +67,7 @@ impl<E: From<Error>> Update<'_, E> {
         let Self { client, key, guard, mut function } = self;
         check_deadline(client.deadline)?;
         let limit = client.limit();
-        let mut pauses = PAUSES;
+        let mut backoff = BACKOFF;
         loop {
             let old = client.get(key.clone()).level(ReadLevel::Linearizable).await?;
             let new = function(old.as_ref().map(|entry| entry.value.clone()))?;
@@ -87,7 +87,7 @@ impl<E: From<Error>> Update<'_, E> {
                 return Ok(new);
             }
             tracing::debug!("repeating an update after a conflict");
-            if !pauses.wait_within(limit.deadline, &client.inner.environment).await {
+            if !backoff.sleep_within(limit.deadline, &*client.inner.environment.entropy).await {
                 let last = "the key was changed concurrently".to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last }.into());
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
-use holdfast_runtime::{Handle, Tasks, spawn};
+use holdfast_runtime::{Backoff, Handle, Tasks, spawn};
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
@@ -16,7 +16,6 @@ use crate::environment::Environment;
 use crate::error::Error;
 use crate::map::{MapCache, Range};
 use crate::method;
-use crate::pauses::Pauses;
 use crate::session::Sessions;
 use crate::types::{FollowerChoice, ReadLevel};
 
@@ -183,14 +182,15 @@ impl Client {
     /// * [`Error::FailedPrecondition`] if the cluster has not been bootstrapped.
     pub async fn ready(&self) -> Result<(), Error> {
         let limit = self.limit();
-        let mut pauses = Pauses::new(Duration::from_millis(10), Duration::from_millis(500));
+        let entropy = &*self.inner.environment.entropy;
+        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
         while self.inner.cache.routes().is_empty() {
             match self.inner.cache.refresh(0, limit.deadline).await {
                 Ok(()) => break,
                 Err(error) if !error.is_retryable() => return Err(error),
                 // The stream of the map may have brought one meanwhile.
                 Err(_) if !self.inner.cache.routes().is_empty() => break,
-                Err(_) if pauses.wait_within(limit.deadline, &self.inner.environment).await => {}
+                Err(_) if backoff.sleep_within(limit.deadline, entropy).await => {}
                 Err(error) => {
                     return Err(Error::Deadline { deadline: limit.total, last: error.to_string() });
                 }
