@@ -7,14 +7,14 @@
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 use memchr::{memchr_iter, memchr2};
 
-use crate::split::Ends;
+use crate::split::LineEnding;
 
-/// Maximum number of cells of a row that can be looked up; spreadsheets have no more columns.
+/// Maximum number of cells per row that are indexed. Spreadsheets have no more columns than this.
 const CELLS_MAX: usize = 16_384;
 /// Number of bytes that the parser copies at a time.
 const STEP_BYTES: usize = 256;
 
-/// A row, as far as it has been read.
+/// An incremental parser of one row, which may span several lines.
 #[derive(Debug)]
 pub struct Row {
     parser: Box<Reader>,
@@ -35,12 +35,13 @@ pub struct Row {
 struct State {
     cell: Cell,
     delimiters: usize,
+    /// Whether a quoted cell continues on the next line.
     is_open: bool,
-    is_wrong: bool,
-    /// Whether the quotes around a cell enclose a quote or a delimiter, and so were needed.
-    has_need: bool,
-    /// Whether a cell without quotes around it contains one.
-    has_stray: bool,
+    is_malformed: bool,
+    /// Whether a quoted cell contains a quote or a delimiter, so that it needed its quotes.
+    needs_quotes: bool,
+    /// Whether an unquoted cell contains a quote.
+    has_stray_quote: bool,
 }
 
 /// The cell that is being read.
@@ -54,7 +55,7 @@ struct Cell {
 
 impl Row {
     /// Creates a parser for lines with these `ends`. Without `has_quotes`, quotes are data.
-    pub fn new(delimiter: u8, ends: Ends, has_quotes: bool) -> Self {
+    pub fn new(delimiter: u8, ends: LineEnding, has_quotes: bool) -> Self {
         let terminator = ends.byte();
         let parser = ReaderBuilder::new()
             .delimiter(delimiter)
@@ -137,32 +138,33 @@ impl Row {
 
     /// Whether the next line belongs to the same cell.
     pub fn is_open(&self) -> bool {
-        self.state.is_open && !self.state.is_wrong
+        self.state.is_open && !self.state.is_malformed
     }
 
     /// Whether a cell continues after its closing quote.
-    pub fn is_wrong(&self) -> bool {
-        self.state.is_wrong
+    pub fn is_malformed(&self) -> bool {
+        self.state.is_malformed
     }
 
     /// Whether the row is complete, and all its quotes are as RFC 4180 demands.
     pub fn is_clean(&self) -> bool {
-        !self.state.is_open && !self.state.is_wrong && !self.state.has_stray
+        !self.state.is_open && !self.state.is_malformed && !self.state.has_stray_quote
     }
 
-    /// Whether the row is complete and has quotes that hardly anything but a spreadsheet writes.
-    pub fn is_telling(&self) -> bool {
-        self.state.has_need && !self.state.is_open && !self.state.is_wrong
+    /// Whether the row is complete and has a cell that needed its quotes. Such quoting almost
+    /// always comes from a spreadsheet.
+    pub fn has_spreadsheet_quotes(&self) -> bool {
+        self.state.needs_quotes && !self.state.is_open && !self.state.is_malformed
     }
 
-    /// Adds a part of a cell, as it was read and as it is `kept`.
+    /// Adds a piece of a cell: `raw` is the input, and `kept` is the same text after unquoting.
     fn add(&mut self, raw: &[u8], kept: &[u8]) {
         let cell = &mut self.state.cell;
         cell.first = cell.first.or(raw.first().copied());
         cell.last = raw.last().copied().or(cell.last);
         cell.quotes_read += memchr_iter(b'"', raw).count();
         cell.quotes_kept += memchr_iter(b'"', kept).count();
-        self.state.has_need |=
+        self.state.needs_quotes |=
             cell.first == Some(b'"') && memchr2(b'"', self.delimiter, kept).is_some();
         self.text.extend_from_slice(kept);
     }
@@ -171,9 +173,9 @@ impl Row {
         let cell = std::mem::take(&mut self.state.cell);
         if self.has_quotes && cell.first == Some(b'"') {
             let is_paired = cell.quotes_read == 2 * cell.quotes_kept + 2;
-            self.state.is_wrong |= !is_paired || cell.last != Some(b'"');
+            self.state.is_malformed |= !is_paired || cell.last != Some(b'"');
         } else {
-            self.state.has_stray |= cell.quotes_read > 0;
+            self.state.has_stray_quote |= cell.quotes_read > 0;
         }
         if self.ends.len() < CELLS_MAX {
             self.ends.push(self.text.len());
@@ -204,13 +206,13 @@ mod tests {
 
     #[test]
     fn every_short_row_is_accepted_exactly_if_it_is_well_formed() {
-        let mut row = Row::new(b',', Ends::Lf, true);
+        let mut row = Row::new(b',', LineEnding::Lf, true);
         for length in 0..=8 {
             for number in 0..3_usize.pow(length) {
                 let byte = |place| b"a,\""[number / 3_usize.pow(place) % 3];
                 let line: Vec<u8> = (0..length).map(byte).collect();
                 row.begin(&line, b"\n");
-                let is_accepted = !row.is_open() && !row.is_wrong();
+                let is_accepted = !row.is_open() && !row.is_malformed();
                 assert_eq!(is_accepted, is_well_formed(&line), "{}", line.escape_ascii());
             }
         }
@@ -218,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_cell_keeps_its_line_endings_and_marks_whatever_its_length() {
-        let mut row = Row::new(b';', Ends::Any, true);
+        let mut row = Row::new(b';', LineEnding::Any, true);
         for length in STEP_BYTES - 3..STEP_BYTES + 3 {
             let long = "x".repeat(length);
             row.begin(format!("\u{feff}a;\"{long}\"\"").as_bytes(), b"\r\n");

@@ -1,12 +1,16 @@
-//! The layout of a CSV file, as its first rows show it: the delimiter, the header, and the columns
-//! with keys and values. What the rows leave open is asked about, or decided with a warning.
+//! Detects the layout of a CSV file from its first rows: the delimiter, the header, and the columns
+//! with keys and values.
+//!
+//! A [`Sample`] holds the first rows and produces a [`Plan`] for reading the file. If the rows are
+//! ambiguous, detection either fails with a message that suggests a flag, or guesses and warns. A
+//! *title* is a row with text in at most one cell, such as a caption above the column names.
 
 use std::cmp::Ordering;
 
 use crate::cells::Row;
 use crate::format::{column_names, shown};
-use crate::source::Asked;
-use crate::split::{Ends, Line, Splitter};
+use crate::source::FormatOptions;
+use crate::split::{Line, LineEnding, Splitter};
 
 /// Number of rows that are examined.
 pub const ROWS_MAX: usize = 100;
@@ -15,7 +19,7 @@ const GROUP_ROWS_MAX: usize = 5;
 /// The delimiters that are detected.
 const DELIMITERS: [u8; 2] = [b',', b';'];
 
-/// The way to read a CSV file.
+/// The detected layout of a CSV file.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub delimiter: u8,
@@ -28,11 +32,11 @@ pub struct Plan {
     pub names: Vec<Vec<u8>>,
     /// The indexes of the key column and of the value column.
     pub columns: [usize; 2],
-    /// Number of columns.
+    /// Number of columns, including empty ones at the end.
     pub width: usize,
     /// Number of columns without the empty ones at the end.
     pub used: usize,
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// One of the first rows.
@@ -62,13 +66,13 @@ impl Sampled {
     }
 }
 
-/// The first rows of a text that are not blank, as one delimiter splits them.
+/// The first non-blank rows of a file, split at one candidate delimiter.
 pub struct Sample {
     pub delimiter: u8,
     rows: Vec<Sampled>,
     /// Whether the first line declares the delimiter, as `sep=;` does for Excel.
     is_declared: bool,
-    asked: Asked,
+    options: FormatOptions,
 }
 
 impl Sample {
@@ -76,11 +80,12 @@ impl Sample {
     ///
     /// # Errors
     /// Commas and semicolons fit equally well.
-    pub fn of(text: &[u8], asked: Asked) -> Result<Self, String> {
-        if let Some(delimiter) = asked.delimiter.or(declared(text)) {
-            return Ok(Self::split(text, delimiter, asked));
+    pub fn of(text: &[u8], options: FormatOptions) -> Result<Self, String> {
+        if let Some(delimiter) = options.delimiter.or(declared(text)) {
+            return Ok(Self::split(text, delimiter, options));
         }
-        let [commas, semicolons] = DELIMITERS.map(|delimiter| Self::split(text, delimiter, asked));
+        let [commas, semicolons] =
+            DELIMITERS.map(|delimiter| Self::split(text, delimiter, options));
         match commas.score().cmp(&semicolons.score()) {
             Ordering::Less => Ok(semicolons),
             Ordering::Equal if commas.is_regular() => {
@@ -92,7 +97,7 @@ impl Sample {
         }
     }
 
-    /// Whether the text says that it is CSV, with column names or by declaring its delimiter.
+    /// Whether the text identifies itself as CSV, with column names or by declaring its delimiter.
     pub fn is_announced(&self) -> bool {
         self.is_declared || self.names_at().is_some()
     }
@@ -102,7 +107,7 @@ impl Sample {
         self.width() > 1
     }
 
-    /// Whether nearly all rows below the title have the same number of cells, and several.
+    /// Whether nearly all rows below the titles have the same number of cells, and at least two.
     pub fn is_regular(&self) -> bool {
         let titles = self.rows.iter().take_while(|row| row.width < 2);
         let comments = titles.clone().filter(|row| row.is_comment()).count();
@@ -113,14 +118,14 @@ impl Sample {
             && 10 * regular >= 9 * (self.rows.len() - titles)
     }
 
-    /// Returns the way to read the file.
+    /// Returns the layout of the file.
     ///
     /// # Errors
     /// It is not clear where the records begin, or which columns hold them.
     pub fn plan(&self) -> Result<Plan, String> {
         let mut plan = Plan {
             delimiter: self.delimiter,
-            has_quotes: self.asked.is_quoted != Some(false),
+            has_quotes: self.options.is_quoted != Some(false),
             header_end: u64::from(self.is_declared),
             ..Plan::default()
         };
@@ -130,21 +135,21 @@ impl Sample {
         } else {
             plan.width = self.width().max(2);
             plan.used = self.regular().map(Sampled::used).max().unwrap_or_default();
-            plan.notes.extend(self.doubts());
+            plan.warnings.extend(self.layout_warnings());
         }
         plan.columns = self.columns(header.map(|(_, names)| names), &plan)?;
         plan.used = plan.columns.iter().fold(plan.used, |used, index| used.max(index + 1));
-        if self.asked.columns.is_some() {
+        if self.options.columns.is_some() {
             plan.used = plan.width;
         } else {
-            plan.note_ignored_columns();
+            plan.warn_about_ignored_columns();
         }
         Ok(plan)
     }
 
-    fn split(text: &[u8], delimiter: u8, asked: Asked) -> Self {
-        let mut lines = Splitter::new(text, Ends::Any, false);
-        let mut row = Row::new(delimiter, Ends::Any, asked.is_quoted != Some(false));
+    fn split(text: &[u8], delimiter: u8, options: FormatOptions) -> Self {
+        let mut lines = Splitter::new(text, LineEnding::Any, false);
+        let mut row = Row::new(delimiter, LineEnding::Any, options.is_quoted != Some(false));
         let is_declared = declared(text).is_some() && lines.next().is_ok();
         let mut rows = Vec::new();
         while rows.len() < ROWS_MAX
@@ -162,7 +167,7 @@ impl Sample {
                 rows.push(Sampled { line: lines.number, cells, width, is_clean: row.is_clean() });
             }
         }
-        Self { delimiter, rows, is_declared, asked }
+        Self { delimiter, rows, is_declared, options }
     }
 
     /// Returns how well the delimiter fits; more is better.
@@ -190,9 +195,9 @@ impl Sample {
         (groups.count() <= GROUP_ROWS_MAX).then_some(at)
     }
 
-    /// Returns the rows above the column names, and the row with these.
+    /// Returns the rows above the column names, and the row of column names.
     fn header(&self) -> Result<Option<(&[Sampled], &Sampled)>, String> {
-        let at = match self.asked.has_header {
+        let at = match self.options.has_header {
             Some(false) => None,
             Some(true) => self.names_at().or(self.rows.iter().position(|row| !row.is_title())),
             None => self.names_at(),
@@ -201,7 +206,7 @@ impl Sample {
             return Ok(None);
         };
         let record = above.iter().find(|row| !row.is_title() && !row.is_comment());
-        match record.filter(|_| self.asked.has_header.is_none()) {
+        match record.filter(|_| self.options.has_header.is_none()) {
             Some(record) => Err(format!(
                 "line {} looks like column names, but line {} could be a record; pass --header to \
                  skip the names and all lines above them, or --no-header to load all lines",
@@ -212,9 +217,9 @@ impl Sample {
     }
 
     /// Returns warnings about the first rows of a file without known column names.
-    fn doubts(&self) -> impl Iterator<Item = String> {
-        let is_open = self.asked.has_header.is_none();
-        let full = self.rows.iter().find(|row| !row.is_title()).filter(|_| is_open);
+    fn layout_warnings(&self) -> impl Iterator<Item = String> {
+        let may_have_header = self.options.has_header.is_none();
+        let full = self.rows.iter().find(|row| may_have_header && !row.is_title());
         let title = self.rows.first().filter(|row| row.is_title() && row.width > 1);
         let title = title.filter(|_| full.is_some()).map(|row| {
             format!(
@@ -236,7 +241,7 @@ impl Sample {
     fn columns(&self, header: Option<&Sampled>, plan: &Plan) -> Result<[usize; 2], String> {
         let named = header.and_then(Sampled::names);
         let named = named.as_ref().map(|[keys, values]| (keys.as_slice(), values.as_slice()));
-        match (self.asked.columns, named) {
+        match (self.options.columns, named) {
             (Some([key, value]), _) if key.max(value) >= plan.width && !self.rows.is_empty() => {
                 let (width, given) = (plan.width, key.max(value) + 1);
                 Err(format!("has {width} columns, but --columns selects column {given}"))
@@ -263,18 +268,19 @@ impl Plan {
         self.skips_spaces = self.used > 1 && later.all(|name| name.starts_with(b" "));
         if !above.is_empty() {
             let line = names.line;
-            self.notes
+            self.warnings
                 .push(format!("the column names in line {line} and all lines above are skipped"));
         }
     }
 
-    fn note_ignored_columns(&mut self) {
+    fn warn_about_ignored_columns(&mut self) {
         let names = self.names.iter().enumerate().take(self.used);
         let ignored = names.filter(|(index, _)| !self.columns.contains(index));
         let ignored: Vec<&[u8]> = ignored.map(|(_, name)| name.as_slice()).collect();
         if !ignored.is_empty() {
             let ignored = shown(&ignored.join(&b", "[..]));
-            self.notes.push(format!("only keys and values are loaded; ignored columns: {ignored}"));
+            self.warnings
+                .push(format!("only keys and values are loaded; ignored columns: {ignored}"));
         }
     }
 }

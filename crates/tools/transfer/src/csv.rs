@@ -1,4 +1,7 @@
-//! The records of a CSV file (RFC 4180), with any delimiter and any line endings.
+//! Reads the records of a CSV file (RFC 4180), with any delimiter and any line endings.
+//!
+//! The [`Plan`] comes from format detection, and gives the delimiter, the header, and the columns
+//! with keys and values.
 
 use bytes::Bytes;
 
@@ -6,17 +9,17 @@ use crate::cells::Row;
 use crate::columns::{Plan, is_blank};
 use crate::format::{Record, checked, column_names};
 use crate::quotes::unmatched;
-use crate::source::{Item, Records, Stop, TOO_LONG, unended};
-use crate::split::{Ends, LINE_BYTES_MAX, Line, Splitter};
-use crate::text::{MARK, Reader};
+use crate::source::{Item, Records, Stop, TOO_LONG, truncation_warning};
+use crate::split::{LINE_BYTES_MAX, Line, LineEnding, Splitter};
+use crate::text::{BOM, Reader};
 
-/// The reason to refuse a row that is not UTF-8, whose real encoding cannot be known.
-const OTHER_TEXT: &str = "is not valid UTF-8; convert the file first, for example with `iconv -f \
+/// Error message for a row that is not UTF-8. Its real encoding cannot be determined.
+const ROW_NOT_UTF8: &str = "is not valid UTF-8; convert the file first, for example with `iconv -f \
                           WINDOWS-1252 -t UTF-8 FILE | holdfast load -`";
 
 /// The warnings about single rows. Only the first row of each kind is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Remark {
+enum Warning {
     Repeated,
     Names,
     Spaces,
@@ -29,22 +32,22 @@ pub struct Csv {
     plan: Plan,
     /// Whether a record has been read.
     has_begun: bool,
-    remarked: Vec<Remark>,
+    reported: Vec<Warning>,
 }
 
 impl Csv {
     pub fn new(reader: Reader, plan: Plan) -> Self {
-        let mut row = Row::new(plan.delimiter, Ends::Any, plan.has_quotes);
+        let mut row = Row::new(plan.delimiter, LineEnding::Any, plan.has_quotes);
         row.skips_spaces = plan.skips_spaces;
-        let lines = Splitter::new(reader, Ends::Any, plan.has_quotes);
-        Self { lines, row, plan, has_begun: false, remarked: Vec::new() }
+        let lines = Splitter::new(reader, LineEnding::Any, plan.has_quotes);
+        Self { lines, row, plan, has_begun: false, reported: Vec::new() }
     }
 
     /// Reads the row that begins with `line`.
     fn read_row(&mut self, line: &[u8]) -> Result<(), Stop> {
         let first = self.lines.number;
-        // Files that were joined keep their marks.
-        self.row.begin(line.strip_prefix(MARK).unwrap_or(line), self.lines.ending);
+        // Concatenated files can have a byte order mark at the start of any line.
+        self.row.begin(line.strip_prefix(BOM).unwrap_or(line), self.lines.ending);
         while self.row.is_open() {
             match self.lines.next()? {
                 Line::Whole(line) if self.row.text().len() + line.len() <= LINE_BYTES_MAX => {
@@ -56,7 +59,7 @@ impl Csv {
                 _ => return Err(Stop::Malformed(unmatched(first))),
             }
         }
-        if self.row.is_wrong() { Err(Stop::Malformed(unmatched(first))) } else { Ok(()) }
+        if self.row.is_malformed() { Err(Stop::Malformed(unmatched(first))) } else { Ok(()) }
     }
 
     /// Returns the record of the row last read.
@@ -76,34 +79,34 @@ impl Csv {
         }
     }
 
-    /// Warns about what may not be meant as the data that it is loaded as.
+    /// Warns if a record looks like column names, has surrounding spaces, or may be truncated.
     fn examine(&mut self, record: &Record) {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let cells = [&record.key[..], &record.value[..]];
         if is_first && !self.plan.names.is_empty() && column_names(cells.into_iter()).is_some() {
-            self.remark(Remark::Names);
+            self.warn_once(Warning::Names);
         }
         if cells.iter().any(|cell| cell.starts_with(b" ") || cell.ends_with(b" ")) {
-            self.remark(Remark::Spaces);
+            self.warn_once(Warning::Spaces);
         }
         if self.lines.ending.is_empty() {
-            self.plan.notes.push(unended(self.lines.number, record));
+            self.plan.warnings.push(truncation_warning(self.lines.number, record));
         }
     }
 
-    fn remark(&mut self, remark: Remark) {
-        if self.remarked.contains(&remark) {
+    fn warn_once(&mut self, warning: Warning) {
+        if self.reported.contains(&warning) {
             return;
         }
-        self.remarked.push(remark);
-        let text = match remark {
-            Remark::Repeated => "repeats the column names; such lines are skipped",
-            Remark::Names => {
+        self.reported.push(warning);
+        let text = match warning {
+            Warning::Repeated => "repeats the column names; such lines are skipped",
+            Warning::Names => {
                 "looks like more column names but is loaded as a record; delete it if it is not one"
             }
-            Remark::Spaces => "has spaces around its key or value, which are loaded as data",
+            Warning::Spaces => "has spaces around its key or value, which are loaded as data",
         };
-        self.plan.notes.push(format!("line {} {text}", self.lines.number));
+        self.plan.warnings.push(format!("line {} {text}", self.lines.number));
     }
 }
 
@@ -125,11 +128,11 @@ impl Records for Csv {
             return Ok(Item::Skipped);
         }
         if self.row.cells().map(<[u8]>::trim_ascii).eq(self.plan.names.iter().map(Vec::as_slice)) {
-            self.remark(Remark::Repeated);
+            self.warn_once(Warning::Repeated);
             return Ok(Item::Skipped);
         }
         if std::str::from_utf8(self.row.text()).is_err() {
-            return Ok(Item::Refused(OTHER_TEXT.to_owned()));
+            return Ok(Item::Refused(ROW_NOT_UTF8.to_owned()));
         }
         let record = self.record().inspect(|record| self.examine(record));
         Ok(record.map_or_else(Item::Rejected, Item::Record))
@@ -139,23 +142,23 @@ impl Records for Csv {
         self.lines.number
     }
 
-    fn is_next_here(&self) -> bool {
-        self.lines.is_next_here
+    fn is_next_buffered(&self) -> bool {
+        self.lines.is_next_buffered
     }
 
-    fn notes(&mut self) -> &mut Vec<String> {
-        &mut self.plan.notes
+    fn warnings(&mut self) -> &mut Vec<String> {
+        &mut self.plan.warnings
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::args::InputFormat;
-    use crate::source::Asked;
-    use crate::testing::{assert_loads, assert_loads_encoded, load, notes, read, trickle};
+    use crate::source::FormatOptions;
+    use crate::testing::{assert_loads, assert_loads_encoded, load, read, trickle, warnings};
 
-    fn csv() -> Asked {
-        Asked { format: Some(InputFormat::Csv), ..Asked::default() }
+    fn csv() -> FormatOptions {
+        FormatOptions { format: Some(InputFormat::Csv), ..FormatOptions::default() }
     }
 
     #[test]
@@ -179,7 +182,7 @@ mod tests {
             for delimiter in [",", ";"] {
                 for ending in ["\n", "\r\n", "\r"] {
                     let text = table.replace('|', delimiter).replace('~', ending);
-                    assert_loads(&text, Asked::default(), &records);
+                    assert_loads(&text, FormatOptions::default(), &records);
                 }
             }
         }
@@ -187,23 +190,27 @@ mod tests {
             &format!("key,value~{rows}").replace('|', ",").replace('~', "\r\n"),
             &records,
         );
-        assert_loads("Key;Value\na;3,20\nb;x\ty\n", Asked::default(), &["a=3,20", "b=x\ty"]);
-        assert_loads("a;3,20\nb;5\" disk\n", Asked::default(), &["a=3,20", "b=5\" disk"]);
-        assert_loads("#fff,white\n", Asked::default(), &["#fff=white"]);
+        assert_loads(
+            "Key;Value\na;3,20\nb;x\ty\n",
+            FormatOptions::default(),
+            &["a=3,20", "b=x\ty"],
+        );
+        assert_loads("a;3,20\nb;5\" disk\n", FormatOptions::default(), &["a=3,20", "b=5\" disk"]);
+        assert_loads("#fff,white\n", FormatOptions::default(), &["#fff=white"]);
     }
 
     #[test]
     fn an_ambiguous_table_is_refused_with_a_flag_that_loads_it() {
-        let none = Asked::default();
-        let tsv = Asked { format: Some(InputFormat::Tsv), ..none };
-        let header = Asked { has_header: Some(true), ..none };
-        let columns = Asked { columns: Some([1, 2]), ..csv() };
-        let unquoted = Asked { is_quoted: Some(false), ..none };
-        for (text, flag, asked, records) in [
+        let none = FormatOptions::default();
+        let tsv = FormatOptions { format: Some(InputFormat::Tsv), ..none };
+        let header = FormatOptions { has_header: Some(true), ..none };
+        let columns = FormatOptions { columns: Some([1, 2]), ..csv() };
+        let unquoted = FormatOptions { is_quoted: Some(false), ..none };
+        for (text, flag, options, records) in [
             (
                 "a;3,20\n",
                 "--delimiter ';'",
-                Asked { delimiter: Some(b';'), ..csv() },
+                FormatOptions { delimiter: Some(b';'), ..csv() },
                 &["a=3,20"][..],
             ),
             ("Details,Values\nKey,Value\na,1\n", "--header", header, &["a=1"]),
@@ -215,12 +222,12 @@ mod tests {
         ] {
             let refusal = read(text.as_bytes(), none).unwrap_err();
             assert!(refusal.contains(flag), "{refusal}");
-            assert_loads(text, asked, records);
+            assert_loads(text, options, records);
         }
         assert!(read(b"a,1\n", tsv).unwrap_err().contains("--format csv"));
         assert!(read(b"a,1\n", columns).unwrap_err().contains("selects column 3"));
         assert_loads("Bericht;\n;\nName;Wert\na;1\n", header, &["a=1"]);
-        let tabs = Asked { delimiter: Some(b'\t'), has_header: Some(true), ..csv() };
+        let tabs = FormatOptions { delimiter: Some(b'\t'), has_header: Some(true), ..csv() };
         assert_loads("Details\tValues\nValue\tKey\n1\ta\n", tabs, &["a=1"]);
     }
 
@@ -229,7 +236,9 @@ mod tests {
         for rows in ["b,\"x\nc,3\n", "b,\"x\nc,\"3\"\nd,4\n", "b,\"x\"y\n", "\"b,2\n", "b,\"x\"\""]
         {
             let text = format!("key,value\na,1\n{rows}");
-            for refusal in [load, trickle].map(|load| load(text.as_bytes(), Asked::default())) {
+            for refusal in
+                [load, trickle].map(|load| load(text.as_bytes(), FormatOptions::default()))
+            {
                 assert!(refusal.unwrap_err().contains("quotes in the row that starts at line 3"));
             }
         }
@@ -237,7 +246,8 @@ mod tests {
 
     #[test]
     fn a_row_with_other_columns_is_rejected_and_the_others_are_loaded() {
-        let found = read(b"key,value\na,1\nb,2,5\nc\n,4\nd,\ne,6,\n", Asked::default()).unwrap();
+        let found =
+            read(b"key,value\na,1\nb,2,5\nc\n,4\nd,\ne,6,\n", FormatOptions::default()).unwrap();
         assert_eq!(found.pairs(), ["a=1", "d="]);
         let lines: Vec<u64> = found.rejections.iter().map(|(line, _)| *line).collect();
         assert_eq!(lines, [3, 4, 5, 7]);
@@ -255,8 +265,8 @@ mod tests {
             ("key,value\na, 1\n", "line 2 has spaces"),
             ("key,value\na,1\n\u{feff}key,value\n", "line 3 repeats the column names"),
         ] {
-            assert!(notes(text)[0].contains(clause), "{:?}", notes(text));
+            assert!(warnings(text)[0].contains(clause), "{:?}", warnings(text));
         }
-        assert!(notes("key,value\r\na,1\r\n").is_empty());
+        assert!(warnings("key,value\r\na,1\r\n").is_empty());
     }
 }

@@ -1,8 +1,12 @@
-//! Chooses the format of a text from its first lines.
+//! Detects the format of a `load` input from its first lines: TSV or JSON Lines, CSV, or a JSON
+//! document.
+//!
+//! Lines are read until the format is *evident*, which means that more input would not change it.
+//! If the input ends or the sample is full before that, the format is *inferred* with heuristics.
 //!
 //! Invariants:
 //! * A text whose lines are all TSV or JSON records is read as such, whatever else it could be.
-//! * A text is refused only when enough of it has arrived, so a slow pipe is not at a disadvantage.
+//! * A text is refused only after enough of it has arrived, so a slow pipe is not refused early.
 
 use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::de::IgnoredAny;
@@ -11,18 +15,18 @@ use crate::args::InputFormat;
 use crate::columns::{Plan, ROWS_MAX, Sample};
 use crate::document::RESPONSE_MEMBERS;
 use crate::foreign::{self, FORMATS, OBJECT};
-use crate::format::{begins_json, has_json_key, is_blank, is_other_json, parse};
-use crate::lines::ask_about_quotes;
-use crate::source::Asked;
-use crate::split::Ends;
+use crate::format::{begins_json, has_json_key, is_blank, is_non_utf8_json, parse};
+use crate::lines::check_quoting;
+use crate::source::FormatOptions;
+use crate::split::LineEnding;
 use crate::table::is_title;
 use crate::text::{HEAD_BYTES, Text};
 
-/// The way in which a text holds its records.
+/// The detected format of a text.
 #[derive(Debug)]
 pub enum Layout {
     /// TSV and JSON Lines.
-    Lines(Ends),
+    Lines(LineEnding),
     Csv(Plan),
     /// JSON documents.
     Document,
@@ -31,11 +35,11 @@ pub enum Layout {
 /// Reads a text until its format is clear.
 ///
 /// # Errors
-/// It is ambiguous or in another format: the text says what to do.
-pub fn detect(text: &mut Text, asked: Asked) -> Result<Layout, String> {
-    let ends = ends(text, asked);
+/// The format is ambiguous or unsupported. The message tells the user what to do.
+pub fn detect(text: &mut Text, options: FormatOptions) -> Result<Layout, String> {
+    let ends = ends(text, options);
     loop {
-        let head = Head::of(text, ends, asked);
+        let head = Head::of(text, ends, options);
         if text.is_over() || text.head.len() >= HEAD_BYTES || head.lines.len() >= ROWS_MAX {
             return head.evident().unwrap_or_else(|| head.inferred());
         }
@@ -46,41 +50,41 @@ pub fn detect(text: &mut Text, asked: Asked) -> Result<Layout, String> {
     }
 }
 
-/// Returns what ends the lines of a text. In a text without LF, a CR can also be a part of the only
-/// value; then no record follows it.
-fn ends(text: &mut Text, asked: Asked) -> Ends {
+/// Detects the line ending. In a text without LF, a CR can also be part of the value of a single
+/// record. In that case no further record follows the CR.
+fn ends(text: &mut Text, options: FormatOptions) -> LineEnding {
     let head = &text.head;
-    if asked.has_crlf == Some(false) || head.contains(&b'\n') || !head.contains(&b'\r') {
-        return Ends::Lf;
+    if options.has_crlf == Some(false) || head.contains(&b'\n') || !head.contains(&b'\r') {
+        return LineEnding::Lf;
     }
     let mut lines = head.split(|byte| *byte == b'\r').filter(|line| !is_blank(line));
     let begins_with_record = lines.next().is_some_and(|first| first.contains(&b'\t'));
     // Otherwise a CR before the first TAB may be a part of a key.
     if !begins_with_record && !head.iter().take(KEY_BYTES_MAX + 1).any(|byte| *byte == b'\t') {
-        return Ends::Cr;
+        return LineEnding::Cr;
     }
-    // It is the only value for certain if an LF follows within the length of a record.
+    // An LF within the maximum length of a record proves that the CR belongs to a value.
     text.read_line(KEY_BYTES_MAX + VALUE_BYTES_MAX + HEAD_BYTES);
     let lines = text.head.split(|byte| *byte == b'\r').filter(|line| !is_blank(line));
     let mut others =
         lines.skip(1).map(|line| line.contains(&b'\t') || begins_json(line)).peekable();
     let are_records = others.peek().is_some() && others.all(|is_record| is_record);
     let is_cr = !begins_with_record || are_records || text.head.ends_with(b"\r") || !text.is_whole;
-    if is_cr && !text.head.contains(&b'\n') { Ends::Cr } else { Ends::Lf }
+    if is_cr && !text.head.contains(&b'\n') { LineEnding::Cr } else { LineEnding::Lf }
 }
 
 /// The first lines of a text.
 struct Head<'a> {
     text: &'a Text,
-    ends: Ends,
-    asked: Asked,
+    ends: LineEnding,
+    options: FormatOptions,
     /// The text up to the end of its last whole line; all of it if there is none.
     whole: &'a [u8],
     /// Whether the only line continues after what has been read.
     is_cut: bool,
-    /// All lines, with the blank ones.
+    /// All lines, including blank ones.
     all: Vec<&'a [u8]>,
-    /// The lines that are neither blank nor a header that the user has announced.
+    /// The lines that are neither blank nor the header that `--header` skips.
     lines: Vec<&'a [u8]>,
     /// Number of the lines that are TSV or JSON records.
     records: usize,
@@ -89,7 +93,7 @@ struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    fn of(text: &'a Text, ends: Ends, asked: Asked) -> Self {
+    fn of(text: &'a Text, ends: LineEnding, options: FormatOptions) -> Self {
         // A little more than the first line may have been read, or much more.
         let is_end = |byte: &u8| *byte == ends.byte();
         let beyond = text.head.iter().skip(HEAD_BYTES).position(is_end).map(|at| HEAD_BYTES + at);
@@ -98,30 +102,30 @@ impl<'a> Head<'a> {
         let whole = end.and_then(|end| text.head.get(..=end)).unwrap_or(&text.head);
         let all: Vec<&[u8]> = whole.split(is_end).collect();
         let lines = all.iter().copied().filter(|line| !is_blank(line));
-        let lines: Vec<&[u8]> = lines.skip(usize::from(asked.has_header == Some(true))).collect();
+        let lines: Vec<&[u8]> = lines.skip(usize::from(options.has_header == Some(true))).collect();
         let is_cut = end.is_none() && !text.is_whole;
         let is_record = |line: &&[u8]| {
-            let format = asked.line_format();
-            let is_quoted_json = asked.is_quoted == Some(true) && line.starts_with(b"\"{");
+            let format = options.line_format();
+            let is_quoted_json = options.is_quoted == Some(true) && line.starts_with(b"\"{");
             match is_cut {
                 // Keys are shorter than what has been read.
                 true => line.contains(&b'\t') || begins_json(line) || line.starts_with(b"\"{"),
                 false => {
-                    parse(format, line).is_ok() || is_other_json(format, line) || is_quoted_json
+                    parse(format, line).is_ok() || is_non_utf8_json(format, line) || is_quoted_json
                 }
             }
         };
         let (records, mut others): (Vec<&[u8]>, Vec<&[u8]>) =
             lines.iter().copied().partition(is_record);
         others.retain(|line| !is_comment(line));
-        Self { text, ends, asked, whole, is_cut, all, lines, records: records.len(), others }
+        Self { text, ends, options, whole, is_cut, all, lines, records: records.len(), others }
     }
 
     /// Returns the layout if more lines would not change it.
     fn evident(&self) -> Option<Result<Layout, String>> {
         let lines = Ok(Layout::Lines(self.ends));
         let is_all = self.records > 0 && self.others.is_empty();
-        match self.asked.format {
+        match self.options.format {
             Some(InputFormat::Json | InputFormat::Consul | InputFormat::Etcd) => {
                 Some(Ok(Layout::Document))
             }
@@ -130,37 +134,37 @@ impl<'a> Head<'a> {
                 (self.records > 0 && (is_all || !self.is_document())).then_some(lines)
             }
             Some(InputFormat::Csv) => {
-                let sample = Sample::of(self.whole, self.asked).ok()?;
-                let is_told =
-                    self.asked.delimiter.is_some() && self.asked.has_header == Some(false);
-                let is_evident = sample.is_announced() || is_told;
+                let sample = Sample::of(self.whole, self.options).ok()?;
+                let is_specified =
+                    self.options.delimiter.is_some() && self.options.has_header == Some(false);
+                let is_evident = sample.is_announced() || is_specified;
                 (is_evident && sample.has_columns()).then(|| sample.plan().map(Layout::Csv))
             }
-            None if is_all && self.asked.has_header == Some(true) => Some(lines),
+            None if is_all && self.options.has_header == Some(true) => Some(lines),
             None if self.is_document() => Some(Ok(Layout::Document)),
             None if is_all => Some(lines),
-            None => match Sample::of(self.whole, self.asked) {
+            None => match Sample::of(self.whole, self.options) {
                 Ok(sample) if self.is_announced(&sample) => Some(sample.plan().map(Layout::Csv)),
-                // The records of a pipe do not wait because of a title.
+                // Decide now, so that a title line does not delay the records of a slow pipe.
                 _ if self.records > 0 => self.inferred().ok().map(Ok),
                 _ => None,
             },
         }
     }
 
-    /// Whether column names may still follow, with which `--header` skips all lines so far.
+    /// Whether all lines so far may be titles above column names, which `--header` would skip too.
     fn may_be_titles(&self, layout: &Result<Layout, String>) -> bool {
         matches!(layout, Ok(Layout::Lines(_)))
-            && self.asked.has_header == Some(true)
+            && self.options.has_header == Some(true)
             && self.all.iter().all(|line| is_title(line))
     }
 
     /// Returns the layout that the lines suggest.
     fn inferred(&self) -> Result<Layout, String> {
-        if self.asked.format == Some(InputFormat::Csv) {
-            let sample = Sample::of(self.whole, self.asked)?;
+        if self.options.format == Some(InputFormat::Csv) {
+            let sample = Sample::of(self.whole, self.options)?;
             if !sample.has_columns() && !self.lines.is_empty() {
-                let wanted = self.asked.delimiter.map(|byte| format!("{:?}", char::from(byte)));
+                let wanted = self.options.delimiter.map(|byte| format!("{:?}", char::from(byte)));
                 return Err(format!(
                     "has no columns separated by {}; pass its delimiter with --delimiter",
                     wanted.as_deref().unwrap_or("commas or semicolons")
@@ -169,11 +173,11 @@ impl<'a> Head<'a> {
             return sample.plan().map(Layout::Csv);
         }
         let Some(first) = self.lines.first() else { return Ok(Layout::Lines(self.ends)) };
-        if self.asked.format.is_some() {
+        if self.options.format.is_some() {
             return Err(self.other_format(first));
         }
         // The lines of a cell in quotes can look like anything.
-        let is_quoted = self.asked.is_quoted == Some(true) && self.records > 0;
+        let is_quoted = self.options.is_quoted == Some(true) && self.records > 0;
         if is_quoted || (begins_json(first) && self.records > 0) {
             return Ok(Layout::Lines(self.ends));
         }
@@ -210,7 +214,7 @@ impl<'a> Head<'a> {
         if self.records > 0 && !self.others.iter().any(has_delimiter) {
             return None;
         }
-        let sample = Sample::of(self.whole, self.asked);
+        let sample = Sample::of(self.whole, self.options);
         if sample.as_ref().is_ok_and(|sample| !sample.is_regular()) {
             return None;
         }
@@ -227,8 +231,8 @@ impl<'a> Head<'a> {
         if 4 * binary >= self.lines.len() && (binary > 1 || is_minority) {
             return Some(format!("is binary data, not text; convert it to {FORMATS}"));
         }
-        if let Err(why) = ask_about_quotes(&self.all, self.asked) {
-            return Some(why).filter(|_| !self.is_cut);
+        if let Err(why) = check_quoting(&self.all, self.options) {
+            return if self.is_cut { None } else { Some(why) };
         }
         if begins_json(first) {
             let is_object = self.lines.len() == 1
@@ -255,12 +259,12 @@ impl<'a> Head<'a> {
         })
     }
 
-    /// Returns the reason to refuse a text without a record in the format that was asked for.
+    /// Returns the error message for a text that has no record in the format given by `--format`.
     fn other_format(&self, first: &[u8]) -> String {
-        if let Err(why) = ask_about_quotes(&self.all, self.asked) {
+        if let Err(why) = check_quoting(&self.all, self.options) {
             return why;
         }
-        let head = Head::of(self.text, self.ends, Asked { format: None, ..self.asked });
+        let head = Head::of(self.text, self.ends, FormatOptions { format: None, ..self.options });
         match head.evident().unwrap_or_else(|| head.inferred()) {
             Ok(Layout::Document) => "is a JSON document; pass --format json instead".to_owned(),
             Ok(Layout::Csv(_)) => "is CSV; pass --format csv instead".to_owned(),
@@ -270,8 +274,8 @@ impl<'a> Head<'a> {
     }
 
     fn no_record(&self, first: &[u8]) -> String {
-        let why = parse(self.asked.line_format(), first).err().unwrap_or_default();
-        let is_open = self.asked.format.is_none() && !begins_json(first);
+        let why = parse(self.options.line_format(), first).err().unwrap_or_default();
+        let is_open = self.options.format.is_none() && !begins_json(first);
         let hint = if is_open { "; if it is CSV, pass its delimiter with --delimiter" } else { "" };
         format!("contains no record in its first lines ({why}); expected {FORMATS}{hint}")
     }
@@ -350,7 +354,7 @@ mod tests {
             ("Notes\nof the day\nand more\nsee\tbelow\n", "only 1 of its first 4 lines"),
             ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"\n", "--quoted"),
         ] {
-            let none = Asked::default();
+            let none = FormatOptions::default();
             for refusal in [
                 read(text.as_bytes(), none).map(|_| ()),
                 read(&gzip(text.as_bytes()), none).map(|_| ()),
@@ -383,7 +387,7 @@ mod tests {
             (b"\x1f\x8b\x08 broken", "cannot read the file"),
             (&noise[..], "binary"),
         ] {
-            let refusal = read(bytes, Asked::default()).unwrap_err();
+            let refusal = read(bytes, FormatOptions::default()).unwrap_err();
             assert!(refusal.contains(clause), "{refusal} / {clause}");
         }
     }
@@ -396,7 +400,7 @@ mod tests {
             "a\t1,2\nkey,value\nb\t1\nc\t1\n",
             "{\"key\":\"b\",\n{\"key\":\"a\",\"value\":\"1,2\"}\n",
         ] {
-            let found = read(text.as_bytes(), Asked::default()).expect(text);
+            let found = read(text.as_bytes(), FormatOptions::default()).expect(text);
             assert_eq!(found.pairs()[0], "a=1,2");
             assert!(!found.rejections.is_empty());
         }
@@ -405,18 +409,18 @@ mod tests {
     #[test]
     fn a_dump_whose_first_key_is_a_json_array_stays_tsv() {
         let key = r#"[{"key":"env","value":"prod"}]"#;
-        assert_loads(&format!("{key}\t\n"), Asked::default(), &[&format!("{key}=")]);
+        assert_loads(&format!("{key}\t\n"), FormatOptions::default(), &[&format!("{key}=")]);
         let record =
             Record { key: "[".into(), value: key[1..].to_owned().into(), ..Record::default() };
         let mut dump = Vec::new();
         write(None, &record, &mut dump).unwrap();
-        assert_eq!(load(&dump, Asked::default()), Ok(vec![format!("[={}", &key[1..])]));
+        assert_eq!(load(&dump, FormatOptions::default()), Ok(vec![format!("[={}", &key[1..])]));
     }
 
     #[test]
     fn a_cr_in_the_key_of_a_long_first_line_does_not_end_it() {
         let value = "v".repeat(HEAD_BYTES + 1);
-        let found = load(format!("a\rb\t{value}\nc\t1\n").as_bytes(), Asked::default());
+        let found = load(format!("a\rb\t{value}\nc\t1\n").as_bytes(), FormatOptions::default());
         assert!(found == Ok(vec![format!("a\rb={value}"), "c=1".to_owned()]), "{:?}", found.err());
     }
 }

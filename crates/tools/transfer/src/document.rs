@@ -1,8 +1,9 @@
-//! The records of JSON documents: an array of records, the output of `consul kv export` or of
-//! `etcdctl get -w json`, or single records over several lines. A file may contain several.
+//! Reads the records of JSON documents: an array of records, the output of `consul kv export` or of
+//! `etcdctl get -w json`, or single records over several lines. A file may contain several
+//! documents.
 //!
-//! The fields of each record show who wrote it, and so whether its strings are Base64: only Consul
-//! writes `flags`, and only etcd `mod_revision`.
+//! The fields of a record identify the tool that exported it, and so whether its strings are
+//! Base64: only Consul writes `flags`, and only etcd writes `mod_revision`.
 
 use std::collections::VecDeque;
 
@@ -15,19 +16,19 @@ use serde_json::Value;
 
 use crate::args::InputFormat;
 use crate::foreign::OBJECT;
-use crate::format::{Format, OTHER_JSON, Record, checked, json_reason, parse};
+use crate::format::{Format, JSON_NOT_UTF8, Record, checked, json_reason, parse};
 use crate::scanner::Scanner;
-use crate::source::{Asked, Item, Records, Stop, TOO_LONG};
+use crate::source::{FormatOptions, Item, Records, Stop, TOO_LONG};
 use crate::text::Reader;
 
 /// The members of a response of etcd, with their quotes.
 pub const RESPONSE_MEMBERS: [&[u8]; 4] = [b"\"header\"", b"\"kvs\"", b"\"more\"", b"\"count\""];
-/// Maximum number of records that wait for the first value.
-const HELD_MAX: usize = 10_000;
+/// Maximum number of etcd records that are buffered while none of them has a value.
+const BUFFERED_MAX: usize = 10_000;
 
-/// The fields that show who wrote a record.
+/// The fields that identify the tool that exported a record.
 #[derive(Default, Deserialize)]
-struct Marks {
+struct ExporterFields {
     key: Option<IgnoredAny>,
     key_base64: Option<IgnoredAny>,
     flags: Option<IgnoredAny>,
@@ -45,7 +46,7 @@ struct Exported {
 
 /// The part of a document that the scanner is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Section {
     Outside,
     Array,
     Response,
@@ -56,7 +57,7 @@ enum Place {
 /// The properties of the last response of etcd.
 #[derive(Default)]
 struct Response {
-    /// Whether it has a member that other objects hardly have.
+    /// Whether it has `kvs` or a header with a revision, which other JSON objects rarely have.
     is_genuine: bool,
     has_more: bool,
 }
@@ -64,47 +65,47 @@ struct Response {
 /// A file of JSON documents that is being read.
 pub struct Document {
     scanner: Scanner,
-    asked: Asked,
-    place: Place,
+    options: FormatOptions,
+    section: Section,
     /// Whether the current array has no element yet.
     is_first: bool,
     response: Response,
     /// Items that have been read but not returned.
-    held: VecDeque<Item>,
-    /// `Some(false)` while there are keys of etcd, but none with a value. Those of `--keys-only`
-    /// look like keys with empty values, and would erase the values that are stored.
+    buffered: VecDeque<Item>,
+    /// `Some(false)` while all etcd keys so far lack a value. The output of `--keys-only` looks
+    /// like keys with empty values, and loading it would erase the stored values.
     has_value: Option<bool>,
     has_flags: bool,
     number: u64,
-    notes: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Document {
-    pub fn new(reader: Reader, asked: Asked) -> Self {
+    pub fn new(reader: Reader, options: FormatOptions) -> Self {
         Self {
             scanner: Scanner::new(reader),
-            asked,
-            place: Place::Outside,
+            options,
+            section: Section::Outside,
             is_first: true,
             response: Response::default(),
-            held: VecDeque::new(),
-            has_value: asked.has_empty_values.then_some(true),
+            buffered: VecDeque::new(),
+            has_value: options.has_empty_values.then_some(true),
             has_flags: false,
             number: 0,
-            notes: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 
     /// Reads a record, or the punctuation or other member before one.
     fn step(&mut self) -> Result<Option<Item>, Stop> {
-        match self.place {
-            Place::Outside => self.begin_document(),
-            Place::Array | Place::Kvs => self.element(),
-            Place::Response if self.scanner.take(b'}')? => {
-                self.place = Place::Outside;
+        match self.section {
+            Section::Outside => self.begin_document(),
+            Section::Array | Section::Kvs => self.element(),
+            Section::Response if self.scanner.take(b'}')? => {
+                self.section = Section::Outside;
                 if self.response.is_genuine { Ok(None) } else { Err(other_object()) }
             }
-            Place::Response => {
+            Section::Response => {
                 self.expect(b',', "a comma or `}`")?;
                 let name = self.name()?;
                 self.member(&name).map(|()| None)
@@ -118,7 +119,7 @@ impl Document {
             return Ok(Some(Item::End));
         }
         if self.scanner.take(b'[')? {
-            (self.place, self.is_first) = (Place::Array, true);
+            (self.section, self.is_first) = (Section::Array, true);
             return Ok(None);
         }
         self.expect(b'{', "`[`, `{` or the end of the file")?;
@@ -127,7 +128,7 @@ impl Document {
         }
         let name = self.name()?;
         if RESPONSE_MEMBERS.contains(&name.as_slice()) {
-            (self.place, self.response) = (Place::Response, Response::default());
+            (self.section, self.response) = (Section::Response, Response::default());
             return self.member(&name).map(|()| None);
         }
         let line = self.scanner.line;
@@ -137,7 +138,8 @@ impl Document {
 
     fn element(&mut self) -> Result<Option<Item>, Stop> {
         if self.scanner.take(b']')? {
-            self.place = if self.place == Place::Kvs { Place::Response } else { Place::Outside };
+            self.section =
+                if self.section == Section::Kvs { Section::Response } else { Section::Outside };
             return Ok(None);
         }
         if !std::mem::take(&mut self.is_first) {
@@ -162,11 +164,11 @@ impl Document {
         }
     }
 
-    /// Reads the member of a response after its name; of the records only the opening bracket.
+    /// Reads the value of a response member. For `kvs`, it reads only the opening bracket.
     fn member(&mut self, name: &[u8]) -> Result<(), Stop> {
         self.expect(b':', "a colon")?;
         if name == b"\"kvs\"" && self.scanner.take(b'[')? {
-            (self.place, self.is_first) = (Place::Kvs, true);
+            (self.section, self.is_first) = (Section::Kvs, true);
             self.response.is_genuine = true;
             return Ok(());
         }
@@ -183,29 +185,31 @@ impl Document {
     }
 
     fn expect(&mut self, byte: u8, what: &str) -> Result<(), Stop> {
-        match self.scanner.take(byte)? {
-            true => Ok(()),
-            false => Err(invalid(self.scanner.line, &format!("expected {what}"))),
+        if self.scanner.take(byte)? {
+            Ok(())
+        } else {
+            Err(invalid(self.scanner.line, &format!("expected {what}")))
         }
     }
 
     /// Parses a value that begins in `line` and should be a record.
     fn item(&mut self, text: &[u8], line: u64) -> Result<Item, Stop> {
         if std::str::from_utf8(text).is_err() {
-            return Ok(Item::Refused(OTHER_JSON.to_owned()));
+            return Ok(Item::Refused(JSON_NOT_UTF8.to_owned()));
         }
         serde_json::from_slice::<IgnoredAny>(text).map_err(|error| syntax(line, &error))?;
         if !text.starts_with(b"{") {
             return Ok(Item::Rejected("it is not an object with a key and a value".to_owned()));
         }
-        let marks: Marks = serde_json::from_slice(text).unwrap_or_default();
-        if self.place == Place::Outside && marks.key.is_none() && marks.key_base64.is_none() {
+        let fields: ExporterFields = serde_json::from_slice(text).unwrap_or_default();
+        if self.section == Section::Outside && fields.key.is_none() && fields.key_base64.is_none() {
             return Err(other_object());
         }
-        let is_asked = |format| self.asked.format == Some(format);
-        let is_etcd =
-            self.place == Place::Kvs || marks.mod_revision.is_some() || is_asked(InputFormat::Etcd);
-        let record = if is_etcd || marks.flags.is_some() || is_asked(InputFormat::Consul) {
+        let is_requested = |format| self.options.format == Some(format);
+        let is_etcd = self.section == Section::Kvs
+            || fields.mod_revision.is_some()
+            || is_requested(InputFormat::Etcd);
+        let record = if is_etcd || fields.flags.is_some() || is_requested(InputFormat::Consul) {
             self.exported(text, is_etcd)
         } else {
             parse(Some(Format::Jsonl), text)
@@ -232,7 +236,7 @@ impl Document {
         let is_set = |number: &Value| *number != 0 && *number != "0";
         if exported.flags.as_ref().is_some_and(is_set) && !self.has_flags {
             self.has_flags = true;
-            self.notes.push("some records have Consul flags, which are not loaded".to_owned());
+            self.warnings.push("some records have Consul flags, which are not loaded".to_owned());
         }
         checked(Record {
             key: if is_etcd { decode("key", exported.key)? } else { exported.key.into() },
@@ -245,13 +249,13 @@ impl Document {
     fn conclude(&mut self) {
         let response = std::mem::take(&mut self.response);
         if response.has_more {
-            self.notes.push(
+            self.warnings.push(
                 "the export is incomplete: etcd has more keys than it returned (\"more\": true); \
                  to get all keys, run `etcdctl get` without --limit"
                     .to_owned(),
             );
-        } else if response.is_genuine && self.number == 0 && self.held.is_empty() {
-            self.notes.push(
+        } else if response.is_genuine && self.number == 0 && self.buffered.is_empty() {
+            self.warnings.push(
                 "etcd returned no keys; to export all keys, use `etcdctl get \"\" --prefix -w json`"
                     .to_owned(),
             );
@@ -261,19 +265,19 @@ impl Document {
 
 impl Records for Document {
     fn next(&mut self, _: u64) -> Result<Item, Stop> {
-        while self.held.is_empty() || self.has_value == Some(false) {
-            if self.held.len() >= HELD_MAX || self.held.back() == Some(&Item::End) {
+        while self.buffered.is_empty() || self.has_value == Some(false) {
+            if self.buffered.len() >= BUFFERED_MAX || self.buffered.back() == Some(&Item::End) {
                 return Err(Stop::Malformed(format!(
                     "has no value for any of its first {} keys, as after `etcdctl get \
                      --keys-only`; export the keys without that flag, or pass --empty-values to \
                      load them with empty values",
-                    self.held.iter().filter(|item| **item != Item::End).count()
+                    self.buffered.iter().filter(|item| **item != Item::End).count()
                 )));
             }
             let item = self.step()?;
-            self.held.extend(item);
+            self.buffered.extend(item);
         }
-        let item = self.held.pop_front().unwrap_or(Item::End);
+        let item = self.buffered.pop_front().unwrap_or(Item::End);
         self.number += u64::from(item != Item::End);
         Ok(item)
     }
@@ -282,12 +286,12 @@ impl Records for Document {
         self.number
     }
 
-    fn is_next_here(&self) -> bool {
-        !self.held.is_empty() || self.scanner.is_next_here
+    fn is_next_buffered(&self) -> bool {
+        !self.buffered.is_empty() || self.scanner.is_next_buffered
     }
 
-    fn notes(&mut self) -> &mut Vec<String> {
-        &mut self.notes
+    fn warnings(&mut self) -> &mut Vec<String> {
+        &mut self.warnings
     }
 }
 
@@ -299,7 +303,7 @@ fn invalid(line: u64, why: &str) -> Stop {
     Stop::Malformed(format!("is not valid JSON at line {line}: {why}"))
 }
 
-/// Returns the reason to stop at an error in a value that begins in `line`.
+/// Converts a syntax error in a value that begins in `line` to an error with a file position.
 fn syntax(line: u64, error: &serde_json::Error) -> Stop {
     // A line feed in a string is reported at the beginning of the next line.
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0));
@@ -309,7 +313,7 @@ fn syntax(line: u64, error: &serde_json::Error) -> Stop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_loads, assert_loads_encoded, load, notes, read, trickle};
+    use crate::testing::{assert_loads, assert_loads_encoded, load, read, trickle, warnings};
 
     const ARRAY: &str = r#"[{"key":"a","value":"]},\""},{"key":"b","value":""}]"#;
     const CONSUL: &str =
@@ -341,12 +345,16 @@ mod tests {
                 pretty.replace('\n', "\r"),
                 format!("\n  {pretty}\n\n"),
             ] {
-                assert_loads(&text, Asked::default(), &RECORDS);
-                assert!(notes(&text).is_empty(), "{text}");
+                assert_loads(&text, FormatOptions::default(), &RECORDS);
+                assert!(warnings(&text).is_empty(), "{text}");
             }
         }
         let joined = format!("{{\n \"key\": \"c\",\n \"value\": 1\n}}\n[]{}{CONSUL}", kvs(""));
-        assert_loads(&joined, Asked::default(), &[&["c=1"][..], &RECORDS, &RECORDS].concat());
+        assert_loads(
+            &joined,
+            FormatOptions::default(),
+            &[&["c=1"][..], &RECORDS, &RECORDS].concat(),
+        );
     }
 
     #[test]
@@ -357,7 +365,11 @@ mod tests {
             (InputFormat::Consul, "YQ===1"),
             (InputFormat::Etcd, "a=1"),
         ] {
-            assert_loads(text, Asked { format: Some(format), ..Asked::default() }, &[record]);
+            assert_loads(
+                text,
+                FormatOptions { format: Some(format), ..FormatOptions::default() },
+                &[record],
+            );
         }
     }
 
@@ -366,8 +378,8 @@ mod tests {
         for text in [ARRAY, CONSUL, kvs("").trim_end()] {
             for length in 1..text.len() {
                 let cut = &text.as_bytes()[..length];
-                assert!(read(cut, Asked::default()).is_err(), "{}", &text[..length]);
-                assert!(trickle(cut, Asked::default()).is_err(), "{}", &text[..length]);
+                assert!(read(cut, FormatOptions::default()).is_err(), "{}", &text[..length]);
+                assert!(trickle(cut, FormatOptions::default()).is_err(), "{}", &text[..length]);
             }
         }
     }
@@ -375,28 +387,30 @@ mod tests {
     #[test]
     fn keys_of_etcd_without_any_value_are_loaded_only_if_that_is_asked_for() {
         let key = r#"{"key":"YQ==","mod_revision":2}"#;
-        for count in [1, HELD_MAX + 1] {
+        for count in [1, BUFFERED_MAX + 1] {
             let text = etcd(&format!(",\"kvs\":[{}]", vec![key; count].join(",")));
-            for refusal in [load, trickle].map(|load| load(text.as_bytes(), Asked::default())) {
+            for refusal in
+                [load, trickle].map(|load| load(text.as_bytes(), FormatOptions::default()))
+            {
                 assert!(refusal.unwrap_err().contains("--empty-values"));
             }
-            let asked = Asked { has_empty_values: true, ..Asked::default() };
-            assert_eq!(load(text.as_bytes(), asked).unwrap(), vec!["a="; count]);
+            let options = FormatOptions { has_empty_values: true, ..FormatOptions::default() };
+            assert_eq!(load(text.as_bytes(), options).unwrap(), vec!["a="; count]);
         }
         let text = etcd(&format!(r#","kvs":[{key},{{"key":"Yg==","value":"MQ=="}}]"#));
-        assert_loads(&text, Asked::default(), &["a=", "b=1"]);
+        assert_loads(&text, FormatOptions::default(), &["a=", "b=1"]);
     }
 
     #[test]
     fn what_an_export_lacks_or_loses_is_reported() {
         let page = kvs(",\"more\":true");
-        assert!(notes(&page)[0].contains("without --limit"));
-        assert!(notes(page + &kvs("")).is_empty());
-        assert!(notes(etcd(""))[0].contains("no keys"));
-        assert!(notes(CONSUL.replace(":0", ":42")).concat().matches("flags").count() == 1);
+        assert!(warnings(&page)[0].contains("without --limit"));
+        assert!(warnings(page + &kvs("")).is_empty());
+        assert!(warnings(etcd(""))[0].contains("no keys"));
+        assert!(warnings(CONSUL.replace(":0", ":42")).concat().matches("flags").count() == 1);
         for (lease, is_leased) in [("4111121012096952581", true), ("\"7\"", true), ("0", false)] {
             let text = kvs("").replace("\"version\":1", &format!("\"lease\":{lease}"));
-            let found = read(text.as_bytes(), Asked::default()).unwrap();
+            let found = read(text.as_bytes(), FormatOptions::default()).unwrap();
             assert_eq!(found.records[0].lease.is_some(), is_leased, "{lease}");
         }
     }
@@ -404,7 +418,7 @@ mod tests {
     #[test]
     fn an_invalid_record_is_rejected_by_its_number_and_invalid_json_refused_by_its_line() {
         let text = br#"[7,{"key":"a","value":1},{"key":"b","flags":0,"value":"?"},["c","d"]]"#;
-        let found = read(text, Asked::default()).unwrap();
+        let found = read(text, FormatOptions::default()).unwrap();
         assert_eq!(found.pairs(), ["a=1"]);
         let numbers: Vec<u64> = found.rejections.iter().map(|(number, _)| *number).collect();
         assert_eq!(numbers, [1, 3, 4]);
@@ -419,7 +433,7 @@ mod tests {
                 "record 1: invalid JSON record: unknown field `name`",
             ),
         ] {
-            let refusal = read(text.as_bytes(), Asked::default()).unwrap_err();
+            let refusal = read(text.as_bytes(), FormatOptions::default()).unwrap_err();
             assert!(refusal.contains(clause), "{refusal} / {clause}");
         }
     }

@@ -1,4 +1,7 @@
-//! `holdfast dump`: all records in key order, as of one point in time per range or for all.
+//! `holdfast dump`: writes records to standard output in key order.
+//!
+//! Each range (shard) is read as of its own point in time. With `--snapshot`, all ranges are read
+//! as of the same one.
 
 use anyhow::Result;
 use holdfast_client::{Client, Error, Scan, ScanPage};
@@ -7,7 +10,7 @@ use holdfast_terminal::output;
 
 use crate::args::DumpArgs;
 use crate::format::{Format, Record, write};
-use crate::{TURNS_MAX, next_turn};
+use crate::{THROTTLED_RETRIES_MAX, throttle_delay};
 
 /// Size at which the buffer is written out.
 const BUFFER_BYTES: usize = 1 << 18;
@@ -16,13 +19,15 @@ const REPORTED_MAX: u64 = 10;
 
 /// Counts for the final report.
 #[derive(Default)]
-struct Tally {
+struct Counts {
+    /// Records that are attached to a lease.
     leased: u64,
-    ending: u64,
+    /// Records with a TTL and no lease.
+    with_ttl: u64,
     left_out: u64,
 }
 
-impl Tally {
+impl Counts {
     fn leave_out(&mut self, why: &str) {
         self.left_out += 1;
         if self.left_out <= REPORTED_MAX {
@@ -32,13 +37,13 @@ impl Tally {
 
     fn conclude(&self, format: Option<Format>) -> Exit {
         let leased = self.leased;
-        let ending = self.ending;
-        if format == Some(Format::Tsv) && leased + ending > 0 {
+        let with_ttl = self.with_ttl;
+        if format == Some(Format::Tsv) && leased + with_ttl > 0 {
             output::note(&format!(
                 "records with a TTL or a lease: {}; TSV stores neither, so these records would \
                  never expire after `load`; to keep TTLs and leases, use --format jsonl or omit \
                  --format",
-                leased + ending
+                leased + with_ttl
             ));
         } else if leased > 0 {
             output::note(&format!(
@@ -58,11 +63,11 @@ impl Tally {
     }
 }
 
-/// Returns the next page, as soon as the keyspace has a turn for it.
+/// Returns the next page. If the cluster throttles the scan, waits and retries.
 async fn next_page(scan: &mut Scan) -> Result<Option<ScanPage>, Error> {
-    for _ in 1..TURNS_MAX {
+    for _ in 1..THROTTLED_RETRIES_MAX {
         let page = scan.next_page().await;
-        match page.as_ref().err().and_then(next_turn) {
+        match page.as_ref().err().and_then(throttle_delay) {
             Some(wait) => tokio::time::sleep(wait).await,
             None => return page,
         }
@@ -73,25 +78,27 @@ async fn next_page(scan: &mut Scan) -> Result<Option<ScanPage>, Error> {
 /// Writes the records whose keys start with a prefix to standard output.
 ///
 /// # Errors
-/// Those of the scan. Records that TSV cannot hold are left out, and the exit code is 2 then.
+/// The scan fails. Records that TSV cannot hold are not an error: they are skipped, and the exit
+/// code is 2.
 pub async fn run(client: &Client, arguments: &DumpArgs) -> Result<Exit> {
     let scan = client.scan(arguments.prefix.clone());
     let mut scan = if arguments.snapshot { scan.snapshot() } else { scan }.start()?;
     let mut out = Vec::with_capacity(2 * BUFFER_BYTES);
-    let mut tally = Tally::default();
+    let mut counts = Counts::default();
     while let Some(page) = next_page(&mut scan).await? {
         for entry in page.entries {
             let record = Record {
-                // The reader of a dump does not know the clocks of the ranges.
+                // Convert to wall time, because the reader of a dump does not have the ranges'
+                // clocks.
                 expires_at_ms: scan.expires_at_wall_ms(&entry),
                 lease: entry.lease.map(|lease| lease.to_string()),
                 key: entry.key,
                 value: entry.value,
             };
-            tally.leased += u64::from(record.lease.is_some());
-            tally.ending += u64::from(record.expires_at_ms.is_some() && record.lease.is_none());
+            counts.leased += u64::from(record.lease.is_some());
+            counts.with_ttl += u64::from(record.expires_at_ms.is_some() && record.lease.is_none());
             if let Err(why) = write(arguments.format, &record, &mut out) {
-                tally.leave_out(&why);
+                counts.leave_out(&why);
             }
             if out.len() >= BUFFER_BYTES {
                 output::emit_text(&out)?;
@@ -100,5 +107,5 @@ pub async fn run(client: &Client, arguments: &DumpArgs) -> Result<Exit> {
         }
     }
     output::emit_text(&out)?;
-    Ok(tally.conclude(arguments.format))
+    Ok(counts.conclude(arguments.format))
 }

@@ -18,8 +18,8 @@ const EXPORT: &str = "export its keys and values as CSV, TSV or JSON";
 /// Advice for snapshots of etcd.
 const IMPORT_ETCD: &str = "use `holdfast etcd import FILE` instead";
 
-/// Files that cannot be read: the position of their mark, the mark, their kind, advice.
-const MARKS: [(usize, &[u8], &str, &str); 8] = [
+/// Unsupported binary formats: offset of the magic number, its bytes, description, and advice.
+const MAGIC_NUMBERS: [(usize, &[u8], &str, &str); 8] = [
     (0, b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
     (0, b"\xd0\xcf\x11\xe0", "a spreadsheet", "save it as CSV"),
     (9, b"\xfa\x09redis-ver", "a Redis snapshot", EXPORT),
@@ -30,11 +30,11 @@ const MARKS: [(usize, &[u8], &str, &str); 8] = [
     (0, b"\0\0\xfe\xff", "UTF-32 text", CONVERT),
 ];
 
-/// Returns the reason to refuse a file that begins with the mark of a binary format.
-pub fn by_mark(head: &[u8]) -> Option<String> {
-    let has_mark =
-        |at: usize, mark: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(mark));
-    match MARKS.iter().find(|(at, mark, ..)| has_mark(*at, mark)) {
+/// Returns the error message for a file that has the magic number of an unsupported format.
+pub fn by_magic_number(head: &[u8]) -> Option<String> {
+    let has_magic =
+        |at: usize, magic: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
+    match MAGIC_NUMBERS.iter().find(|(at, magic, ..)| has_magic(*at, magic)) {
         Some((.., what, advice)) => Some(format!("is {what}; {advice}")),
         None => holdfast_terminal::files::packed(head, "holdfast load -"),
     }

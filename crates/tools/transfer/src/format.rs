@@ -20,8 +20,8 @@ use serde_json::value::RawValue;
 
 use crate::quotes::is_ambiguous;
 
-/// Message about JSON that is not UTF-8, whose real encoding cannot be known.
-pub const OTHER_JSON: &str = "is JSON but not valid UTF-8; convert the file first, for example \
+/// Error message for JSON that is not UTF-8. Its real encoding cannot be determined.
+pub const JSON_NOT_UTF8: &str = "is JSON but not valid UTF-8; convert the file first, for example \
                               with `iconv -f WINDOWS-1252 -t UTF-8 FILE | holdfast load -`";
 
 /// Maximum number of bytes of a file that a message quotes.
@@ -39,13 +39,11 @@ pub enum Format {
 /// A record of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its key.
     pub key: Bytes,
-    /// Its value.
     pub value: Bytes,
     /// Wall time at which it expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,
-    /// The lease it was bound to.
+    /// The lease that the key was attached to.
     pub lease: Option<String>,
 }
 
@@ -89,7 +87,7 @@ struct Line<'a> {
     _staleness_clock_based: Option<IgnoredAny>,
 }
 
-/// Parses one line without its LF; `format` is the user's choice, `None` = recognised by the line.
+/// Parses one line without its LF. If `format` is `None`, it is detected from the line.
 ///
 /// # Errors
 /// The reason, as a clause for the report of rejected lines.
@@ -98,16 +96,14 @@ pub fn parse(format: Option<Format>, line: &[u8]) -> Result<Record, String> {
         Some(Format::Jsonl) => parse_json(line)?,
         // `dump` writes records in this form if TSV cannot hold them.
         Some(Format::Tsv) if begins_json(line) && !line.contains(&b'\t') => parse_json(line)?,
-        None if begins_json(line) => parse_json(line).or_else(|why| match has_json_key(line) {
-            true => parse_tsv(line),
-            false => Err(why),
-        })?,
+        None if begins_json(line) => parse_json(line)
+            .or_else(|why| if has_json_key(line) { parse_tsv(line) } else { Err(why) })?,
         _ => parse_tsv(line)?,
     };
     checked(record)
 }
 
-/// Returns a record that can be stored.
+/// Validates a record against the size limits, and returns it.
 ///
 /// # Errors
 /// Its key is empty, or its key or value too long.
@@ -126,8 +122,8 @@ pub fn is_blank(line: &[u8]) -> bool {
     is_row || (!line.contains(&b'\t') && line.trim_ascii().is_empty())
 }
 
-/// Returns a line without the CRs at its end. Programs that end lines in CR LF by themselves, and
-/// write to a file that does so too, leave two.
+/// Returns a line without its trailing CRs. There are two if a program writes CR LF to a file that
+/// also translates LF to CR LF.
 pub fn without_cr(mut line: &[u8]) -> &[u8] {
     while let Some(rest) = line.strip_suffix(b"\r") {
         line = rest;
@@ -135,9 +131,8 @@ pub fn without_cr(mut line: &[u8]) -> &[u8] {
     line
 }
 
-/// Names of the columns with keys and with values, as people and databases call them. MySQL names
-/// those of its variables `Variable_name` and `Value`, PostgreSQL those of its settings `name` and
-/// `setting`.
+/// Common names of the key column and of the value column. For example, MySQL lists its variables
+/// under `Variable_name` and `Value`, and PostgreSQL its settings under `name` and `setting`.
 const COLUMNS: [&[&str]; 2] = [
     &["key", "keys", "name", "id", "variable_name", "variable", "parameter", "property", "option"],
     &["value", "values", "setting"],
@@ -213,7 +208,7 @@ pub fn begins_json(line: &[u8]) -> bool {
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'"' | b'}')))
 }
 
-/// Whether a line that begins like JSON is TSV with such a key, and not truncated JSON.
+/// Whether a line that begins like JSON is really TSV with a JSON-like key, not truncated JSON.
 pub fn has_json_key(line: &[u8]) -> bool {
     let Some(tab) = line.iter().position(|b| *b == b'\t') else { return false };
     let key = serde_json::from_slice::<IgnoredAny>(line.get(..tab).unwrap_or_default());
@@ -237,12 +232,12 @@ fn parse_tsv(line: &[u8]) -> Result<Record, String> {
 }
 
 /// Whether a line is refused because it is JSON in an encoding other than UTF-8.
-pub fn is_other_json(format: Option<Format>, line: &[u8]) -> bool {
-    std::str::from_utf8(line).is_err() && parse(format, line).is_err_and(|why| why == OTHER_JSON)
+pub fn is_non_utf8_json(format: Option<Format>, line: &[u8]) -> bool {
+    std::str::from_utf8(line).is_err() && parse(format, line).is_err_and(|why| why == JSON_NOT_UTF8)
 }
 
 fn parse_json(line: &[u8]) -> Result<Record, String> {
-    let line = std::str::from_utf8(line).map_err(|_| OTHER_JSON.to_owned())?;
+    let line = std::str::from_utf8(line).map_err(|_| JSON_NOT_UTF8.to_owned())?;
     let line: Line<'_> = serde_json::from_str(line).map_err(|error| match error.is_data() {
         true => format!("invalid JSON record: {}", json_reason(&error)),
         false => {
@@ -363,8 +358,8 @@ fn write_json(record: &Record, out: &mut Vec<u8>) -> serde_json::Result<()> {
     Ok(())
 }
 
-/// Returns the bytes as text, unless JSON would need more than two bytes for each on average: a
-/// control character takes six.
+/// Returns the bytes as text, or `None` if they are not UTF-8 or their JSON string would average
+/// more than two bytes per byte. An escaped control character takes six.
 fn short_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     let long = |b: &u8| *b < 0x20 && !matches!(b, b'\t' | b'\n' | b'\r' | 8 | 12);

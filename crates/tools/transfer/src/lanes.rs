@@ -1,22 +1,27 @@
-//! Records of a load, sorted into batches by range.
+//! Groups the records of `holdfast load` into batches, and decides when each batch is sent.
 //!
-//! Each batch becomes one log entry of its range, and the number of entries determines the cost of
-//! a load. So records wait here until their range has a full batch. If the nodes have little to do,
-//! or the room for waiting records is full, the range with the most records goes first, provided
-//! that it has enough. Enough is an equal share of the room: whenever the room is full, some range
-//! has enough, however many ranges there are. Beyond 256 ranges, adjacent ones share a lane, as do
-//! the halves of a range that splits during the load. The SDK divides their batches.
+//! A range is a shard of the keyspace. Each batch becomes one Raft log entry of one range, and the
+//! number of entries determines the cost of a load. So records are buffered here in one queue per
+//! range, called a *lane*, until they fill a batch.
 //!
-//! A range accepts about one batch per session at a time. If there are few ranges, several
-//! *writers*, each with its own sessions, keep them busy.
+//! If few batches are in flight, or the buffer is full, the largest lane is sent early, provided
+//! that it holds at least an equal share of the buffer. A full buffer therefore always has such a
+//! lane, however many ranges there are. Beyond 256 ranges, adjacent ranges share a lane, as do the
+//! halves of a range that splits during the load. The SDK divides their batches.
+//!
+//! A range accepts about one batch per client session at a time. If there are few ranges, several
+//! *writers*, each a client with its own sessions, keep them busy.
+//!
+//! A line is *settled* once its record is written or rejected. For example, if lines 1 and 3 go to
+//! range A and line 2 to range B, and only A has responded, the load is settled up to line 1.
 //!
 //! Invariants:
 //! * Records of one key are written in the order of their lines: a key is in flight at most once.
 //! * A writer has at most one batch of a range in flight. When it repeats records, the range thus
-//!   refuses late copies of the earlier attempts from then on.
-//! * What waits and what is in flight are bounded in records and bytes, provided that the caller
-//!   adds at most the rest of one part of the file while [`Lanes::is_full`].
-//! * After two calls of [`Lanes::beat`] a record no longer waits for others.
+//!   rejects delayed copies of the earlier attempts from then on.
+//! * Buffered and in-flight records are bounded in number and size, provided that the caller adds
+//!   at most the rest of one chunk of the file while [`Lanes::is_full`].
+//! * After two calls of [`Lanes::tick`], a record no longer waits for its batch to fill.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -27,24 +32,24 @@ use holdfast_model::{ClusterMap, RangeId};
 use crate::format::Record;
 
 /// Maximum number of waiting records.
-const HELD_RECORDS_MAX: usize = 64_000;
+const BUFFERED_RECORDS_MAX: usize = 64_000;
 /// Maximum size of the waiting records.
-const HELD_BYTES_MAX: usize = 32 << 20;
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of lanes: one per range up to this many, and one for keys of no known range.
 const LANES_MAX: usize = RANGES_PER_KEYSPACE_MAX as usize + 1;
-/// Number of records that are enough for a batch; they fit into one request of the SDK.
-const ENOUGH_RECORDS: usize = HELD_RECORDS_MAX / LANES_MAX;
-/// Size of records that are enough for a batch.
-const ENOUGH_BYTES: usize = HELD_BYTES_MAX / LANES_MAX;
+/// Number of records at which a lane may be sent early. They fit into one request of the SDK.
+const ENOUGH_RECORDS: usize = BUFFERED_RECORDS_MAX / LANES_MAX;
+/// Size of the records at which a lane may be sent early.
+const ENOUGH_BYTES: usize = BUFFERED_BYTES_MAX / LANES_MAX;
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: usize = 1_000;
 /// Size of the records of one range in flight at which a batch is closed. On a slow link, more
-/// would not arrive before the SDK stops waiting for the answer.
+/// would not arrive before the request times out.
 const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of batches in flight. Many small ones share the syncs and messages of the nodes.
 const BATCHES_IN_FLIGHT: usize = 32;
 /// Number of records in flight at which no further batch is sent. With many more, a batch would
-/// wait at the nodes for longer than the SDK waits for its answer.
+/// queue at the nodes for longer than the request timeout.
 const RECORDS_IN_FLIGHT: usize = 8_000;
 /// Size of the records in flight at which no further batch is sent.
 const BYTES_IN_FLIGHT: usize = 8 << 20;
@@ -54,7 +59,8 @@ const BUSY_BATCHES: usize = 4;
 /// A record with its line number.
 pub(super) type Numbered = (u64, Record);
 
-/// Returns the lane of the keys at `position`: the range at the start of their part of the ring.
+/// Returns the lane for keys with the hash `position`. The hash ring is divided into equal arcs,
+/// and the lane of an arc is the range that owns its start.
 pub(super) fn lane_of(map: &ClusterMap, keyspace: &str, position: u64) -> RangeId {
     let start = position & !(u64::MAX >> RANGES_PER_KEYSPACE_MAX.ilog2());
     // The client routes records for which this map has no range.
@@ -99,7 +105,7 @@ struct Flight {
     amount: Amount,
 }
 
-/// Records of one range that are not settled.
+/// The queued and in-flight records of one range.
 #[derive(Default)]
 struct Lane {
     /// The records that have not been sent.
@@ -107,11 +113,11 @@ struct Lane {
     amount: Amount,
     /// The batches in flight, by writer.
     flights: BTreeMap<usize, Flight>,
-    /// Whether its next batch is due.
+    /// Whether the lane is in [`Lanes::due`], the queue of lanes that are ready to send.
     is_due: bool,
-    /// Number of records that already waited here at the last beat.
+    /// Number of queued records that were already queued at the last tick.
     waited: usize,
-    /// Number of records that should wait for others no longer.
+    /// Number of queued records that must be sent without waiting for a full batch.
     overdue: usize,
 }
 
@@ -131,9 +137,9 @@ impl Lane {
         BATCH_BYTES.saturating_sub(in_flight.sum())
     }
 
-    /// Makes the next batch due if it should wait no longer. Returns whether it did. Only a full
-    /// batch is worth another one of the `writers`.
-    fn fall_due(&mut self, writers: usize) -> bool {
+    /// Marks the lane as due if its next batch is ready, and returns whether it did. While a batch
+    /// is in flight, another of the `writers` is used only for a full batch.
+    fn mark_due_if_ready(&mut self, writers: usize) -> bool {
         let is_full = self.amount.reaches(BATCH_RECORDS, BATCH_BYTES);
         let is_ready = match self.flights.len() {
             0 => is_full || self.overdue > 0,
@@ -147,8 +153,9 @@ impl Lane {
 
     /// Takes out the next batch, which is in flight from now on. Returns it with its writer.
     fn take(&mut self) -> (usize, Vec<Numbered>, Amount) {
-        let room = self.records.len().min(BATCH_RECORDS);
-        let (mut keys, mut batch) = (HashSet::with_capacity(room), Vec::with_capacity(room));
+        let capacity = self.records.len().min(BATCH_RECORDS);
+        let mut keys = HashSet::with_capacity(capacity);
+        let mut batch = Vec::with_capacity(capacity);
         let (mut amount, bytes) = (Amount::default(), self.bytes_left());
         while !amount.reaches(BATCH_RECORDS, bytes)
             && let Some((_, next)) = self.records.front()
@@ -185,12 +192,12 @@ pub(super) struct Lanes {
     /// The lanes whose next batch is due, in the order in which they are served.
     due: VecDeque<RangeId>,
     /// All records that have not been sent.
-    held: Amount,
+    buffered: Amount,
     batches_in_flight: usize,
     in_flight: Amount,
     /// Number of sessions that are being opened; each is a log entry, as a batch is.
     pub(super) opening: usize,
-    /// Number of batches by which fewer may be in flight, because the cluster has refused some.
+    /// Reduction of [`BATCHES_IN_FLIGHT`] because the cluster has throttled the load.
     held_back: usize,
     /// The first line that was sent, but is neither written nor rejected.
     failed: Option<u64>,
@@ -207,9 +214,9 @@ impl Lanes {
         let known = self.lanes.len();
         let lane = self.lanes.entry(range).or_default();
         lane.amount.add(&record);
-        self.held.add(&record);
+        self.buffered.add(&record);
         lane.records.push_back((line, record));
-        if lane.fall_due(self.writers) {
+        if lane.mark_due_if_ready(self.writers) {
             self.due.push_back(range);
         }
         self.lanes.len() > known
@@ -217,15 +224,15 @@ impl Lanes {
 
     /// Whether a batch must be sent before more records are added.
     pub(super) fn is_full(&self) -> bool {
-        self.held.reaches(HELD_RECORDS_MAX, HELD_BYTES_MAX)
+        self.buffered.reaches(BUFFERED_RECORDS_MAX, BUFFERED_BYTES_MAX)
     }
 
     /// Makes the records due that have waited since the last call.
-    pub(super) fn beat(&mut self) {
+    pub(super) fn tick(&mut self) {
         for (range, lane) in &mut self.lanes {
             let waited = std::mem::replace(&mut lane.waited, lane.records.len());
             lane.overdue = lane.overdue.max(waited);
-            if lane.fall_due(self.writers) {
+            if lane.mark_due_if_ready(self.writers) {
                 self.due.push_back(*range);
             }
         }
@@ -233,8 +240,8 @@ impl Lanes {
 
     /// Makes all records due, because no more follow.
     pub(super) fn complete(&mut self) {
-        self.beat();
-        self.beat();
+        self.tick();
+        self.tick();
     }
 
     /// Returns the next batch to send; `None` if none is due or too much is in flight.
@@ -247,17 +254,17 @@ impl Lanes {
         let range = self.due.pop_front().or_else(|| self.early())?;
         let lane = self.lanes.get_mut(&range)?;
         let (writer, records, amount) = lane.take();
-        if lane.fall_due(self.writers) {
+        if lane.mark_due_if_ready(self.writers) {
             self.due.push_back(range);
         }
-        self.held.subtract(amount);
+        self.buffered.subtract(amount);
         self.batches_in_flight += 1;
         self.in_flight.records += amount.records;
         self.in_flight.bytes += amount.bytes;
         Some(Batch { range, writer, records })
     }
 
-    /// Returns the lane that is to go before its batch is full, if any.
+    /// Returns the lane to send before its batch is full, if any.
     fn early(&self) -> Option<RangeId> {
         if self.batches_in_flight + self.opening >= BUSY_BATCHES && !self.is_full() {
             return None;
@@ -267,8 +274,8 @@ impl Lanes {
         lanes.max_by_key(|(_, lane)| lane.amount.bytes).map(|(range, _)| *range)
     }
 
-    /// Halves the number of batches that may be in flight: others who write to the keyspace need
-    /// their part of its rate, too. Every batch that ends allows one more again.
+    /// Halves the number of batches that may be in flight, because other clients share the rate
+    /// limit of the keyspace. Each completed batch raises the number by one again.
     pub(super) fn slow_down(&mut self) {
         let allowed = BATCHES_IN_FLIGHT - self.held_back;
         self.held_back = BATCHES_IN_FLIGHT - (allowed / 2).max(1);
@@ -284,7 +291,7 @@ impl Lanes {
             self.batches_in_flight -= 1;
             self.held_back = self.held_back.saturating_sub(1);
             self.in_flight.subtract(flight.amount);
-            if lane.fall_due(self.writers) {
+            if lane.mark_due_if_ready(self.writers) {
                 self.due.push_back(range);
             }
         }
@@ -389,9 +396,9 @@ mod tests {
         for (line, record) in all.by_ref().take(ENOUGH_RECORDS - 1) {
             lanes.push(RANGE, line, record);
         }
-        lanes.beat();
+        lanes.tick();
         assert!(lanes.take().is_none(), "the last record has just come");
-        lanes.beat();
+        lanes.tick();
         let batch = lanes.take().unwrap();
         assert_eq!(batch.records.len(), ENOUGH_RECORDS - 1);
         end(&mut lanes, &batch);
@@ -419,7 +426,7 @@ mod tests {
         for line in 1..=3 {
             lanes.push(RANGE, line, record("a"));
         }
-        (0..2).for_each(|_| lanes.beat());
+        (0..2).for_each(|_| lanes.tick());
         lanes.push(RANGE, 4, record("b"));
         for wanted in [vec![1], vec![2], vec![3, 4]] {
             let batch = lanes.take().unwrap();

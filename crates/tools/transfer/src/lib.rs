@@ -1,4 +1,7 @@
-//! Loading and dumping of many records.
+//! The bulk import and export commands, `holdfast load` and `holdfast dump`.
+//!
+//! In a load, `source` reads records from a file, `lanes` groups them into batches by range
+//! (shard), `send` writes each batch, and `progress` records how far the load has come.
 //!
 //! Owns: the formats of files, the order of writes, the progress of a load.
 //! Must never know: other commands, how a server works inside.
@@ -18,7 +21,7 @@ mod format;
 mod lanes;
 mod lines;
 mod load;
-mod note;
+mod progress;
 mod quotes;
 mod scanner;
 mod send;
@@ -41,12 +44,12 @@ pub use load::run as load;
 
 /// Pause before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Maximum number of times that a part of a transfer waits for its turn: hours at least.
-const TURNS_MAX: u32 = 10_000;
+/// Maximum number of retries of a throttled batch or page. They add up to more than an hour.
+const THROTTLED_RETRIES_MAX: u32 = 10_000;
 
-/// Returns the time after which the cluster takes what it has refused with `error` for being too
-/// much. At the rate of its keyspace a transfer slows down, however long it takes.
-fn next_turn(error: &Error) -> Option<Duration> {
+/// Returns the delay before a retry if `error` means that the cluster throttled the request. A
+/// transfer slows down to the rate limit of its keyspace instead of failing.
+fn throttle_delay(error: &Error) -> Option<Duration> {
     match error {
         Error::Overloaded { retry_after, .. } => Some(RETRY_DELAY.max(*retry_after)),
         _ => None,

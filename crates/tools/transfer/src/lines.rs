@@ -1,35 +1,39 @@
-//! Files with one record per line: TSV and JSON Lines, in any mixture.
+//! Reads files with one record per line: TSV and JSON Lines, in any mixture.
+//!
+//! Files saved by spreadsheets and editors may also have a header, CR LF line endings, quotes or
+//! byte order marks. This module handles them as the flags say, and warns about doubtful cases.
 //!
 //! Invariants:
-//! * Each line that the first release took for a record is one, whatever else it could be. The user
-//!   is told.
+//! * Every line that the first release loaded as a record is still loaded as one, even if it looks
+//!   like something else. The user gets a warning.
 
 use std::io;
 
 use crate::cells::Row;
 use crate::format::{
-    Format, OTHER_JSON, Record, begins_json, is_blank, is_header, is_other_json, parse, without_cr,
+    Format, JSON_NOT_UTF8, Record, begins_json, is_blank, is_header, is_non_utf8_json, parse,
+    without_cr,
 };
-use crate::quotes::{self, Finding, QUESTION, Search};
-use crate::source::{Asked, Item, Records, Stop, TOO_LONG, unended};
-use crate::split::{Ends, LINE_BYTES_MAX, Line, Splitter};
+use crate::quotes::{self, AMBIGUOUS_QUOTES, Finding, QuoteDetector};
+use crate::source::{FormatOptions, Item, Records, Stop, TOO_LONG, truncation_warning};
+use crate::split::{LINE_BYTES_MAX, Line, LineEnding, Splitter};
 use crate::table::{NAMES, Role, Table};
-use crate::text::{MARK, Reader, Text};
+use crate::text::{BOM, Reader, Text};
 
 /// Message about the first line that is not UTF-8.
-const NO_TEXT: &str = "is not UTF-8 and is loaded byte for byte; if the file uses another text \
-                       encoding, convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8 \
-                       FILE | holdfast load -`";
+const LINE_NOT_UTF8: &str = "is not UTF-8 and is loaded byte for byte; if the file uses another \
+                             text encoding, convert it, for example with `iconv -f WINDOWS-1252 \
+                             -t UTF-8 FILE | holdfast load -`";
 /// Message about a file that may be a dump whose values all end in CR.
 const CRLF: &str = "lines end in CR LF: the CR is treated as part of the line ending; --no-crlf \
                     keeps it in the values";
 
 /// The properties of a file that determine how its lines are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Shape {
-    /// Whether the lines of TSV end in CR LF; `None` = as the first of them.
+struct LineLayout {
+    /// Whether TSV lines end in CR LF. If `None`, the first TSV line decides.
     has_cr: Option<bool>,
-    /// Whether all lines end in CR LF, but `dump` could have written them.
+    /// Whether all lines end in CR LF, but the file could be a dump whose values end in CR.
     is_doubtful: bool,
     /// Whether the first line with a record is JSON.
     begins_json: bool,
@@ -37,18 +41,18 @@ struct Shape {
     header_end: u64,
 }
 
-impl Shape {
-    fn of(text: &Text, ends: Ends, asked: Asked) -> Result<Self, String> {
+impl LineLayout {
+    fn of(text: &Text, ends: LineEnding, options: FormatOptions) -> Result<Self, String> {
         let mut lines: Vec<&[u8]> = text.head.split(|b| *b == ends.byte()).collect();
-        // The last one has no ending, and may be cut within a character.
+        // The last piece has no line ending, and may be cut off within a character.
         let last = lines.pop().filter(|_| lines.is_empty());
         let has_end = last.is_none();
         lines.extend(last.filter(|_| text.is_whole));
-        ask_about_quotes(&lines, asked)?;
-        let mut table = Table::new(asked.has_header, asked.line_format());
+        check_quoting(&lines, options)?;
+        let mut table = Table::new(options.has_header, options.line_format());
         let mut header_end = 0;
         // Quotes may join lines, so that their numbers are not those of rows.
-        if asked.is_quoted != Some(true) || !text.head.contains(&b'"') {
+        if options.is_quoted != Some(true) || !text.head.contains(&b'"') {
             for (number, line) in (1..).zip(&lines).filter(|(_, line)| !is_blank(line)) {
                 if table.take(number, line, None) == Role::Header {
                     header_end = number;
@@ -57,34 +61,33 @@ impl Shape {
         }
         lines.extend(last.filter(|_| !text.is_whole));
         lines.retain(|line| !is_blank(line));
-        let is_tsv = asked.line_format() != Some(Format::Jsonl);
-        // Names of columns do not show how the records below them were saved.
+        let is_tsv = options.line_format() != Some(Format::Jsonl);
+        // The header may have another line ending or encoding than the records below it.
         let has_names = is_tsv && lines.first().is_some_and(|first| is_header(first));
-        let has_header = asked.has_header.unwrap_or(has_names);
+        let has_header = options.has_header.unwrap_or(has_names);
         let records = lines.get(usize::from(has_header)..).unwrap_or_default();
-        let is_other = |line: &&[u8]| is_other_json(asked.line_format(), line);
+        let is_other = |line: &&[u8]| is_non_utf8_json(options.line_format(), line);
         if (has_end || text.is_whole) && records.iter().any(is_other) {
-            return Err(format!("has a line that {OTHER_JSON}"));
+            return Err(format!("has a line that {JSON_NOT_UTF8}"));
         }
         let tsv = || records.iter().filter(|line| is_tsv && !begins_json(line));
         let with_cr = tsv().filter(|line| line.ends_with(b"\r")).count();
         let has_crlf = has_end && with_cr > 0 && with_cr == tsv().count();
         // A dump of an earlier release has such lines only if all of its values end in CR.
-        let asked_crlf = asked.ends_in_crlf();
-        let is_doubtful =
-            asked_crlf.is_none() && has_crlf && !text.is_marked && is_dump(&text.head);
-        let has_cr = asked_crlf.or(tsv().next().map(|_| has_crlf));
+        let crlf_option = options.ends_in_crlf();
+        let is_doubtful = crlf_option.is_none() && has_crlf && !text.has_bom && is_dump(&text.head);
+        let has_cr = crlf_option.or(tsv().next().map(|_| has_crlf));
         let begins_json = records.first().is_some_and(|line| begins_json(line));
         Ok(Self { has_cr, is_doubtful, begins_json, header_end })
     }
 }
 
-/// Refuses whole lines if quotes may join some of them and the user has not decided.
-pub fn ask_about_quotes(lines: &[&[u8]], asked: Asked) -> Result<(), String> {
-    let Some(mut search) = asked.search() else { return Ok(()) };
+/// Fails if a quoted cell may span several of `lines`, unless the flags say how to treat quotes.
+pub fn check_quoting(lines: &[&[u8]], options: FormatOptions) -> Result<(), String> {
+    let Some(mut quote_detector) = options.quote_detector() else { return Ok(()) };
     for (number, line) in (1..).zip(lines) {
-        if search.take(number, line) == Some(Finding::Row) {
-            return Err(format!("line {number} {QUESTION}"));
+        if quote_detector.take(number, line) == Some(Finding::Row) {
+            return Err(format!("line {number} {AMBIGUOUS_QUOTES}"));
         }
     }
     Ok(())
@@ -105,30 +108,30 @@ fn key_of(line: &[u8]) -> &[u8] {
     line.split(|b| *b == b'\t').next().unwrap_or_default()
 }
 
-/// The remarks on the lines of a file that are still to be made, each once.
+/// The warnings that are still enabled for a file. Each is reported at most once.
 #[derive(Clone, Copy, Debug, Default)]
-struct Remarks {
-    /// The one on a line that ends otherwise than those before it.
+struct EnabledWarnings {
+    /// Warn about a line whose ending differs from that of earlier lines.
     on_end: bool,
-    /// The one on a byte order mark that is not at the beginning of the file.
-    on_mark: bool,
-    /// The one on TSV that is not UTF-8.
+    /// Warn about a byte order mark that is not at the beginning of the file.
+    on_bom: bool,
+    /// Warn about TSV that is not UTF-8.
     on_text: bool,
 }
 
 /// The records of a file with one on each line.
 pub struct Lines {
     lines: Splitter<Reader>,
-    asked: Asked,
-    shape: Shape,
-    /// The cells of the row last read, if the user has said that they are in quotes.
+    options: FormatOptions,
+    layout: LineLayout,
+    /// The cells of the row last read, with `--quoted`.
     cells: Option<Row>,
-    /// The search for quotes that a spreadsheet has added; `None` if it is over.
-    search: Option<Search>,
-    /// The search for what is there besides the records; `None` if it is over.
+    /// Detects spreadsheet quoting; `None` if detection is finished or disabled.
+    quote_detector: Option<QuoteDetector>,
+    /// Detects titles, column names and extra columns; `None` if detection is finished or disabled.
     table: Option<Table>,
-    remarks: Remarks,
-    notes: Vec<String>,
+    enabled: EnabledWarnings,
+    warnings: Vec<String>,
 }
 
 impl Lines {
@@ -136,37 +139,53 @@ impl Lines {
     ///
     /// # Errors
     /// Its first lines have quotes that may join them, or are JSON that is not UTF-8.
-    pub fn new(text: Text, ends: Ends, asked: Asked, is_pipe: bool) -> Result<Self, String> {
-        let mut shape = Shape::of(&text, ends, asked)?;
+    pub fn new(
+        text: Text,
+        ends: LineEnding,
+        options: FormatOptions,
+        is_pipe: bool,
+    ) -> Result<Self, String> {
+        let mut layout = LineLayout::of(&text, ends, options)?;
         if is_pipe {
-            // It is chance how many lines of a pipe have arrived, so the first one decides.
-            shape.has_cr = asked.ends_in_crlf();
+            // The number of lines that a pipe has delivered depends on timing, so only the first
+            // counts.
+            layout.has_cr = options.ends_in_crlf();
         }
-        let is_quoted = asked.is_quoted == Some(true);
-        let on_end = asked.ends_in_crlf().is_none() && asked.line_format() != Some(Format::Jsonl);
+        let is_quoted = options.is_quoted == Some(true);
+        let on_end =
+            options.ends_in_crlf().is_none() && options.line_format() != Some(Format::Jsonl);
         Ok(Self {
             lines: Splitter::new(text.into_reader(), ends, is_quoted),
-            asked,
-            shape,
+            options,
+            layout,
             cells: is_quoted.then(|| Row::new(b'\t', ends, true)),
-            search: asked.search(),
-            table: Some(Table::new(asked.has_header, asked.line_format())),
-            remarks: Remarks { on_end, on_mark: true, on_text: true },
-            notes: shape.is_doubtful.then(|| CRLF.to_owned()).into_iter().collect(),
+            quote_detector: options.quote_detector(),
+            table: Some(Table::new(options.has_header, options.line_format())),
+            enabled: EnabledWarnings { on_end, on_bom: true, on_text: true },
+            warnings: layout.is_doubtful.then(|| CRLF.to_owned()).into_iter().collect(),
         })
     }
 
-    /// Spares the searches of a file that has been checked, and whose header is therefore known.
+    /// Takes the header position from an earlier validation pass over the same file, and disables
+    /// the detection and the warnings that this pass has already done.
     pub fn after(self, checked: &Self) -> Self {
-        let shape = Shape { header_end: checked.shape.header_end, ..self.shape };
-        Self { search: None, table: None, remarks: Remarks::default(), shape, ..self }
+        let layout = LineLayout { header_end: checked.layout.header_end, ..self.layout };
+        Self {
+            quote_detector: None,
+            table: None,
+            enabled: EnabledWarnings::default(),
+            layout,
+            ..self
+        }
     }
 
     /// Parses the row last read.
     fn parse(&self, row: &[u8]) -> Result<Record, String> {
         match &self.cells {
-            Some(cells) if !begins_json(row) => quotes::parse(self.asked.line_format(), row, cells),
-            _ => parse(self.asked.line_format(), row),
+            Some(cells) if !begins_json(row) => {
+                quotes::parse(self.options.line_format(), row, cells)
+            }
+            _ => parse(self.options.line_format(), row),
         }
     }
 
@@ -175,34 +194,38 @@ impl Lines {
         let number = self.lines.number;
         let tabs = self.cells.as_ref().map(Row::delimiters);
         match self.table.as_mut().map(|table| table.take(number, &row, tabs)) {
-            Some(Role::Names) => self.notes.push(format!("line {number} {NAMES}")),
-            Some(Role::Header) => self.shape.header_end = self.shape.header_end.max(number),
+            Some(Role::Names) => self.warnings.push(format!("line {number} {NAMES}")),
+            Some(Role::Header) => self.layout.header_end = self.layout.header_end.max(number),
             Some(Role::Record) | None => {}
         }
-        if number <= self.shape.header_end {
+        if number <= self.layout.header_end {
             return Item::Skipped;
         }
-        match self.search.as_mut().and_then(|search| search.take(number, &row)) {
-            Some(Finding::Row) => return Item::Refused(QUESTION.to_owned()),
-            Some(Finding::Record) => self.notes.push(quotes::remark(number, "a cell")),
+        match self
+            .quote_detector
+            .as_mut()
+            .and_then(|quote_detector| quote_detector.take(number, &row))
+        {
+            Some(Finding::Row) => return Item::Refused(AMBIGUOUS_QUOTES.to_owned()),
+            Some(Finding::Record) => self.warnings.push(quotes::remark(number, "a cell")),
             None => {}
         }
         if self.has_cr(&row) {
             row.truncate(without_cr(&row).len());
         }
-        if self.shape.begins_json && is_other_json(self.asked.line_format(), &row) {
-            return Item::Refused(OTHER_JSON.to_owned());
+        if self.layout.begins_json && is_non_utf8_json(self.options.line_format(), &row) {
+            return Item::Refused(JSON_NOT_UTF8.to_owned());
         }
-        if self.remarks.on_text && !begins_json(&row) && std::str::from_utf8(&row).is_err() {
-            self.remarks.on_text = false;
-            self.notes.push(format!("line {number} {NO_TEXT}"));
+        if self.enabled.on_text && !begins_json(&row) && std::str::from_utf8(&row).is_err() {
+            self.enabled.on_text = false;
+            self.warnings.push(format!("line {number} {LINE_NOT_UTF8}"));
         }
-        // JSON shows by itself whether it is complete.
+        // Only TSV needs this warning: truncated JSON does not parse.
         if self.lines.ending.is_empty()
             && parse(Some(Format::Jsonl), &row).is_err()
             && let Ok(record) = self.parse(&row)
         {
-            self.notes.push(unended(number, &record));
+            self.warnings.push(truncation_warning(number, &record));
         }
         if number <= skip {
             return Item::Skipped;
@@ -213,11 +236,11 @@ impl Lines {
     /// Whether a CR at the end of `line` is a part of the line end.
     fn has_cr(&mut self, line: &[u8]) -> bool {
         if begins_json(line) || self.lines.ending.is_empty() {
-            return self.shape.has_cr.unwrap_or_default();
+            return self.layout.has_cr.unwrap_or_default();
         }
         let ends_in_cr = line.ends_with(b"\r");
-        let has_cr = *self.shape.has_cr.get_or_insert(ends_in_cr);
-        if has_cr != ends_in_cr && std::mem::take(&mut self.remarks.on_end) {
+        let has_cr = *self.layout.has_cr.get_or_insert(ends_in_cr);
+        if has_cr != ends_in_cr && std::mem::take(&mut self.enabled.on_end) {
             let rest = if has_cr {
                 "ends in LF alone, unlike earlier lines: the CR of each CR LF is stripped; \
                  --no-crlf keeps it in the value"
@@ -225,18 +248,18 @@ impl Lines {
                 "ends in CR LF, unlike earlier lines: the CR is loaded as part of the value; \
                  --crlf strips it"
             };
-            self.notes.push(format!("line {} {rest}", self.lines.number));
+            self.warnings.push(format!("line {} {rest}", self.lines.number));
         }
         has_cr
     }
 
-    /// Strips the byte order mark that a line has because files were joined. TSV that is asked for
-    /// is loaded byte for byte.
-    fn strip_mark(&mut self, line: &mut Vec<u8>) {
-        if line.starts_with(MARK) && self.asked.line_format() != Some(Format::Tsv) {
-            line.drain(..MARK.len());
-            if std::mem::take(&mut self.remarks.on_mark) {
-                self.notes.push(format!(
+    /// Strips a byte order mark from a line, as concatenated files have. With `--format tsv`, lines
+    /// are loaded byte for byte instead.
+    fn strip_bom(&mut self, line: &mut Vec<u8>) {
+        if line.starts_with(BOM) && self.options.line_format() != Some(Format::Tsv) {
+            line.drain(..BOM.len());
+            if std::mem::take(&mut self.enabled.on_bom) {
+                self.warnings.push(format!(
                     "line {} begins with a byte order mark, which is stripped; --format tsv \
                      keeps it in the key",
                     self.lines.number
@@ -262,7 +285,7 @@ impl Lines {
                 _ => return Ok(false),
             }
         }
-        Ok(!cells.is_wrong())
+        Ok(!cells.is_malformed())
     }
 }
 
@@ -272,13 +295,15 @@ impl Records for Lines {
             Line::Whole(line) => line,
             Line::TooLong => return Ok(Item::Rejected(TOO_LONG.to_owned())),
             Line::End => {
-                let search = self.search.take();
-                self.notes.extend(search.and_then(|search| search.doubt()));
-                self.notes.extend(self.table.take().into_iter().flat_map(Table::doubts));
+                let quote_detector = self.quote_detector.take();
+                self.warnings
+                    .extend(quote_detector.and_then(|quote_detector| quote_detector.warning()));
+                self.warnings
+                    .extend(self.table.take().into_iter().flat_map(Table::layout_warnings));
                 return Ok(Item::End);
             }
         };
-        self.strip_mark(&mut row);
+        self.strip_bom(&mut row);
         let first = self.lines.number;
         if !self.complete(&mut row)? {
             return Ok(Item::Refused(quotes::unmatched(first)));
@@ -290,19 +315,19 @@ impl Records for Lines {
         self.lines.number
     }
 
-    fn is_next_here(&self) -> bool {
-        self.lines.is_next_here
+    fn is_next_buffered(&self) -> bool {
+        self.lines.is_next_buffered
     }
 
-    fn notes(&mut self) -> &mut Vec<String> {
-        &mut self.notes
+    fn warnings(&mut self) -> &mut Vec<String> {
+        &mut self.warnings
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::source::Asked;
-    use crate::testing::{gzip, load, notes, wide};
+    use crate::source::FormatOptions;
+    use crate::testing::{gzip, load, warnings, wide};
     use crate::text::HEAD_BYTES;
 
     #[test]
@@ -331,10 +356,10 @@ mod tests {
             gzip(&wide(json, u16::to_le_bytes)),
             "{\"key\":\"grün\",\"value\":\"1\"}\nb\t2\n".as_bytes().to_vec(),
         ] {
-            let found = load(&bytes, Asked::default());
+            let found = load(&bytes, FormatOptions::default());
             assert_eq!(found.as_deref(), Ok(&["grün=1".to_owned(), "b=2".to_owned()][..]));
         }
-        assert_eq!(load(b"", Asked::default()), Ok(vec![]));
+        assert_eq!(load(b"", FormatOptions::default()), Ok(vec![]));
     }
 
     /// Returns TSV as a spreadsheet saves it: cells that contain quotes or commas are in quotes.
@@ -350,7 +375,7 @@ mod tests {
     #[test]
     fn the_sample_keeps_its_records_when_a_spreadsheet_saves_it() {
         let sample = include_str!("../../../../tests/data/sample.tsv");
-        let records = load(sample.as_bytes(), Asked::default()).unwrap();
+        let records = load(sample.as_bytes(), FormatOptions::default()).unwrap();
         assert_eq!(records.len(), 502);
         let sheet = saved(sample);
         let marked = format!("\u{feff}{sheet}");
@@ -362,23 +387,25 @@ mod tests {
             wide(&marked, u16::to_le_bytes),
             marked.into_bytes(),
         ] {
-            let load = |is_quoted| load(&bytes, Asked { is_quoted, ..Asked::default() }).unwrap();
+            let load = |is_quoted| {
+                load(&bytes, FormatOptions { is_quoted, ..FormatOptions::default() }).unwrap()
+            };
             assert_eq!(load(Some(true)), records);
             let with_quotes = load(Some(false));
             assert!(with_quotes[0].starts_with("0ad=\"{\"\"version"));
             assert_eq!(load(None), with_quotes);
         }
-        let notes = notes(saved(sample));
-        let is_told = |note: &String| note.starts_with("line 1 ") && note.contains("--quoted");
-        assert_eq!(notes.iter().filter(|note| is_told(note)).count(), 1, "{notes:?}");
+        let warnings = warnings(saved(sample));
+        let is_specified = |note: &String| note.starts_with("line 1 ") && note.contains("--quoted");
+        assert_eq!(warnings.iter().filter(|note| is_specified(note)).count(), 1, "{warnings:?}");
     }
 
     #[test]
     fn quotes_are_found_wherever_they_are_and_unpacked_over_several_lines() {
         let file = ["a\t1\r\n".repeat(HEAD_BYTES / 4), "b\t\"one\ntwo\"\r\n".to_owned()].concat();
-        let refused = load(file.as_bytes(), Asked::default()).unwrap_err();
+        let refused = load(file.as_bytes(), FormatOptions::default()).unwrap_err();
         assert!(refused.contains(&format!("line {} ", HEAD_BYTES / 4 + 2)), "{refused}");
-        let quoted = Asked { is_quoted: Some(true), ..Asked::default() };
+        let quoted = FormatOptions { is_quoted: Some(true), ..FormatOptions::default() };
         assert_eq!(load(file.as_bytes(), quoted).unwrap().last().unwrap(), "b=one\ntwo");
         for (text, place) in
             [("a\t1\nb\t\"x\nc\t2\n", "starts at line 2"), ("a\t\"x\" y\n", "starts at line 1")]
@@ -390,7 +417,7 @@ mod tests {
 
     #[test]
     fn a_carriage_return_that_is_no_line_end_stays_in_its_value() {
-        let found = load(b"a\t1\r\nb\t2\nc\t3\nd\t4\n", Asked::default());
+        let found = load(b"a\t1\r\nb\t2\nc\t3\nd\t4\n", FormatOptions::default());
         assert_eq!(found.unwrap()[0], "a=1\r");
     }
 
@@ -406,15 +433,17 @@ mod tests {
             (format!("{windows}b\t2\nc\t3\n"), &["--no-crlf"]),
             (format!("{windows}b\t2"), &["no line ending"]),
         ] {
-            let found = notes(&file);
+            let found = warnings(&file);
             assert_eq!(found.len(), clauses.len(), "{found:?}");
             for (note, clause) in found.iter().zip(clauses) {
                 assert!(note.starts_with(&place) && note.contains(clause), "{note} / {clause}");
             }
         }
-        assert!(notes("a\t1\r\nb\t2\n")[0].starts_with("line 1 ends in CR LF"));
+        assert!(warnings("a\t1\r\nb\t2\n")[0].starts_with("line 1 ends in CR LF"));
         let load = |file: String, has_crlf| {
-            let records = load(file.as_bytes(), Asked { has_crlf, ..Asked::default() }).unwrap();
+            let records =
+                load(file.as_bytes(), FormatOptions { has_crlf, ..FormatOptions::default() })
+                    .unwrap();
             records[count..].join(" ")
         };
         assert_eq!(load(format!("{unix}{marked}"), None), "b=2\r c=3\r d=4\r");
@@ -425,15 +454,17 @@ mod tests {
     #[test]
     fn a_carriage_return_at_every_end_is_left_out_unless_it_is_asked_for() {
         let both = b"a\t1\r\nb\t2\r\n";
-        let load = |bytes, has_crlf| load(bytes, Asked { has_crlf, ..Asked::default() }).unwrap();
+        let load = |bytes, has_crlf| {
+            load(bytes, FormatOptions { has_crlf, ..FormatOptions::default() }).unwrap()
+        };
         for has_crlf in [None, Some(true)] {
             assert_eq!(load(both, has_crlf), ["a=1", "b=2"]);
         }
         assert_eq!(load(both, Some(false)), ["a=1\r", "b=2\r"]);
         assert_eq!(load(b"a\t1\r\nb\t2\n", Some(true)), ["a=1", "b=2"]);
         // The user is told if `dump` could have written the file, with its keys in order.
-        assert!(notes(both)[0].starts_with("lines end in CR LF"));
-        assert!(notes("b\t2\r\na\t1\r\n").is_empty());
+        assert!(warnings(both)[0].starts_with("lines end in CR LF"));
+        assert!(warnings("b\t2\r\na\t1\r\n").is_empty());
     }
 
     #[test]
@@ -441,12 +472,13 @@ mod tests {
         let json = |key: &[u8]| [b"{\"key\":\"", key, b"\",\"value\":\"1\"}\n"].concat();
         let far = [json(b"a").repeat(HEAD_BYTES / 16), json(b"gr\xfcn")].concat();
         for file in [json(b"gr\xfcn"), far.clone(), gzip(&far)] {
-            let refused = load(&file, Asked::default()).unwrap_err();
+            let refused = load(&file, FormatOptions::default()).unwrap_err();
             assert!(refused.contains("iconv -f WINDOWS-1252"), "{refused}");
         }
-        let found = crate::testing::read(b"gr\xfcn\t1\nbl\xe5\t2\n", Asked::default()).unwrap();
+        let found =
+            crate::testing::read(b"gr\xfcn\t1\nbl\xe5\t2\n", FormatOptions::default()).unwrap();
         assert_eq!(found.records[0].key, &b"gr\xfcn"[..]);
-        assert!(found.notes.len() == 1 && found.notes[0].starts_with("line 1 is not UTF-8"));
+        assert!(found.warnings.len() == 1 && found.warnings[0].starts_with("line 1 is not UTF-8"));
     }
 
     #[test]
@@ -455,7 +487,7 @@ mod tests {
         // The check ends within a character for one of them.
         for key in ["a", "ab"] {
             let line = format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
-            let found = load(line.as_bytes(), Asked::default()).unwrap();
+            let found = load(line.as_bytes(), FormatOptions::default()).unwrap();
             assert!(found == [format!("{key}={value}")], "{key}");
         }
     }
@@ -477,21 +509,21 @@ mod tests {
             ("name\tvalue\n", 1, &["name=value"]),
         ] {
             let load = |has_header| {
-                let asked = Asked { has_header, ..Asked::default() };
-                load(file.as_bytes(), asked).unwrap()
+                let options = FormatOptions { has_header, ..FormatOptions::default() };
+                load(file.as_bytes(), options).unwrap()
             };
             assert_eq!(load(None), records);
             assert_eq!(load(Some(false)), records);
             let left = records.iter().filter(|record| **record == "a=1");
             assert_eq!(load(Some(true)), left.copied().collect::<Vec<_>>());
-            let notes = notes(file.replace('\r', ""));
+            let warnings = warnings(file.replace('\r', ""));
             let start = format!("line {names} looks like column names");
-            let found = notes.iter().filter(|note| note.starts_with(&start)).count();
-            assert!(notes.len() == 1 && found == 1, "{notes:?}");
+            let found = warnings.iter().filter(|note| note.starts_with(&start)).count();
+            assert!(warnings.len() == 1 && found == 1, "{warnings:?}");
         }
         // They do not hide how the keys below them were saved.
-        let notes = notes("key\tvalue\n\"a\"\t1\n");
-        assert!(notes.len() == 2 && notes[1].contains("line 2 has quotes around its key"));
+        let warnings = warnings("key\tvalue\n\"a\"\t1\n");
+        assert!(warnings.len() == 2 && warnings[1].contains("line 2 has quotes around its key"));
     }
 
     #[test]
@@ -521,42 +553,47 @@ mod tests {
         ] {
             let lines = file.split('\n').filter(|line| !line.is_empty());
             let records: Vec<String> = lines.map(|line| line.replacen('\t', "=", 1)).collect();
-            assert_eq!(load(file.as_bytes(), Asked::default()), Ok(records));
+            assert_eq!(load(file.as_bytes(), FormatOptions::default()), Ok(records));
         }
     }
 
     #[test]
     fn a_carriage_return_in_the_only_value_is_loaded_even_before_a_tab_if_it_is_asked_for() {
-        let asked = Asked { has_crlf: Some(false), ..Asked::default() };
-        assert_eq!(load(b"a\t1\rb\t2", asked).unwrap(), ["a=1\rb\t2"]);
+        let options = FormatOptions { has_crlf: Some(false), ..FormatOptions::default() };
+        assert_eq!(load(b"a\t1\rb\t2", options).unwrap(), ["a=1\rb\t2"]);
     }
 
     #[test]
     fn a_last_line_without_an_ending_is_loaded_with_a_warning_unless_it_is_json() {
         for file in ["a\t1\nb\t37", "key,value\nb,37", "{\"key\":\"a\",\"value\":1}\nb\t37"] {
             for bytes in [file.into(), gzip(file.as_bytes()), wide(file, u16::to_le_bytes)] {
-                let notes = notes(bytes);
-                assert_eq!(notes.len(), 1, "{notes:?}");
-                assert!(notes[0].starts_with("line 2 has no line ending"), "{notes:?}");
-                assert!(notes[0].contains("key \"b\""), "{notes:?}");
+                let warnings = warnings(bytes);
+                assert_eq!(warnings.len(), 1, "{warnings:?}");
+                assert!(warnings[0].starts_with("line 2 has no line ending"), "{warnings:?}");
+                assert!(warnings[0].contains("key \"b\""), "{warnings:?}");
             }
         }
-        assert!(notes("a\t1\n{\"key\":\"b\",\"value\":1}").is_empty());
-        assert!(load(b"a\t1\n{\"key\":\"b\",\"value\":1", Asked::default()).is_err());
+        assert!(warnings("a\t1\n{\"key\":\"b\",\"value\":1}").is_empty());
+        assert!(load(b"a\t1\n{\"key\":\"b\",\"value\":1", FormatOptions::default()).is_err());
     }
 
     #[test]
     fn lines_may_end_in_cr_alone_but_a_long_value_may_contain_such_lines() {
         let lines = "a\t1\r".repeat(HEAD_BYTES / 2);
-        assert_eq!(load(lines.as_bytes(), Asked::default()).unwrap(), vec!["a=1"; HEAD_BYTES / 2]);
+        assert_eq!(
+            load(lines.as_bytes(), FormatOptions::default()).unwrap(),
+            vec!["a=1"; HEAD_BYTES / 2]
+        );
         let record = format!("k\t{lines}x\n");
-        assert!(load(record.as_bytes(), Asked::default()).unwrap() == [format!("k={lines}x")]);
+        assert!(
+            load(record.as_bytes(), FormatOptions::default()).unwrap() == [format!("k={lines}x")]
+        );
     }
 
     #[test]
     fn a_header_is_skipped_with_all_its_titles_in_a_pipe_too() {
-        let asked = Asked { has_header: Some(true), ..Asked::default() };
+        let options = FormatOptions { has_header: Some(true), ..FormatOptions::default() };
         let file = b"Rates\t\nof May\t\nkey\tvalue\na\t1\n";
-        assert_eq!(crate::testing::trickle(file, asked).unwrap(), ["a=1"]);
+        assert_eq!(crate::testing::trickle(file, options).unwrap(), ["a=1"]);
     }
 }

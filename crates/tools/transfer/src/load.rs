@@ -1,15 +1,16 @@
-//! `holdfast load`: batches of one range each, one status per record, a report of rejected lines.
+//! `holdfast load`: reads files, writes their records in batches, and reports rejected lines.
 //!
-//! Files are loaded one after another, and the lines of a key in their order, so the last one wins.
+//! Each batch goes to one range (shard), and each record succeeds or fails on its own. Files are
+//! loaded one after another, and the lines of a key in their order, so the last one wins.
 //!
 //! Progress is recorded in `$XDG_STATE_HOME/holdfast` (default `~/.local/state/holdfast`): the
 //! number of leading lines whose records are all acknowledged. `--resume` continues there. Loading
-//! a line twice is harmless, because all lines after it are loaded again too. In a JSON
-//! document, which may be a single line, the numbers of the records stand for those of lines.
+//! a line twice is harmless, because all lines after it are loaded again too. In a JSON document,
+//! which may be a single line, record numbers replace line numbers.
 //!
-//! Puts run in sessions, although each range then gets two more log entries. A put that is repeated
-//! without one may be carried out again much later, by a node that was paused meanwhile, and undo a
-//! later line or what others have written since.
+//! Puts use client sessions, which deduplicate retries, although that costs two more log entries
+//! per range. Without a session, a node that was paused could apply an old attempt much later, and
+//! overwrite a later line or another client's write.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -31,9 +32,9 @@ use tokio::time::MissedTickBehavior;
 use crate::args::{InputFormat, LoadArgs};
 use crate::format::Record;
 use crate::lanes::{Lanes, lane_of};
-use crate::note::Note;
+use crate::progress::Checkpoint;
 use crate::send::{Sent, is_rejection, send};
-use crate::source::{Asked, Item, Source, open};
+use crate::source::{FormatOptions, Item, Source, open};
 
 /// Maximum number of chunks of a file in the queue; each may contain one record of any length.
 const CHUNKS_READ_AHEAD: usize = 4;
@@ -41,12 +42,12 @@ const CHUNKS_READ_AHEAD: usize = 4;
 const CHUNK_LINES_MAX: usize = 1_000;
 /// Size of the records at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 18;
-/// Interval of [`Lanes::beat`]: a record waits for others for at most two of them.
-const BEAT: Duration = Duration::from_millis(500);
+/// Interval of [`Lanes::tick`]. A record waits at most two intervals for its batch to fill.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
 const REPORTED_MAX: u64 = 10;
 /// Interval at which the progress is recorded.
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts of the outcomes of all lines.
 #[derive(Default)]
@@ -55,7 +56,7 @@ struct Tally {
     rejected: u64,
     unknown: u64,
     /// Records that had already expired.
-    ended: u64,
+    expired: u64,
     /// Records that belonged to a lease.
     leased: u64,
     /// The first rejected lines.
@@ -85,13 +86,13 @@ impl Tally {
     }
 
     /// Adds the result of one batch.
-    fn take(&mut self, failures: Vec<(u64, Error)>, ended: u64, records: usize) {
-        self.ended += ended;
-        self.loaded += (records - failures.len()) as u64 - ended;
+    fn take(&mut self, failures: Vec<(u64, Error)>, expired: u64, records: usize) {
+        self.expired += expired;
+        self.loaded += (records - failures.len()) as u64 - expired;
         for (line, error) in failures {
             if error.is_unknown() {
                 self.unknown += 1;
-                // The exit code for another error says that nothing was changed.
+                // This error takes precedence: other exit codes mean that nothing was changed.
                 self.failure = Some(error);
             } else if is_rejection(&error) {
                 self.reject(line, &error.to_string());
@@ -125,9 +126,9 @@ enum LineContent {
 /// Consecutive lines with their numbers.
 type LineChunk = Vec<(u64, LineContent)>;
 
-/// Reads the lines after the first `skip` on a separate thread: a pipe may be silent for a long
-/// time, and earlier lines are written meanwhile. Lines that arrive together are handed over
-/// together, since handing over wakes a thread.
+/// Reads the lines after the first `skip` on a separate thread, so that earlier lines are written
+/// while a pipe blocks. Lines that arrive together are sent as one chunk, because each send wakes a
+/// thread.
 fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_READ_AHEAD);
     std::thread::spawn(move || {
@@ -144,11 +145,11 @@ fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk
                 }
                 Err(why) => Some(LineContent::Failed(why)),
             };
-            source.notes().for_each(|note| output::note(&format!("{file}{note}")));
+            source.warnings().for_each(|warning| output::note(&format!("{file}{warning}")));
             let is_last = matches!(found, Some(LineContent::Failed(_) | LineContent::End));
             chunk.extend(found.map(|found| (source.number(), found)));
             let is_full = chunk.len() >= CHUNK_LINES_MAX || bytes >= CHUNK_BYTES;
-            let is_whole = is_last || !source.is_next_here() || is_full;
+            let is_whole = is_last || !source.is_next_buffered() || is_full;
             if is_whole {
                 bytes = 0;
             }
@@ -165,11 +166,11 @@ fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk
 /// The state of one file's loading.
 struct Loading<'w> {
     client: Client,
-    /// The clients of the writers after the first, as far as they have been needed.
+    /// The clients of the additional writers, created on demand.
     forks: &'w mut Vec<Client>,
     /// A key of each range in which a session is yet to be opened.
     unopened: Vec<Bytes>,
-    /// The map at the beginning; it only decides which records share a batch.
+    /// The cluster map at the start of the load. It only decides which records share a batch.
     map: ClusterMap,
     lanes: Lanes,
     tally: Tally,
@@ -232,15 +233,15 @@ impl<'w> Loading<'w> {
                 self.tally.leased += 1;
             }
             LineContent::Record(record) => {
-                let place = position(&record.key);
-                let range = lane_of(&self.map, self.client.keyspace_name(), place);
+                let hash = position(&record.key);
+                let range = lane_of(&self.map, self.client.keyspace_name(), hash);
                 let key = record.key.clone();
                 if self.lanes.push(range, line, record) {
                     self.unopened.push(key);
                 }
             }
             LineContent::Rejected(why) => self.tally.reject(line, &why),
-            // What came before it is written first.
+            // The error is reported after the preceding records have been written.
             LineContent::Failed(why) => self.tally.unread = Some(why),
             LineContent::End => {}
         }
@@ -250,10 +251,10 @@ impl<'w> Loading<'w> {
     fn ended(&mut self, sent: Sent) {
         let failed = sent.failures.iter().filter(|(_, error)| !is_rejection(error));
         self.lanes.ended(sent.range, sent.writer, failed.map(|(line, _)| *line).min());
-        if sent.was_too_much {
+        if sent.was_throttled {
             self.lanes.slow_down();
         }
-        self.tally.take(sent.failures, sent.ended, sent.records);
+        self.tally.take(sent.failures, sent.expired, sent.records);
     }
 
     /// Writes all records that arrive on `found`; calls `progress` after each batch.
@@ -262,29 +263,29 @@ impl<'w> Loading<'w> {
         mut found: mpsc::Receiver<LineChunk>,
         mut progress: impl FnMut(&Self),
     ) -> Result<()> {
-        let (mut under_way, mut is_read) = (FuturesUnordered::new(), false);
+        let (mut in_flight, mut is_read) = (FuturesUnordered::new(), false);
         // Sessions are opened while the first batches are still being read.
         let mut opening = FuturesUnordered::new();
-        let mut beat = tokio::time::interval(BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(TICK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let goes_on = self.tally.failure.is_none();
+            let is_healthy = self.tally.failure.is_none();
             for key in self.unopened.drain(..) {
                 let client = self.client.clone();
                 opening.push(async move { client.open_session(&key).await });
             }
             self.lanes.opening = opening.len();
-            while goes_on && let Some(batch) = self.lanes.take() {
-                under_way.push(send(self.client(batch.writer), batch));
+            while is_healthy && let Some(batch) = self.lanes.take() {
+                in_flight.push(send(self.client(batch.writer), batch));
             }
-            if under_way.is_empty() && (is_read || !goes_on) {
+            if in_flight.is_empty() && (is_read || !is_healthy) {
                 let unread = self.tally.unread.take().map(Error::Invalid);
                 self.tally.failure = self.tally.failure.take().or(unread);
                 return Ok(());
             }
-            let may_read = goes_on && !is_read && !self.lanes.is_full();
+            let may_read = is_healthy && !is_read && !self.lanes.is_full();
             tokio::select! {
-                Some(sent) = under_way.next(), if !under_way.is_empty() => {
+                Some(sent) = in_flight.next(), if !in_flight.is_empty() => {
                     self.ended(sent);
                     progress(&*self);
                 }
@@ -295,23 +296,23 @@ impl<'w> Loading<'w> {
                 },
                 // After an error, the first batch of the range tries again, and reports it.
                 Some(_) = opening.next(), if !opening.is_empty() => {}
-                _ = beat.tick() => self.lanes.beat(),
+                _ = ticker.tick() => self.lanes.tick(),
             }
         }
     }
 }
 
-/// Returns the user's decisions on the format of the files.
+/// Returns the format options of the command line.
 ///
 /// # Errors
 /// They contradict each other.
-fn asked(arguments: &LoadArgs) -> Result<Asked> {
+fn format_options(arguments: &LoadArgs) -> Result<FormatOptions> {
     let decision = |yes: bool, no: bool| yes.then_some(true).or(no.then_some(false));
     let is_csv = arguments.delimiter.is_some() || arguments.columns.is_some();
     if is_csv && arguments.format.is_some_and(|format| format != InputFormat::Csv) {
         return Err(refused("--delimiter and --columns apply only to CSV; omit --format"));
     }
-    Ok(Asked {
+    Ok(FormatOptions {
         format: arguments.format.or(is_csv.then_some(InputFormat::Csv)),
         delimiter: arguments.delimiter,
         columns: arguments.columns,
@@ -322,8 +323,8 @@ fn asked(arguments: &LoadArgs) -> Result<Asked> {
     })
 }
 
-/// Returns the ids of the cluster and of its keyspace `name`. Others with the same addresses and
-/// names do not have the records that were loaded into these.
+/// Returns the ids of the cluster and of its keyspace `name`. Progress is recorded by id, because a
+/// recreated cluster or keyspace with the same name lacks the records loaded earlier.
 fn target(map: &ClusterMap, name: &str) -> String {
     let keyspace = map.keyspace(name).map_or(0, |keyspace| keyspace.id.0);
     format!("{} {keyspace}", map.cluster)
@@ -332,7 +333,7 @@ fn target(map: &ClusterMap, name: &str) -> String {
 /// Loads the files one after another into `keyspace`, which is that of `client`.
 ///
 /// # Errors
-/// A file cannot be read or loaded, or no node answers.
+/// A file cannot be read or loaded, or no node responds.
 pub async fn run(
     client: &Client,
     keyspace: &str,
@@ -353,43 +354,45 @@ async fn load_files(
     arguments: &LoadArgs,
 ) -> Result<Exit> {
     let started = Instant::now();
-    let asked = asked(arguments)?;
+    let options = format_options(arguments)?;
     let mut files = Vec::new();
     for file in &arguments.files {
         let name = file.display();
-        let (source, notes) = open(file, asked).map_err(|e| refused(format!("{name}: {e}")))?;
-        notes.iter().for_each(|note| output::note(&format!("{name}: {note}")));
+        let (source, warnings) =
+            open(file, options).map_err(|e| refused(format!("{name}: {e}")))?;
+        warnings.iter().for_each(|warning| output::note(&format!("{name}: {warning}")));
         files.push((file, source));
     }
     // Records are assigned to lanes by the map.
     client.ready().await?;
     let target = target(&client.map(), keyspace);
-    let notes: Vec<Note> = files.iter().map(|(file, _)| Note::of(file, &target)).collect();
+    let checkpoints: Vec<Checkpoint> =
+        files.iter().map(|(file, _)| Checkpoint::of(file, &target)).collect();
     if !arguments.resume {
-        notes.iter().for_each(Note::remove);
+        checkpoints.iter().for_each(Checkpoint::remove);
     }
     let mut tally = Tally::default();
     let mut skipped = 0;
     let bar = bar();
-    for (index, ((file, source), note)) in files.into_iter().zip(&notes).enumerate() {
+    for (index, ((file, source), checkpoint)) in files.into_iter().zip(&checkpoints).enumerate() {
         tally.path = file.display().to_string();
         tally.unit = source.unit();
         tally.is_pipe = source.is_pipe();
         if arguments.files.len() > 1 {
             tally.file = format!("{}: ", tally.path);
         }
-        let skip = if arguments.resume && !tally.is_pipe { note.read() } else { 0 };
+        let skip = if arguments.resume && !tally.is_pipe { checkpoint.read() } else { 0 };
         skipped += skip;
         let mut loading = Loading::new(client, forks, tally, skip, arguments.with_leased);
-        let mut noted = Instant::now();
-        let mut later = notes.iter().skip(index + 1);
+        let mut saved_at = Instant::now();
+        let mut later = checkpoints.iter().skip(index + 1);
         let progress = |loading: &Loading<'_>| {
             // This file may have overwritten what later ones have loaded before.
-            later.by_ref().for_each(Note::remove);
+            later.by_ref().for_each(Checkpoint::remove);
             bar.set_position(loading.tally.loaded);
-            if noted.elapsed() >= NOTE_INTERVAL {
-                note.write(loading.lanes.settled(loading.read));
-                noted = Instant::now();
+            if saved_at.elapsed() >= PROGRESS_INTERVAL {
+                checkpoint.write(loading.lanes.settled(loading.read));
+                saved_at = Instant::now();
             }
         };
         let found = read(source, loading.tally.file.clone(), skip);
@@ -397,19 +400,19 @@ async fn load_files(
         let settled = loading.lanes.settled(loading.read);
         tally = loading.tally;
         if let Some(error) = &tally.failure {
-            note.write(settled);
+            checkpoint.write(settled);
             bar.finish_and_clear();
             report(form, &tally, skipped, started.elapsed())?;
             return Ok(stopped(form, error, &tally, settled));
         }
         // Loading this file again after a later one has begun would undo a part of the later one.
         if arguments.files.len() > 1 {
-            note.write(settled);
+            checkpoint.write(settled);
         }
     }
     bar.finish_and_clear();
     report(form, &tally, skipped, started.elapsed())?;
-    notes.iter().for_each(Note::remove);
+    checkpoints.iter().for_each(Checkpoint::remove);
     Ok(if tally.rejected == 0 { Exit::Done } else { Exit::Usage })
 }
 
@@ -430,8 +433,8 @@ fn stopped(form: Output, error: &Error, tally: &Tally, settled: u64) -> Exit {
 
 /// Reports how many valid records were left out, and why.
 fn explain(tally: &Tally) {
-    if tally.ended > 0 {
-        output::note(&format!("records skipped because they have expired: {}", tally.ended));
+    if tally.expired > 0 {
+        output::note(&format!("records skipped because they have expired: {}", tally.expired));
     }
     if tally.leased > 0 {
         output::note(&format!(
@@ -451,7 +454,7 @@ fn report(form: Output, tally: &Tally, skip: u64, took: Duration) -> Result<()> 
         output::line(
             &json!({
                 "loaded": loaded, "rejected": rejected, "unknown": tally.unknown,
-                "ended": tally.ended, "leased": tally.leased,
+                "ended": tally.expired, "leased": tally.leased,
                 "lines_skipped": skip, "seconds": seconds, "rejections": tally.rejections,
                 "error": tally.failure.as_ref().map(call_json),
             })

@@ -1,11 +1,12 @@
-//! Whether the quotes in a TSV file were added by a spreadsheet, or belong to the data.
+//! Detects whether the quotes in a TSV file were added by a spreadsheet, or belong to the data.
 //!
 //! Spreadsheets put only those cells into quotes that need it, so their files look like any other
 //! TSV. But lines that were written by hand, or by a program, may have quotes of their own, and so
 //! may dumps of earlier releases. Only the user can say whether quotes belong to the values.
 //!
-//! Lines that are records with their quotes are loaded with them, as scripts expect, and the user
-//! is told. Quotes that join lines are asked about. [`Search`] finds both.
+//! A line that is a valid record with its quotes is loaded with them, as scripts expect, and the
+//! user gets a warning. If quotes join several lines, the file is refused until the user passes
+//! `--quoted` or `--no-quoted`. [`QuoteDetector`] finds both cases.
 
 use bytes::Bytes;
 use memchr::{memchr, memchr_iter};
@@ -15,13 +16,13 @@ use crate::format::{
     Format, Record, begins_json, checked, is_blank, is_header, is_quoted, parse as parse_line,
     without_cr,
 };
-use crate::split::Ends;
+use crate::split::LineEnding;
 
-/// The reason to refuse a line with a [`Finding::Row`].
-pub const QUESTION: &str = "has a cell in spreadsheet-style quotes; pass --quoted to remove the \
-                            quotes, or --no-quoted to load each line on its own";
+/// Error message for a line with a [`Finding::Row`].
+pub const AMBIGUOUS_QUOTES: &str = "has a cell in spreadsheet-style quotes; pass --quoted to \
+                                    remove the quotes, or --no-quoted to load each line on its own";
 
-/// Returns the remark on a line with quotes around `what`, which are loaded.
+/// Returns the warning that the quotes around `what` are loaded as data.
 pub fn remark(line: u64, what: &str) -> String {
     format!(
         "line {line} has quotes around {what}: the quotes are loaded as data; if a spreadsheet \
@@ -47,13 +48,13 @@ pub fn is_ambiguous(key: &str, value: &str) -> bool {
     }
     let mut row = tsv_row();
     row.begin(format!("{key}\t{value}").as_bytes(), b"");
-    row.is_telling()
+    row.has_spreadsheet_quotes()
 }
 
 /// Returns the record in the `cells` of `row`.
 ///
 /// # Errors
-/// As those of [`parse_line`].
+/// The same as for [`parse_line`].
 pub fn parse(format: Option<Format>, row: &[u8], cells: &Row) -> Result<Record, String> {
     let text = [cells.text(), trailing_cr(row)].concat();
     match cells.cells().next().filter(|_| cells.delimiters() > 0) {
@@ -72,7 +73,7 @@ pub fn trailing_cr(line: &[u8]) -> &[u8] {
 }
 
 fn tsv_row() -> Row {
-    Row::new(b'\t', Ends::Lf, true)
+    Row::new(b'\t', LineEnding::Lf, true)
 }
 
 /// Whether a cell of a TSV line begins with a quote.
@@ -80,18 +81,20 @@ fn has_quoted_cell(line: &[u8]) -> bool {
     line.starts_with(b"\"") || memchr_iter(b'\t', line).any(|tab| line.get(tab + 1) == Some(&b'"'))
 }
 
-/// Quotes that hardly anything but a spreadsheet writes.
+/// Quoting that almost certainly comes from a spreadsheet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// They are in a line that is a record with them. Only the first such line counts.
+    /// The line is a valid record even if its quotes are data. Only the first such line is
+    /// reported.
     Record,
-    /// They enclose text that is not a record with them, or lines of which one is none.
+    /// The quotes enclose text that is not a record with them, or join lines of which one is not a
+    /// record.
     Row,
 }
 
-/// The search for quotes that a spreadsheet has added to a file.
+/// Scans a file, line by line, for quotes that a spreadsheet has added.
 #[derive(Debug)]
-pub struct Search {
+pub struct QuoteDetector {
     /// The last line, as a row of its own.
     alone: Row,
     /// The row that began in an earlier line, as long as its last cell is open.
@@ -117,7 +120,7 @@ struct Guess {
     is_wrong: bool,
 }
 
-impl Default for Search {
+impl Default for QuoteDetector {
     fn default() -> Self {
         Self {
             alone: tsv_row(),
@@ -131,8 +134,8 @@ impl Default for Search {
     }
 }
 
-impl Search {
-    /// Reads a line; returns what it ends, if hardly anything but a spreadsheet writes that.
+impl QuoteDetector {
+    /// Reads a line. Returns a finding if the line completes a row with spreadsheet quoting.
     pub fn take(&mut self, number: u64, line: &[u8]) -> Option<Finding> {
         let has_quote = memchr(b'"', line).is_some();
         self.weigh(number, line, has_quote);
@@ -140,10 +143,10 @@ impl Search {
             return None;
         }
         self.alone.begin(without_cr(line), b"\n");
-        let is_telling = self.alone.is_telling() && !begins_json(line);
+        let has_spreadsheet_quotes = self.alone.has_spreadsheet_quotes() && !begins_json(line);
         let has_tab = self.alone.delimiters() > 0;
         // A single cell can only hold a record as JSON.
-        if is_telling && !has_tab && line.starts_with(b"\"{\"\"") {
+        if has_spreadsheet_quotes && !has_tab && line.starts_with(b"\"{\"\"") {
             return Some(Finding::Row);
         }
         let is_rest = !line.contains(&b'\t') && !is_blank(line);
@@ -155,7 +158,7 @@ impl Search {
             if self.joined.is_open() {
                 return None;
             }
-            if self.has_rest && self.joined.delimiters() > 0 && !self.joined.is_wrong() {
+            if self.has_rest && self.joined.delimiters() > 0 && !self.joined.is_malformed() {
                 return Some(Finding::Row);
             }
         }
@@ -163,33 +166,34 @@ impl Search {
             std::mem::swap(&mut self.alone, &mut self.joined);
             self.has_rest = is_rest;
         }
-        let is_first = is_telling && has_tab && !self.has_record;
+        let is_first = has_spreadsheet_quotes && has_tab && !self.has_record;
         self.has_record |= is_first;
         is_first.then_some(Finding::Record)
     }
 
-    /// Returns a remark about quotes that are loaded, although a spreadsheet may have added them.
-    /// Some add them to each cell with a comma, or to each that is not a number, but text in quotes
-    /// can also be a value. After a [`Finding::Record`], enough has been said.
-    pub fn doubt(&self) -> Option<String> {
+    /// Returns a warning about quotes that are loaded as data, although a spreadsheet may have
+    /// added them. Some spreadsheets quote each cell with a comma, or each that is not a number,
+    /// but a value can also contain such quotes. After a [`Finding::Record`], the user has already
+    /// been warned.
+    pub fn warning(&self) -> Option<String> {
         let guesses =
             [(self.commas, "text with a comma"), (self.texts, "text"), (self.keys, "its key")];
         let mut guesses = guesses.into_iter().filter(|(guess, _)| !guess.is_wrong);
         let found = guesses.find_map(|(guess, what)| guess.line.map(|line| remark(line, what)));
-        found.filter(|_| !self.has_record)
+        if self.has_record { None } else { found }
     }
 
     fn weigh(&mut self, number: u64, line: &[u8], has_quote: bool) {
         if self.commas.is_wrong && self.texts.is_wrong && self.keys.is_wrong {
             return;
         }
-        // Names of columns do not show how the keys below them were saved.
+        // The header may be quoted differently from the keys below it.
         if !is_header(line) && !begins_json(line) {
             self.keys.is_wrong |= !is_quoted(line);
             self.keys.line.get_or_insert(number);
         }
         let cells = without_cr(line).split(|byte| *byte == b'\t');
-        // Most lines have none, and most files are known to have text after the first line.
+        // Fast path: most lines have no quotes, and the first line usually refutes `texts`.
         if !has_quote {
             self.commas.is_wrong |= memchr(b',', line).is_some();
             self.texts.is_wrong = self.texts.is_wrong || cells.into_iter().any(is_text);
@@ -218,13 +222,15 @@ fn is_text(cell: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::Asked;
+    use crate::source::FormatOptions;
     use crate::testing::read;
 
     fn find(text: &str) -> Option<(u64, Finding)> {
-        let mut search = Search::default();
+        let mut quote_detector = QuoteDetector::default();
         let mut lines = (1..).zip(text.lines());
-        lines.find_map(|(number, line)| Some((number, search.take(number, line.as_bytes())?)))
+        lines.find_map(|(number, line)| {
+            Some((number, quote_detector.take(number, line.as_bytes())?))
+        })
     }
 
     #[test]
@@ -263,11 +269,11 @@ mod tests {
     #[test]
     fn quotes_around_all_text_or_all_text_with_commas_are_remarked_upon() {
         let remark = |text: &str| {
-            let mut search = Search::default();
+            let mut quote_detector = QuoteDetector::default();
             for (number, line) in (1..).zip(text.lines()) {
-                assert_eq!(search.take(number, line.as_bytes()), None);
+                assert_eq!(quote_detector.take(number, line.as_bytes()), None);
             }
-            search.doubt()
+            quote_detector.warning()
         };
         let found = remark("a\t1\r\nb\t\"Hello, world\"\r\nc\td\r\n").unwrap();
         assert!(found.contains("line 2") && found.contains("--quoted"), "{found}");
@@ -301,8 +307,8 @@ mod tests {
             ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"", "a", "1"),
             ("{\"key\":\"a\",\"value\":\"\\\"1\\\"\"}", "a", "\"1\""),
         ] {
-            let asked = Asked { is_quoted: Some(true), ..Asked::default() };
-            let record = read(format!("{row}\n").as_bytes(), asked).unwrap().records.remove(0);
+            let options = FormatOptions { is_quoted: Some(true), ..FormatOptions::default() };
+            let record = read(format!("{row}\n").as_bytes(), options).unwrap().records.remove(0);
             assert_eq!((&record.key[..], &record.value[..]), (key.as_bytes(), value.as_bytes()));
         }
     }

@@ -1,4 +1,4 @@
-//! Cuts a stream of JSON into values, so that a document of any size needs the memory of one.
+//! Splits a stream of JSON into values, so that only one value at a time needs to be in memory.
 //!
 //! It only finds where a value ends; `serde_json` validates and parses it. The streaming reader of
 //! that crate cannot return the elements of an array one by one, nor bound the length of a string.
@@ -16,12 +16,12 @@ pub struct Scanner {
     /// Number of the current line, from 1.
     pub line: u64,
     /// Whether another object probably ends in memory, so that reading it does not wait for a pipe.
-    pub is_next_here: bool,
+    pub is_next_buffered: bool,
 }
 
 impl Scanner {
     pub fn new(reader: Reader) -> Self {
-        Self { reader, line: 1, is_next_here: false }
+        Self { reader, line: 1, is_next_buffered: false }
     }
 
     /// Skips white space, and returns the byte after it without consuming it.
@@ -39,7 +39,7 @@ impl Scanner {
     /// Consumes the next byte after white space if it is `wanted`; returns whether it was.
     ///
     /// # Errors
-    /// Also at the end of the stream.
+    /// Reading fails, or the stream has ended.
     pub fn take(&mut self, wanted: u8) -> io::Result<bool> {
         let is_there = self.peek()?.ok_or_else(incomplete)? == wanted;
         self.reader.consume(usize::from(is_there));
@@ -64,7 +64,7 @@ impl Scanner {
                 text.extend_from_slice(part);
             }
             self.line += memchr_iter(b'\n', part).count() as u64;
-            self.is_next_here = rest.starts_with(b",") && memchr(b'}', rest).is_some();
+            self.is_next_buffered = rest.starts_with(b",") && memchr(b'}', rest).is_some();
             let length = part.len();
             self.reader.consume(length);
             if end.is_some() {
@@ -93,7 +93,7 @@ impl Nesting {
             match (self.is_string, byte) {
                 (true, _) if self.is_escaped => self.is_escaped = false,
                 (true, b'\\') => self.is_escaped = true,
-                // No string contains one, so a quote is missing here.
+                // A JSON string cannot contain a line feed, so its closing quote is missing.
                 (true, b'\n') => return Some(index + 1),
                 (true, b'"') if self.depth == 0 => return Some(index + 1),
                 (_, b'"') => self.is_string = !self.is_string,

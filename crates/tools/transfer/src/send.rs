@@ -1,9 +1,11 @@
-//! Writes one batch of a load, until each of its records has a final outcome.
+//! Writes one batch of `holdfast load`, with retries, until each record has a final outcome.
+//!
+//! A record is *in doubt* if an attempt had an unknown outcome and so may have written it.
 //!
 //! Invariants:
-//! * A record is rejected only if it is refused in a request of its own: a node refuses a whole
-//!   request for one record that breaks a limit.
-//! * A record that may have been written fails only as unknown, whatever happens to its repeats.
+//! * A record is rejected only if it fails in a request of its own. A node rejects a whole request
+//!   if one record breaks a limit, so such a request is bisected.
+//! * A record in doubt can only fail as unknown, whatever error its retries get.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,13 +16,13 @@ use holdfast_model::limits::{TTL_MAX, TTL_MIN};
 
 use crate::format::Record;
 use crate::lanes::{Batch, Numbered};
-use crate::{RETRY_DELAY, TURNS_MAX, next_turn, wall_ms};
+use crate::{RETRY_DELAY, THROTTLED_RETRIES_MAX, throttle_delay, wall_ms};
 
 /// Maximum number of attempts to write a record that the cluster cannot accept at the moment.
 const ATTEMPTS_MAX: u32 = 30;
 
 /// Whether the record itself is invalid, so that loading continues without it. Errors that concern
-/// the caller, such as an expired token, end the load: it can be resumed once they are mended.
+/// the caller, such as an expired token, stop the load. It can be resumed once they are fixed.
 pub(super) fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Invalid(_) | Error::TooLarge { .. } | Error::FailedPrecondition(_))
 }
@@ -33,39 +35,40 @@ pub(super) struct Sent {
     pub(super) records: usize,
     pub(super) failures: Vec<(u64, Error)>,
     /// Number of records that expired before they could be written.
-    pub(super) ended: u64,
-    /// Whether the cluster has refused some of them for being too many at a time.
-    pub(super) was_too_much: bool,
+    pub(super) expired: u64,
+    /// Whether the cluster throttled any attempt.
+    pub(super) was_throttled: bool,
 }
 
-/// Numbers of attempts at a batch after which something was left to write.
+/// Counts of the attempts at a batch that left records to retry.
 #[derive(Clone, Copy, Default)]
 struct Attempts {
     /// Attempts that the cluster could not serve.
     failed: u32,
-    /// Attempts in which it refused records because there were too many at a time.
-    refused: u32,
+    /// Attempts that the cluster throttled.
+    throttled: u32,
 }
 
 impl Attempts {
     /// Returns the pause before another attempt at a record that has just failed with `error`;
-    /// `None` if it is given up.
+    /// `None` if the record must not be retried.
     fn pause(self, error: &Error) -> Option<Duration> {
-        match next_turn(error) {
-            Some(wait) => (self.refused < TURNS_MAX).then_some(wait),
-            None => (self.failed + 1 < ATTEMPTS_MAX && retry(error)).then_some(RETRY_DELAY),
+        match throttle_delay(error) {
+            Some(wait) => (self.throttled < THROTTLED_RETRIES_MAX).then_some(wait),
+            None => (self.failed + 1 < ATTEMPTS_MAX && may_retry(error)).then_some(RETRY_DELAY),
         }
     }
 
     /// Adds an attempt.
-    fn add(&mut self, has_failed: bool, was_refused: bool) {
+    fn add(&mut self, has_failed: bool, was_throttled: bool) {
         self.failed += u32::from(has_failed);
-        self.refused += u32::from(was_refused);
+        self.throttled += u32::from(was_throttled);
     }
 }
 
-/// Returns the put of a record with its remaining TTL; `None` if it has expired, unless an earlier
-/// attempt `is_in_doubt`: only a repeat keeps a late copy of that from undoing later lines.
+/// Returns the put of a record with its remaining TTL, or `None` if the record has expired. A
+/// record that `is_in_doubt` is sent even then: only a retry prevents a delayed copy of the earlier
+/// attempt from overwriting later lines.
 fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
     let put = Operation::put(record.key.clone(), record.value.clone());
     let Some(end) = record.expires_at_ms else { return Some(put) };
@@ -79,14 +82,14 @@ pub(super) async fn send(client: Client, batch: Batch) -> Sent {
     let count = records.len();
     let mut sending = Sending { parts: vec![records], ..Sending::default() };
     while let Some(part) = sending.parts.pop() {
-        let answers = sending.write(&client, part).await;
-        if let Some(pause) = sending.judge(answers) {
+        let results = sending.write(&client, part).await;
+        if let Some(pause) = sending.handle_results(results) {
             tokio::time::sleep(pause).await;
         }
     }
-    let Sending { mut failures, ended, attempts, .. } = sending;
+    let Sending { mut failures, expired, attempts, .. } = sending;
     failures.sort_by_key(|(line, _)| *line);
-    Sent { range, writer, records: count, failures, ended, was_too_much: attempts.refused > 0 }
+    Sent { range, writer, records: count, failures, expired, was_throttled: attempts.throttled > 0 }
 }
 
 /// The state of a batch over its attempts.
@@ -99,7 +102,7 @@ struct Sending {
     attempts: Attempts,
     failures: Vec<(u64, Error)>,
     /// Number of records that expired before they could be written.
-    ended: u64,
+    expired: u64,
 }
 
 impl Sending {
@@ -117,63 +120,65 @@ impl Sending {
                     batch = batch.push(put);
                     sent.push((line, record));
                 }
-                None => self.ended += 1,
+                None => self.expired += 1,
             }
         }
         match batch.send().await {
-            Ok(answers) => sent.into_iter().zip(answers.into_iter().map(Result::err)).collect(),
+            Ok(results) => sent.into_iter().zip(results.into_iter().map(Result::err)).collect(),
             Err(error) => sent.into_iter().map(|record| (record, Some(error.clone()))).collect(),
         }
     }
 
-    /// Decides on the records of an attempt. Returns the pause before the next one, if any is due.
-    fn judge(&mut self, answers: Vec<(Numbered, Option<Error>)>) -> Option<Duration> {
-        let is_alone = answers.len() == 1;
-        let (mut again, mut suspects, mut pause) = (Vec::new(), Vec::new(), None);
-        let (mut has_failed, mut was_refused) = (false, false);
-        for ((line, record), error) in answers {
+    /// Fails or requeues the unsuccessful records of an attempt. Returns the pause before the next
+    /// attempt, if one is needed.
+    fn handle_results(&mut self, results: Vec<(Numbered, Option<Error>)>) -> Option<Duration> {
+        let is_alone = results.len() == 1;
+        let (mut retries, mut suspects, mut pause) = (Vec::new(), Vec::new(), None);
+        let (mut has_failed, mut was_throttled) = (false, false);
+        for ((line, record), error) in results {
             let Some(error) = error else { continue };
             if is_rejection(&error) {
-                match is_alone {
-                    true => self.fail(line, error),
-                    false => suspects.push((line, record)),
+                if is_alone {
+                    self.fail(line, error);
+                } else {
+                    suspects.push((line, record));
                 }
                 continue;
             }
             if error.is_unknown() {
                 self.in_doubt.insert(line);
             }
-            let is_refused = next_turn(&error).is_some();
-            (has_failed, was_refused) = (has_failed | !is_refused, was_refused | is_refused);
+            let is_throttled = throttle_delay(&error).is_some();
+            (has_failed, was_throttled) =
+                (has_failed | !is_throttled, was_throttled | is_throttled);
             match self.attempts.pause(&error) {
                 // It may be repeated whatever the first outcome was: the key counts as in flight
                 // meanwhile, so no later line of it has been written.
                 Some(wait) => {
                     pause = pause.max(Some(wait));
-                    again.push((line, record));
+                    retries.push((line, record));
                 }
                 None => self.fail(line, error),
             }
         }
-        self.attempts.add(has_failed, was_refused);
+        self.attempts.add(has_failed, was_throttled);
         let second_half = suspects.split_off(suspects.len() / 2);
-        self.parts.extend([second_half, suspects, again].into_iter().filter(|p| !p.is_empty()));
+        self.parts.extend([second_half, suspects, retries].into_iter().filter(|p| !p.is_empty()));
         pause
     }
 
-    /// Gives up a line.
+    /// Records the final failure of a line.
     fn fail(&mut self, line: u64, error: Error) {
-        let error = match self.in_doubt.contains(&line) && !error.is_unknown() {
-            true => {
-                Error::Unknown(format!("the write got no response, and its retry failed: {error}"))
-            }
-            false => error,
+        let error = if self.in_doubt.contains(&line) && !error.is_unknown() {
+            Error::Unknown(format!("the write got no response, and its retry failed: {error}"))
+        } else {
+            error
         };
         self.failures.push((line, error));
     }
 }
 
-fn retry(error: &Error) -> bool {
+fn may_retry(error: &Error) -> bool {
     error.is_unknown() || error.is_retryable()
 }
 

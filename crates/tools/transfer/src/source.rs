@@ -1,7 +1,8 @@
 //! Input files of `load`, whose format is detected from their content, not from their names.
 //!
 //! `text` decodes the bytes, `detect` chooses the format, and `lines`, `csv` or `document` read the
-//! records one at a time.
+//! records one at a time. An invalid record is *rejected*, and the load continues without it. An
+//! invalid file is *refused*, and nothing is loaded.
 //!
 //! Invariants:
 //! * Every file is read to its end before any file is loaded, and refused with advice if it is in
@@ -18,19 +19,18 @@ use crate::detect::{Layout, detect};
 use crate::document::Document;
 use crate::format::{Format, Record, shown};
 use crate::lines::Lines;
-use crate::quotes::Search;
+use crate::quotes::QuoteDetector;
 use crate::text::{Decoders, Text};
 
 /// The reason to reject a record whose text is too long to be read.
 pub const TOO_LONG: &str = "it exceeds the maximum size of a record";
 /// Advice for files that end too early, or are damaged.
-const CUT: &str = "if the file is truncated, fetch it again, or load the readable part with \
-                   `cat FILE | holdfast load -`";
+const TRUNCATED_ADVICE: &str = "if the file is truncated, fetch it again, or load the readable \
+                                part with `cat FILE | holdfast load -`";
 
-/// The options of `load` that concern the format of a file.
+/// The options of `load` that concern the format of a file. `None` means that the flag is absent.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Asked {
-    /// Its format; `None` = detected.
+pub struct FormatOptions {
     pub format: Option<InputFormat>,
     /// The delimiter of CSV.
     pub delimiter: Option<u8>,
@@ -46,7 +46,7 @@ pub struct Asked {
     pub has_empty_values: bool,
 }
 
-impl Asked {
+impl FormatOptions {
     /// Returns the format of all lines, if the user has chosen one.
     pub fn line_format(self) -> Option<Format> {
         match self.format {
@@ -62,9 +62,9 @@ impl Asked {
     }
 
     /// Returns the search for quotes that a spreadsheet has added, unless the user has decided.
-    pub fn search(self) -> Option<Search> {
+    pub fn quote_detector(self) -> Option<QuoteDetector> {
         let is_open = self.is_quoted.is_none() && self.format != Some(InputFormat::Tsv);
-        is_open.then(Search::default)
+        is_open.then(QuoteDetector::default)
     }
 }
 
@@ -73,9 +73,10 @@ impl Asked {
 pub enum Item {
     /// A record that can be stored.
     Record(Record),
-    /// No valid record, with the reason as a clause. The others are loaded.
+    /// An invalid record, with the reason as a clause. The other records are loaded.
     Rejected(String),
-    /// A reason to refuse the whole file, as a predicate. In a pipe, only this item is rejected.
+    /// A reason to refuse the whole file, worded to follow "line N". In a pipe, only this item is
+    /// rejected.
     Refused(String),
     /// Nothing to load: a blank line, a header, or a record that the caller skips.
     Skipped,
@@ -88,7 +89,7 @@ pub enum Item {
 pub enum Stop {
     /// It ends too early, or its bytes cannot be read or decoded.
     Unreadable(io::Error),
-    /// Its text is malformed; the predicate says where, and what to do.
+    /// Its text is malformed. The message follows "the file", and says where and what to do.
     Malformed(String),
 }
 
@@ -106,16 +107,16 @@ pub trait Records {
     /// document that of the record.
     fn number(&self) -> u64;
     /// Whether the next item is in memory, so that reading it does not wait for a pipe.
-    fn is_next_here(&self) -> bool;
+    fn is_next_buffered(&self) -> bool;
     /// Returns the warnings so far; at most one of each kind.
-    fn notes(&mut self) -> &mut Vec<String>;
+    fn warnings(&mut self) -> &mut Vec<String>;
 }
 
 /// Returns the warning about a record on a last line that has no ending.
 ///
 /// The record is loaded: editors and scripts write such files, and nothing distinguishes them from
 /// a dump that was cut short.
-pub fn unended(line: u64, record: &Record) -> String {
+pub fn truncation_warning(line: u64, record: &Record) -> String {
     format!(
         "line {line} has no line ending, so the file may be truncated: key \"{}\" is loaded with a \
          value of {} bytes that may be incomplete; a complete dump always ends with a line feed",
@@ -142,53 +143,55 @@ pub struct Source {
 /// warnings about it are returned.
 ///
 /// # Errors
-/// The file cannot be read or loaded: the text says what to do.
-pub fn open(path: &Path, asked: Asked) -> Result<(Source, Vec<String>), String> {
+/// The file cannot be read or loaded. The message tells the user what to do.
+pub fn open(path: &Path, options: FormatOptions) -> Result<(Source, Vec<String>), String> {
     let failed = |error: io::Error| format!("cannot read the file: {error}");
     if path.is_dir() {
         return Err("is a directory; pass the files in it instead".to_owned());
     }
     let mut file = holdfast_terminal::files::open(path).map_err(|e| e.to_string())?;
     if !file.metadata().map_err(failed)?.is_file() {
-        return Ok((Source::new(file, asked, true)?, Vec::new()));
+        return Ok((Source::new(file, options, true)?, Vec::new()));
     }
     // Standard input may have been read in part.
     let start = file.stream_position().map_err(failed)?;
-    let mut checked = Source::new(file.try_clone().map_err(failed)?, asked, false)?;
+    let mut checked = Source::new(file.try_clone().map_err(failed)?, options, false)?;
     checked.check().map_err(|why| checked.decoders.adapt(why))?;
-    let notes = checked.take_notes();
+    let warnings = checked.take_warnings();
     file.seek(SeekFrom::Start(start)).map_err(failed)?;
-    let mut source = Source::new(file, asked, false)?;
+    let mut source = Source::new(file, options, false)?;
     source.kind = match (source.kind, &checked.kind) {
         (Kind::Lines(lines), Kind::Lines(checked)) => Kind::Lines(Box::new(lines.after(checked))),
         (kind, _) => kind,
     };
-    Ok((source, notes))
+    Ok((source, warnings))
 }
 
 impl Source {
     /// Reads as much of a file as is needed to detect its format.
     ///
     /// # Errors
-    /// As those of [`open`].
+    /// The same as for [`open`].
     pub fn new(
         file: impl Read + Send + 'static,
-        asked: Asked,
+        options: FormatOptions,
         is_pipe: bool,
     ) -> Result<Self, String> {
         let mut text = Text::decode(file)?;
         let decoders = text.decoders.clone();
-        let layout = detect(&mut text, asked).map_err(|why| match &text.error {
+        let layout = detect(&mut text, options).map_err(|why| match &text.error {
             Some(error) => format!("cannot read the file: {error}"),
             None => decoders.adapt(why),
         })?;
         let kind = match layout {
             Layout::Lines(ends) => {
-                let lines = Lines::new(text, ends, asked, is_pipe);
+                let lines = Lines::new(text, ends, options, is_pipe);
                 Kind::Lines(Box::new(lines.map_err(|why| decoders.adapt(why))?))
             }
             Layout::Csv(plan) => Kind::Csv(Box::new(Csv::new(text.into_reader(), plan))),
-            Layout::Document => Kind::Document(Box::new(Document::new(text.into_reader(), asked))),
+            Layout::Document => {
+                Kind::Document(Box::new(Document::new(text.into_reader(), options)))
+            }
         };
         Ok(Self { kind, decoders, is_pipe })
     }
@@ -218,9 +221,9 @@ impl Source {
         if matches!(self.kind, Kind::Document(_)) { "record" } else { "line" }
     }
 
-    /// See [`Records::is_next_here`].
-    pub fn is_next_here(&self) -> bool {
-        self.records().is_next_here()
+    /// See [`Records::is_next_buffered`].
+    pub fn is_next_buffered(&self) -> bool {
+        self.records().is_next_buffered()
     }
 
     /// Whether the file can be read only once.
@@ -229,17 +232,17 @@ impl Source {
     }
 
     /// Returns the warnings since the last call, except those that [`open`] has returned.
-    pub fn notes(&mut self) -> impl Iterator<Item = String> + use<> {
+    pub fn warnings(&mut self) -> impl Iterator<Item = String> + use<> {
         let is_pipe = self.is_pipe;
-        self.take_notes().into_iter().filter(move |_| is_pipe)
+        self.take_warnings().into_iter().filter(move |_| is_pipe)
     }
 
-    fn take_notes(&mut self) -> Vec<String> {
-        let notes = std::mem::take(self.records_mut().notes());
-        notes.into_iter().map(|note| self.decoders.adapt(note)).collect()
+    fn take_warnings(&mut self) -> Vec<String> {
+        let warnings = std::mem::take(self.records_mut().warnings());
+        warnings.into_iter().map(|note| self.decoders.adapt(note)).collect()
     }
 
-    /// Reads the file to its end, and refuses it if that cannot be reached, if one of its items is
+    /// Validates the whole file. Fails if its end cannot be reached, if one of its items is
     /// refused, or if all of them are rejected.
     fn check(&mut self) -> Result<(), String> {
         let unit = self.unit();
@@ -260,7 +263,9 @@ impl Source {
                 Ok(Item::Refused(why)) => return Err(format!("{unit} {number} {why}")),
                 Err(Stop::Malformed(why)) => return Err(why),
                 Err(Stop::Unreadable(error)) => {
-                    return Err(format!("cannot be read beyond {unit} {number}: {error}; {CUT}"));
+                    return Err(format!(
+                        "cannot be read beyond {unit} {number}: {error}; {TRUNCATED_ADVICE}"
+                    ));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Splits text into lines of bounded length.
+//! Splits the input of `load` into lines of bounded length.
 
 use std::io::{self, BufRead};
 
@@ -6,12 +6,12 @@ use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use memchr::{memchr, memchr_iter, memchr2};
 
 /// Maximum length of the text of a record; a longer one is skipped without being held in memory.
-/// JSON needs at most six bytes for one.
+/// A JSON escape takes at most six bytes per byte of data.
 pub const LINE_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 4_096;
 
 /// The bytes that end a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ends {
+pub enum LineEnding {
     /// LF. A CR before it stays in the line, because it may belong to the value.
     Lf,
     /// CR alone, as on old Macs.
@@ -20,7 +20,7 @@ pub enum Ends {
     Any,
 }
 
-impl Ends {
+impl LineEnding {
     /// Returns a byte that no line contains.
     pub fn byte(self) -> u8 {
         if self == Self::Cr { b'\r' } else { b'\n' }
@@ -48,7 +48,7 @@ pub enum Line {
 /// The lines of a text.
 pub struct Splitter<R> {
     reader: R,
-    ends: Ends,
+    ends: LineEnding,
     /// Whether a quote can continue a record in the next line.
     has_quotes: bool,
     /// Number of the line last returned, from 1.
@@ -56,12 +56,12 @@ pub struct Splitter<R> {
     /// The ending of the line last returned; the last line of a text may have none.
     pub ending: &'static [u8],
     /// Whether the next record is in memory, so that reading it does not wait for a pipe.
-    pub is_next_here: bool,
+    pub is_next_buffered: bool,
 }
 
 impl<R: BufRead> Splitter<R> {
-    pub fn new(reader: R, ends: Ends, has_quotes: bool) -> Self {
-        Self { reader, ends, has_quotes, number: 0, ending: b"", is_next_here: false }
+    pub fn new(reader: R, ends: LineEnding, has_quotes: bool) -> Self {
+        Self { reader, ends, has_quotes, number: 0, ending: b"", is_next_buffered: false }
     }
 
     /// Returns the next line.
@@ -77,13 +77,13 @@ impl<R: BufRead> Splitter<R> {
             let (part, rest) = buffer.split_at(self.ends.find(buffer).unwrap_or(buffer.len()));
             self.ending = match rest {
                 [] => b"",
-                [b'\r', b'\n', ..] if self.ends == Ends::Any => b"\r\n",
+                [b'\r', b'\n', ..] if self.ends == LineEnding::Any => b"\r\n",
                 [b'\r', ..] => b"\r",
                 _ => b"\n",
             };
             let rest = rest.get(self.ending.len()..).unwrap_or_default();
             let next = self.ends.find(rest).and_then(|end| rest.get(..end));
-            self.is_next_here = next.is_some_and(|next| {
+            self.is_next_buffered = next.is_some_and(|next| {
                 !self.has_quotes || memchr_iter(b'"', next).count().is_multiple_of(2)
             });
             is_too_long |= line.len() + part.len() > LINE_BYTES_MAX;
@@ -94,7 +94,7 @@ impl<R: BufRead> Splitter<R> {
             self.reader.consume(consumed);
         }
         // The two bytes of an ending may arrive separately.
-        let may_continue = self.ends == Ends::Any && self.ending == b"\r";
+        let may_continue = self.ends == LineEnding::Any && self.ending == b"\r";
         if may_continue && self.reader.fill_buf()?.starts_with(b"\n") {
             self.reader.consume(1);
             self.ending = b"\r\n";
@@ -115,7 +115,7 @@ mod tests {
     fn lines_and_endings_are_the_same_however_the_text_arrives() {
         for size in 1..6 {
             let reader = io::BufReader::with_capacity(size, &b"a\r\nbc\r\rd\ne"[..]);
-            let mut lines = Splitter::new(reader, Ends::Any, false);
+            let mut lines = Splitter::new(reader, LineEnding::Any, false);
             for (line, ending) in [("a", "\r\n"), ("bc", "\r"), ("", "\r"), ("d", "\n"), ("e", "")]
             {
                 assert_eq!(lines.next().unwrap(), Line::Whole(line.into()));

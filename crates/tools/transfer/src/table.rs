@@ -1,13 +1,13 @@
-//! Titles, names of columns and further columns, which TSV files have besides their records.
+//! Detects the parts of a TSV file that may not be records: titles, column names and extra columns.
 //!
-//! A title looks like a key without a value, names of columns like a record, and a further column
-//! like a part of the value. They can be just that, so they are loaded, and the user is told.
-//! A CSV library has no counterpart: it is told whether the first row is a header, and finds
-//! neither titles nor names.
+//! A title looks like a key without a value, column names look like a record, and an extra column
+//! looks like part of the value. Since they can be real data, they are loaded, and the user gets a
+//! warning. A CSV library cannot do this: its caller must say whether the first row is a header,
+//! and it detects neither titles nor names.
 
 use crate::format::{Format, begins_json, begins_with_name, column_names, is_header, names_values};
 
-/// Remark about a line that looks like names of columns.
+/// Warning about a line that looks like column names.
 pub const NAMES: &str =
     "looks like column names but is loaded as a record; --header skips it and all lines above it";
 
@@ -17,18 +17,18 @@ const HEADER_LINES_MAX: u64 = 5;
 /// The role of a line in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// A record, as far as the table tells.
+    /// A record, as far as the structure of the table shows.
     Record,
-    /// Possibly names of columns, although the user has not said that there are any.
+    /// Possibly column names, although the user has not passed `--header`.
     Names,
-    /// The title or the names of columns that the user wants to be left out.
+    /// A title or the column names, which `--header` skips.
     Header,
 }
 
-/// A table, as far as it has been read.
+/// The state of the detection, updated line by line.
 #[derive(Debug)]
 pub struct Table {
-    /// Whether there are names of columns, if the user has said so.
+    /// `Some(true)` with `--header`, and `Some(false)` with `--no-header`.
     has_header: Option<bool>,
     /// Whether lines can be TSV.
     is_tsv: bool,
@@ -45,8 +45,8 @@ pub struct Table {
     is_above: bool,
     /// The last line with a key and no value above the first record.
     title: Option<Title>,
-    /// The number of records, and that of the TABs in each of them; `None` if it is not the same,
-    /// or if there is no further column.
+    /// The number of records, and the number of TABs in each; `None` if the records differ in that,
+    /// or if there is no extra column.
     columns: Option<(u64, usize)>,
 }
 
@@ -79,7 +79,7 @@ impl Table {
             is_half_named: false,
             is_above: has_header != Some(false),
             title: None,
-            // TSV that is asked for is loaded byte for byte.
+            // With an explicit format, TSV is loaded byte for byte, without this warning.
             columns: format.is_none().then_some((0, 0)),
         }
     }
@@ -141,13 +141,14 @@ impl Table {
         self.columns = is_alike.then_some((records + 1, tabs));
     }
 
-    /// Returns remarks about what is loaded, although it may not belong to the records.
-    pub fn doubts(self) -> impl Iterator<Item = String> {
+    /// Returns warnings about content that is loaded, although it may not belong to the records.
+    pub fn layout_warnings(self) -> impl Iterator<Item = String> {
         let title = self.title.filter(|title| !self.is_above && title.stands_out());
         let title = title.map(|Title { line, .. }| {
-            let remedy = match line == self.first {
-                true => "--header skips it",
-                false => "delete it and the lines above it if they are not records",
+            let remedy = if line == self.first {
+                "--header skips it"
+            } else {
+                "delete it and the lines above it if they are not records"
             };
             format!(
                 "line {line} looks like a title but is loaded as a key with an empty value; \
@@ -189,7 +190,7 @@ mod tests {
         let mut table = Table::new(has_header, None);
         let lines = (1..).zip(text.lines()).filter(|(_, line)| !is_blank(line.as_bytes()));
         let roles = lines.map(|(number, line)| table.take(number, line.as_bytes(), None)).collect();
-        (roles, table.doubts().collect())
+        (roles, table.layout_warnings().collect())
     }
 
     #[test]
@@ -248,6 +249,6 @@ mod tests {
         assert_eq!(table.columns, None);
         // With another empty value, only a blank line would make the first line a title.
         assert_eq!(table.take(5, b"\"c\"\t", Some(1)), Role::Record);
-        assert_eq!(table.doubts().count(), 0);
+        assert_eq!(table.layout_warnings().count(), 0);
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read, Write};
 
 use crate::format::Record;
-use crate::source::{Asked, Item, Source, open};
+use crate::source::{FormatOptions, Item, Source, open};
 
 /// Everything that was found in a file.
 #[derive(Debug, Default)]
@@ -11,15 +11,15 @@ pub struct Found {
     pub records: Vec<Record>,
     /// Numbers and reasons.
     pub rejections: Vec<(u64, String)>,
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Found {
-    fn of(mut source: Source, notes: Vec<String>) -> Result<Self, String> {
-        let mut found = Self { notes, ..Self::default() };
+    fn of(mut source: Source, warnings: Vec<String>) -> Result<Self, String> {
+        let mut found = Self { warnings, ..Self::default() };
         loop {
             let item = source.next(0)?;
-            found.notes.extend(source.notes());
+            found.warnings.extend(source.warnings());
             match item {
                 Item::End => return Ok(found),
                 Item::Skipped => {}
@@ -44,44 +44,44 @@ impl Found {
 }
 
 /// Reads a file with these bytes, whose name is misleading.
-pub fn read(bytes: &[u8], asked: Asked) -> Result<Found, String> {
+pub fn read(bytes: &[u8], options: FormatOptions) -> Result<Found, String> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("records.gz");
     std::fs::write(&path, bytes).unwrap();
-    let (source, notes) = open(&path, asked)?;
-    Ok(Found::of(source, notes).expect("a file that passed the check can be read"))
+    let (source, warnings) = open(&path, options)?;
+    Ok(Found::of(source, warnings).expect("a file that passed the check can be read"))
 }
 
 /// Returns the records of a file as `KEY=VALUE`, or the first reason why one is not loaded.
-pub fn load(bytes: &[u8], asked: Asked) -> Result<Vec<String>, String> {
-    read(bytes, asked)?.all()
+pub fn load(bytes: &[u8], options: FormatOptions) -> Result<Vec<String>, String> {
+    read(bytes, options)?.all()
 }
 
 /// As [`load`], for a pipe that delivers two bytes at a time.
-pub fn trickle(bytes: &[u8], asked: Asked) -> Result<Vec<String>, String> {
+pub fn trickle(bytes: &[u8], options: FormatOptions) -> Result<Vec<String>, String> {
     struct Slow(Cursor<Vec<u8>>);
     impl Read for Slow {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             (&mut self.0).take(2).read(into)
         }
     }
-    Found::of(Source::new(Slow(Cursor::new(bytes.to_vec())), asked, true)?, Vec::new())?.all()
+    Found::of(Source::new(Slow(Cursor::new(bytes.to_vec())), options, true)?, Vec::new())?.all()
 }
 
 /// Returns the warnings about a file.
-pub fn notes(bytes: impl AsRef<[u8]>) -> Vec<String> {
-    read(bytes.as_ref(), Asked::default()).unwrap().notes
+pub fn warnings(bytes: impl AsRef<[u8]>) -> Vec<String> {
+    read(bytes.as_ref(), FormatOptions::default()).unwrap().warnings
 }
 
 /// Asserts that a text gives these records, from a file and from a pipe.
-pub fn assert_loads(text: &str, asked: Asked, records: &[&str]) {
-    assert_eq!(load(text.as_bytes(), asked).expect(text), records, "file: {text:?}");
-    assert_eq!(trickle(text.as_bytes(), asked).expect(text), records, "pipe: {text:?}");
+pub fn assert_loads(text: &str, options: FormatOptions, records: &[&str]) {
+    assert_eq!(load(text.as_bytes(), options).expect(text), records, "file: {text:?}");
+    assert_eq!(trickle(text.as_bytes(), options).expect(text), records, "pipe: {text:?}");
 }
 
 /// As [`assert_loads`], in every encoding.
 pub fn assert_loads_encoded(text: &str, records: &[&str]) {
-    let asked = Asked::default();
+    let options = FormatOptions::default();
     let marked = format!("\u{feff}{text}");
     let records: Vec<String> = records.iter().map(|record| (*record).to_owned()).collect();
     for bytes in [
@@ -90,8 +90,8 @@ pub fn assert_loads_encoded(text: &str, records: &[&str]) {
         gzip(&wide(&marked, u16::to_be_bytes)),
         marked.into_bytes(),
     ] {
-        assert_eq!(load(&bytes, asked).as_ref(), Ok(&records), "file: {text:?}");
-        assert_eq!(trickle(&bytes, asked).as_ref(), Ok(&records), "pipe: {text:?}");
+        assert_eq!(load(&bytes, options).as_ref(), Ok(&records), "file: {text:?}");
+        assert_eq!(trickle(&bytes, options).as_ref(), Ok(&records), "pipe: {text:?}");
     }
 }
 

@@ -1,4 +1,6 @@
-//! The text of an input file: decompressed, converted to UTF-8, with its first bytes at hand.
+//! Decodes an input file of `load`: decompresses gzip and converts UTF-16 to UTF-8.
+//!
+//! The first bytes of the result, its *head*, stay in memory for format detection.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -10,14 +12,13 @@ use crate::utf16::Utf16;
 /// Number of bytes that suffice to detect the format.
 pub const HEAD_BYTES: usize = 1 << 16;
 /// Byte order mark of UTF-8.
-pub const MARK: &[u8] = b"\xef\xbb\xbf";
+pub const BOM: &[u8] = b"\xef\xbb\xbf";
 /// Number of UTF-16 units that are checked in text without a byte order mark.
-const UNITS_LOOKED_AT: usize = 64;
+const UNITS_SAMPLED: usize = 64;
 
-/// A source of bytes.
 pub type Reader = Box<dyn BufRead + Send>;
 
-/// The commands that decode a file as [`Text::decode`] has done.
+/// The shell commands that decode a file in the same way as [`Text::decode`] did.
 #[derive(Clone, Debug, Default)]
 pub struct Decoders(Vec<&'static str>);
 
@@ -42,7 +43,7 @@ pub struct Text {
     /// Whether `head` is known to be the whole text.
     pub is_whole: bool,
     /// Whether the text had a byte order mark.
-    pub is_marked: bool,
+    pub has_bom: bool,
     /// The error that follows `head`.
     pub error: Option<io::Error>,
     pub decoders: Decoders,
@@ -53,29 +54,30 @@ impl Text {
     /// Reads the beginning of a file.
     ///
     /// # Errors
-    /// It cannot be read, or is in a binary format: the text says what to do.
+    /// The file cannot be read, or has a binary format. The message tells the user what to do.
     pub fn decode(file: impl Read + Send + 'static) -> Result<Self, String> {
         let mut decoders = Decoders::default();
-        let mut text = Self::look(file)?;
+        let mut text = Self::read_head(file)?;
         if holdfast_terminal::files::is_gzip(&text.head) {
-            text = Self::look(MultiGzDecoder::new(text.into_reader()))?;
+            text = Self::read_head(MultiGzDecoder::new(text.into_reader()))?;
             decoders.0.push("gzip -dc");
         }
-        if let Some(why) = foreign::by_mark(&text.head) {
+        if let Some(why) = foreign::by_magic_number(&text.head) {
             return Err(decoders.adapt(why));
         }
         if let Some((is_big_endian, mark)) = utf16(&text.head) {
             text.head.drain(..mark);
-            text = Self::look(Utf16::new(text.into_reader(), is_big_endian))?;
-            text.is_marked = true;
-            decoders.0.push(match is_big_endian {
-                true => "iconv -f UTF-16BE -t UTF-8",
-                false => "iconv -f UTF-16LE -t UTF-8",
+            text = Self::read_head(Utf16::new(text.into_reader(), is_big_endian))?;
+            text.has_bom = true;
+            decoders.0.push(if is_big_endian {
+                "iconv -f UTF-16BE -t UTF-8"
+            } else {
+                "iconv -f UTF-16LE -t UTF-8"
             });
         }
-        if text.head.starts_with(MARK) {
-            text.head.drain(..MARK.len());
-            text.is_marked = true;
+        if text.head.starts_with(BOM) {
+            text.head.drain(..BOM.len());
+            text.has_bom = true;
         }
         Ok(Self { decoders, ..text })
     }
@@ -116,11 +118,11 @@ impl Text {
         Box::new(Cursor::new(self.head).chain(rest))
     }
 
-    fn look(bytes: impl Read + Send + 'static) -> Result<Self, String> {
+    fn read_head(bytes: impl Read + Send + 'static) -> Result<Self, String> {
         let mut text = Self {
             head: Vec::new(),
             is_whole: false,
-            is_marked: false,
+            has_bom: false,
             error: None,
             decoders: Decoders::default(),
             rest: Box::new(BufReader::with_capacity(HEAD_BYTES, bytes)),
@@ -133,7 +135,7 @@ impl Text {
     }
 }
 
-/// The end of a text, or the error in its place. A decoder may report its error only once.
+/// A reader that returns a saved error, or end of file. A decoder may report its error only once.
 struct Ending(Option<io::Error>);
 
 impl Read for Ending {
@@ -152,7 +154,7 @@ fn utf16(head: &[u8]) -> Option<(bool, usize)> {
     }
     // Without a mark: all units are text, and the first and at least half of them are Latin.
     let is_wide = |is_big_endian: bool| {
-        let pairs = head.chunks_exact(2).take(UNITS_LOOKED_AT);
+        let pairs = head.chunks_exact(2).take(UNITS_SAMPLED);
         let units: Vec<u16> = pairs
             .filter_map(|pair| <[u8; 2]>::try_from(pair).ok())
             .map(if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes })

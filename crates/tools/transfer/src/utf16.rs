@@ -15,17 +15,18 @@ pub(super) struct Utf16<R> {
     /// First unit of a surrogate pair whose second unit has not been read.
     high: Option<u16>,
     text: Vec<u8>,
-    given: usize,
+    /// Number of bytes of `text` that have been returned.
+    consumed: usize,
 }
 
 impl<R: BufRead> Utf16<R> {
     pub(super) fn new(inner: R, is_big_endian: bool) -> Self {
-        Self { inner, is_big_endian, half: None, high: None, text: Vec::new(), given: 0 }
+        Self { inner, is_big_endian, half: None, high: None, text: Vec::new(), consumed: 0 }
     }
 
     /// Decodes the bytes that `inner` has buffered; returns `false` at its end.
     fn fill(&mut self) -> io::Result<bool> {
-        (self.given, self.text) = (0, Vec::new());
+        (self.consumed, self.text) = (0, Vec::new());
         let bytes = self.inner.fill_buf()?;
         let length = bytes.len();
         let is_end = bytes.is_empty();
@@ -55,14 +56,14 @@ impl<R: BufRead> Utf16<R> {
 
 impl<R: BufRead> Read for Utf16<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.text.len() {
+        while self.consumed == self.text.len() {
             if !self.fill()? {
                 break;
             }
         }
-        let mut rest = self.text.get(self.given..).unwrap_or_default();
+        let mut rest = self.text.get(self.consumed..).unwrap_or_default();
         let read = rest.read(into)?;
-        self.given += read;
+        self.consumed += read;
         Ok(read)
     }
 }
