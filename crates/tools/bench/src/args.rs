@@ -1,4 +1,4 @@
-//! The grammar of `holdfast bench`.
+//! The command-line arguments of `holdfast bench`.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The closed loop: many clients, each with one operation in flight, for a fixed time.
+//! The closed-loop load generator: many clients, each with one operation in flight, run for a fixed
+//! time. It records throughput, latency and errors.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,7 +27,6 @@ impl Random {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678_9abc_def1)
     }
 
-    /// Returns the next number.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -50,7 +50,6 @@ pub struct Outcome {
     pub errors: u64,
     /// Some of their error messages.
     pub messages: Vec<String>,
-    /// Duration of the run.
     pub elapsed: Duration,
     /// Latencies of successful operations, in microseconds.
     pub latency: Histogram<u64>,
@@ -86,7 +85,7 @@ impl Outcome {
         self.operations as f64 / self.elapsed.as_secs_f64().max(1e-9)
     }
 
-    /// Returns the latency below which this fraction of all operations stayed, in milliseconds.
+    /// Returns a latency quantile in milliseconds; 0.99 gives the p99.
     pub fn quantile_ms(&self, quantile: f64) -> f64 {
         self.latency.value_at_quantile(quantile) as f64 / 1000.0
     }
@@ -141,25 +140,27 @@ where
         let stop = stop.clone();
         let done = done.clone();
         tasks.push(tokio::spawn(async move {
-            let mut own = Outcome::default();
+            let mut client_outcome = Outcome::default();
             while !stop.load(Ordering::Relaxed) {
                 let begin = Instant::now();
                 match operation().await {
                     Ok(()) => {
-                        own.operations += 1;
-                        own.latency.saturating_record(begin.elapsed().as_micros() as u64);
+                        client_outcome.operations += 1;
+                        client_outcome
+                            .latency
+                            .saturating_record(begin.elapsed().as_micros() as u64);
                         done.fetch_add(1, Ordering::Relaxed);
                     }
                     Err(error) => {
-                        own.errors += 1;
-                        if own.messages.len() < ERRORS_KEPT_MAX {
-                            own.messages.push(format!("{error:#}"));
+                        client_outcome.errors += 1;
+                        if client_outcome.messages.len() < ERRORS_KEPT_MAX {
+                            client_outcome.messages.push(format!("{error:#}"));
                         }
                         tokio::time::sleep(Duration::from_millis(10)).await;
                     }
                 }
             }
-            own
+            client_outcome
         }));
     }
     let bar = bar(label, duration);

@@ -1,6 +1,7 @@
-//! The reference: a gRPC server that answers with messages of the same sizes and does nothing else.
+//! The baseline of the benchmarks: a gRPC server that does no work, and returns responses of the
+//! same sizes as a real node.
 //!
-//! It runs as a separate process, so that its processor time can be told from that of the clients.
+//! It runs as a separate process, so that its CPU time can be measured apart from the clients'.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -18,10 +19,10 @@ use crate::args::BenchArgs;
 use crate::driver::{self, Outcome};
 use crate::workload::Values;
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Answers puts and gets with the same value each time and the key of the request.
+/// Responds to puts and gets. A get returns the key of the request and a constant value.
 #[derive(Debug)]
 struct Echo {
     value: Bytes,
@@ -42,10 +43,10 @@ fn header() -> Option<v1::Header> {
 
 #[tonic::async_trait]
 impl Kv for Echo {
-    type ScanStream = Answers<v1::ScanResponse>;
-    type WatchStream = Answers<v1::WatchResponse>;
+    type ScanStream = ResponseStream<v1::ScanResponse>;
+    type WatchStream = ResponseStream<v1::WatchResponse>;
 
-    async fn get(&self, request: Request<v1::GetRequest>) -> Answer<v1::GetResponse> {
+    async fn get(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::GetResponse> {
         let entry = v1::Entry {
             key: request.into_inner().key,
             value: self.value.clone(),
@@ -54,12 +55,12 @@ impl Kv for Echo {
             version: 1,
             ..Default::default()
         };
-        let answer =
+        let response =
             v1::GetResponse { header: header(), found: true, entry: Some(entry), staleness: None };
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
-    async fn put(&self, _: Request<v1::PutRequest>) -> Answer<v1::PutResponse> {
+    async fn put(&self, _: Request<v1::PutRequest>) -> RpcResult<v1::PutResponse> {
         Ok(Response::new(v1::PutResponse {
             header: header(),
             applied: true,
@@ -70,34 +71,37 @@ impl Kv for Echo {
         }))
     }
 
-    async fn delete(&self, _: Request<v1::DeleteRequest>) -> Answer<v1::DeleteResponse> {
+    async fn delete(&self, _: Request<v1::DeleteRequest>) -> RpcResult<v1::DeleteResponse> {
         Err(Status::unimplemented("echo"))
     }
 
-    async fn increment(&self, _: Request<v1::IncrementRequest>) -> Answer<v1::IncrementResponse> {
+    async fn increment(
+        &self,
+        _: Request<v1::IncrementRequest>,
+    ) -> RpcResult<v1::IncrementResponse> {
         Err(Status::unimplemented("echo"))
     }
 
-    async fn txn(&self, _: Request<v1::TxnRequest>) -> Answer<v1::TxnResponse> {
+    async fn txn(&self, _: Request<v1::TxnRequest>) -> RpcResult<v1::TxnResponse> {
         Err(Status::unimplemented("echo"))
     }
 
-    async fn batch_get(&self, _: Request<v1::BatchGetRequest>) -> Answer<v1::BatchGetResponse> {
+    async fn batch_get(&self, _: Request<v1::BatchGetRequest>) -> RpcResult<v1::BatchGetResponse> {
         Err(Status::unimplemented("echo"))
     }
 
     async fn batch_write(
         &self,
         _: Request<v1::BatchWriteRequest>,
-    ) -> Answer<v1::BatchWriteResponse> {
+    ) -> RpcResult<v1::BatchWriteResponse> {
         Err(Status::unimplemented("echo"))
     }
 
-    async fn scan(&self, _: Request<v1::ScanRequest>) -> Answer<Self::ScanStream> {
+    async fn scan(&self, _: Request<v1::ScanRequest>) -> RpcResult<Self::ScanStream> {
         Err(Status::unimplemented("echo"))
     }
 
-    async fn watch(&self, _: Request<Streaming<v1::WatchRequest>>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, _: Request<Streaming<v1::WatchRequest>>) -> RpcResult<Self::WatchStream> {
         Err(Status::unimplemented("echo"))
     }
 }

@@ -1,4 +1,4 @@
-//! Puts and gets over encrypted connections, beside the same without encryption.
+//! Measures the CPU cost of TLS: puts and gets on a cluster with TLS, compared with one without.
 
 use std::time::Duration;
 
@@ -11,27 +11,27 @@ use crate::paired::PairedRuns;
 use crate::report::Report;
 use crate::workload::{self, Plan};
 
-/// The measured keyspace, which has one range on either side.
+/// The measured keyspace, which has one range in each cluster.
 const KEYSPACE: &str = "encryption";
-/// Maximum cost that a call should have, as a multiple of its processor time without encryption.
+/// Target for the CPU time of a request, as a multiple of its CPU time without TLS.
 const TIMES_PLAIN_MAX: f64 = 1.25;
-/// Run of each workload before it is measured.
+/// Warm-up time of each workload.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Measures puts and linearizable gets on three more nodes, which encrypt the connections of
-/// clients and those between each other, in turns with the same calls to `nodes`.
+/// Starts three more nodes that use TLS for client and peer connections. Measures puts and
+/// linearizable gets on them and on the plaintext `nodes`, in alternating rounds.
 ///
 /// # Errors
 /// The nodes do not start, or a measurement could not run.
 pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
     let encrypted = Nodes::start_encrypted().await?;
-    let work = measure_calls([nodes, &encrypted], arguments, report);
+    let work = measure_requests([nodes, &encrypted], arguments, report);
     let endpoints = encrypted.endpoints();
     let work = workload::in_keyspace(&endpoints, KEYSPACE, 1, work);
     workload::in_keyspace(&nodes.endpoints(), KEYSPACE, 1, work).await
 }
 
-async fn measure_calls(
+async fn measure_requests(
     [plain, encrypted]: [&Nodes; 2],
     arguments: &BenchArgs,
     report: &mut Report,
@@ -48,18 +48,18 @@ async fn measure_calls(
         for plan in [&plain, &encrypted] {
             plan.run(workload, WARM_UP).await?;
         }
-        let usual = async |duration| plain.run(workload, duration).await;
-        let other = async |duration| encrypted.run(workload, duration).await;
+        let baseline = async |duration| plain.run(workload, duration).await;
+        let variant = async |duration| encrypted.run(workload, duration).await;
         let pids: [&[i32]; 2] = [&plain_pids, &encrypted_pids];
-        let runs = PairedRuns::measure(duration, pids, usual, other).await?;
+        let runs = PairedRuns::measure(duration, pids, baseline, variant).await?;
         let name = format!("{} over TLS", workload::name(workload));
-        for message in &runs.other.outcome.messages {
+        for message in &runs.variant.outcome.messages {
             output::note(&format!("{name}: {message}"));
         }
         let finding = runs.finding(&name, "times that without", TIMES_PLAIN_MAX);
         report.findings.push(finding);
-        let usual = runs.usual.row(workload::name(workload), 1);
-        report.rows.extend([usual, runs.other.row(&name, 1)]);
+        let baseline = runs.baseline.row(workload::name(workload), 1);
+        report.rows.extend([baseline, runs.variant.row(&name, 1)]);
     }
     Ok(())
 }

@@ -1,4 +1,8 @@
-//! Many keys that expire within one second, while clients continue at a steady rate.
+//! `holdfast bench expiry`: many keys expire within one second, while other clients send requests
+//! at a steady rate.
+//!
+//! It measures the effect on those clients' latency, the time to remove the keys, and the time to
+//! reclaim their disk space.
 
 use std::time::Duration;
 
@@ -10,13 +14,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::args::BenchArgs;
 use crate::nodes::Nodes;
-use crate::report::{Finding, Report, bound, told};
-use crate::steady::{Seen, Steady};
+use crate::report::{Finding, Report, bound, observed};
+use crate::steady::{Results, Steady};
 use crate::workload::{self, Plan};
 
 const KEYSPACE: &str = "expiry";
 const RANGES: u32 = 8;
-/// Small memtables, so that the keys are in tables, as in a large store.
+/// Small memtables, so that the keys are flushed to table files, as in a large store.
 const SETTINGS: [&str; 2] =
     ["engine.memtable_bytes=8388608", "engine.memtable_budget_bytes=67108864"];
 /// Retention of the keyspace's history; it contains the expired keys for this long.
@@ -30,7 +34,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// Time limits until all keys are removed, and until their space is free.
 const EXPIRY_LIMIT: Duration = Duration::from_secs(300);
 const RECLAIM_LIMIT: Duration = Duration::from_secs(120);
-/// Maximum ratio of the 99th percentile of latencies during the expiry to that before it.
+/// Target for the p99 latency during the expiry, as a multiple of the p99 before it.
 const SLOWER_MAX: f64 = 2.0;
 /// Interval at which the removed keys are counted, also before the expiry: counting takes a batch
 /// of puts, which affects the latencies of the clients.
@@ -58,28 +62,28 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     if Instant::now() + SETTLE + quiet_time >= due {
         bail!("setup was too slow: it took {filling:?} to write {} keys", arguments.keys);
     }
-    let beside = Steady::new(plan.client().clone(), arguments.value_bytes, RATE);
-    beside.fill().await?;
+    let background = Steady::new(plan.client().clone(), arguments.value_bytes, RATE);
+    background.fill().await?;
     sleep(SETTLE).await;
-    let held_bytes = nodes.range_bytes_max();
-    let quiet = beside.run(metered(&beside, quiet_time)).await?;
+    let initial_bytes = nodes.range_bytes_max();
+    let quiet = background.run(metered(&background, quiet_time)).await?;
     sleep_until(due - Duration::from_millis(100)).await;
-    let before = beside.changes_of_others().await?;
-    let storm = beside.run(removed(&beside, before + arguments.keys, due)).await?;
-    removed(&beside, before + arguments.keys, due).await;
-    let gone = beside.changes_of_others().await? - before;
+    let before = background.changes_of_others().await?;
+    let storm = background.run(removed(&background, before + arguments.keys, due)).await?;
+    removed(&background, before + arguments.keys, due).await;
+    let gone = background.changes_of_others().await? - before;
     let removed = due.elapsed();
     if gone != arguments.keys {
         bail!("{gone} keys had been removed {removed:?} after their expiry time");
     }
-    let (left, reclaimed) = reclaimed(&nodes, held_bytes).await;
+    let (left, reclaimed) = reclaimed(&nodes, initial_bytes).await;
     let mut findings = findings(&quiet, &storm);
     findings.extend([
-        told("keys that expired", gone as f64, "keys"),
-        told("from the first due to the last removed", removed.as_secs_f64(), "s"),
-        told("files of all ranges before", held_bytes as f64 / f64::from(1 << 20), "MiB"),
+        observed("keys that expired", gone as f64, "keys"),
+        observed("from the first due to the last removed", removed.as_secs_f64(), "s"),
+        observed("files of all ranges before", initial_bytes as f64 / f64::from(1 << 20), "MiB"),
         bound("files left, without a client's write", left, "%", LEFT_PERCENT_MAX),
-        told("from the last removed to that", reclaimed.as_secs_f64(), "s"),
+        observed("from the last removed to that", reclaimed.as_secs_f64(), "s"),
     ]);
     let setting = format!(
         "{} keys of {} B expire within 1 s, {RATE} other operations per second, history {} s",
@@ -91,34 +95,34 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
 }
 
 /// Returns the effect on the latencies of the concurrent clients.
-fn findings(quiet: &Seen, storm: &Seen) -> Vec<Finding> {
+fn findings(quiet: &Results, storm: &Results) -> Vec<Finding> {
     let p99 = |latency: &Histogram<u64>| latency.value_at_quantile(0.99) as f64 / 1e3;
     let slower = |storm, quiet| p99(storm) / p99(quiet);
     let puts = slower(&storm.puts, &quiet.puts);
     let gets = slower(&storm.gets, &quiet.gets);
     vec![
-        told("put p99, quiet", p99(&quiet.puts), "ms"),
+        observed("put p99, quiet", p99(&quiet.puts), "ms"),
         bound("put p99 while they expire", puts, "x quiet", SLOWER_MAX),
-        told("get p99, quiet", p99(&quiet.gets), "ms"),
+        observed("get p99, quiet", p99(&quiet.gets), "ms"),
         bound("get p99 while they expire", gets, "x quiet", SLOWER_MAX),
         bound("failed operations", (quiet.errors + storm.errors) as f64, "operations", 0.0),
     ]
 }
 
 /// Waits for `time`, and meanwhile counts changes as often as [`removed`] does.
-async fn metered(beside: &Steady, time: Duration) {
+async fn metered(background: &Steady, time: Duration) {
     let end = Instant::now() + time;
     while Instant::now() < end {
         // The count does not matter here, and failures show in the errors of the clients.
-        let _ = beside.changes_of_others().await;
+        let _ = background.changes_of_others().await;
         sleep_until(end.min(Instant::now() + METER_INTERVAL)).await;
     }
 }
 
-/// Waits until the ranges have `changes` that are not from `beside`, or until the time limit.
-async fn removed(beside: &Steady, changes: u64, due: Instant) {
+/// Waits until the ranges have `changes` that are not from `background`, or until the time limit.
+async fn removed(background: &Steady, changes: u64, due: Instant) {
     while due.elapsed() < EXPIRY_LIMIT {
-        if beside.changes_of_others().await.is_ok_and(|seen| seen >= changes) {
+        if background.changes_of_others().await.is_ok_and(|seen| seen >= changes) {
             return;
         }
         sleep(METER_INTERVAL).await;
@@ -126,10 +130,10 @@ async fn removed(beside: &Steady, changes: u64, due: Instant) {
 }
 
 /// Waits until the files have shrunk; returns their size in per cent, and the time it took.
-async fn reclaimed(nodes: &Nodes, held_bytes: u64) -> (f64, Duration) {
+async fn reclaimed(nodes: &Nodes, initial_bytes: u64) -> (f64, Duration) {
     let begin = Instant::now();
     loop {
-        let left = 100.0 * nodes.range_bytes_max() as f64 / held_bytes.max(1) as f64;
+        let left = 100.0 * nodes.range_bytes_max() as f64 / initial_bytes.max(1) as f64;
         if left <= LEFT_PERCENT_MAX || begin.elapsed() >= RECLAIM_LIMIT {
             return (left, begin.elapsed());
         }

@@ -1,18 +1,17 @@
-//! Figures that decide whether a suite succeeds: values, ratios between rows, and their aims.
+//! Benchmark figures: measured values or ratios, with the targets that decide whether a suite
+//! passes.
 
 use serde_json::{Value, json};
 
 /// Columns of the table of figures.
-pub const HEADS: [&str; 7] = ["figure", "ranges", "measured", "unit", "ratio", "spread", "target"];
+pub const HEADINGS: [&str; 7] =
+    ["figure", "ranges", "measured", "unit", "ratio", "spread", "target"];
 
-/// The lowest, the middle and the highest of several measurements.
+/// The minimum, median and maximum of several measurements.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
-    /// The lowest.
     pub low: f64,
-    /// The middle one, or the mean of the two in the middle.
     pub median: f64,
-    /// The highest.
     pub high: f64,
 }
 
@@ -34,9 +33,9 @@ pub fn ratio(a: Option<f64>, b: Option<f64>) -> Option<f64> {
     Some(a? / b.filter(|b| *b > 0.0)?)
 }
 
-/// The bound that a figure has to keep.
+/// The target of a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Aim {
+pub enum Threshold {
     /// The value is at most this.
     Most(f64),
     /// The ratio is at most this.
@@ -48,21 +47,18 @@ pub enum Aim {
 /// A row of the table.
 #[derive(Clone, Debug, Default)]
 pub struct Figure {
-    /// Name of the figure.
     pub what: String,
     /// Number of ranges; 0 = does not apply.
     pub ranges: u32,
     /// Measured value; `None` if it is missing.
     pub value: Option<f64>,
-    /// Its unit.
     pub unit: &'static str,
-    /// The value as a multiple of another one that was measured in turns with it.
+    /// The value as a multiple of a baseline that was measured in alternating rounds with it.
     pub ratio: Option<f64>,
     /// Lowest and highest ratio, or value if there is no ratio.
     pub spread: Option<(f64, f64)>,
-    /// Its target, if it has one.
-    pub aim: Option<Aim>,
-    /// Number of failed operations and missing rounds behind it.
+    pub target: Option<Threshold>,
+    /// Number of failed operations and missing rounds in its measurement.
     pub errors: u64,
 }
 
@@ -82,37 +78,39 @@ impl Figure {
             value: spread.map(|spread| spread.high),
             unit,
             spread: spread.map(|spread| (spread.low, spread.high)),
-            aim: Some(Aim::Most(most)),
+            target: Some(Threshold::Most(most)),
             ..Self::default()
         }
     }
 
     /// Whether it meets its target; `None` if it has none. Errors and missing measurements miss it.
-    pub fn keeps_aim(&self) -> Option<bool> {
-        let is_within = match self.aim? {
-            Aim::Most(most) => self.value.is_some_and(|value| value <= most),
-            Aim::RatioMost(most) => self.ratio.is_some_and(|ratio| ratio <= most),
-            Aim::RatioLeast(least) => self.ratio.is_some_and(|ratio| ratio >= least),
+    pub fn meets_target(&self) -> Option<bool> {
+        let is_within = match self.target? {
+            Threshold::Most(most) => self.value.is_some_and(|value| value <= most),
+            Threshold::RatioMost(most) => self.ratio.is_some_and(|ratio| ratio <= most),
+            Threshold::RatioLeast(least) => self.ratio.is_some_and(|ratio| ratio >= least),
         };
         Some(is_within && self.errors == 0)
     }
 
     /// Whether there is a measurement.
     pub fn is_measured(&self) -> bool {
-        match self.aim {
-            Some(Aim::RatioMost(_) | Aim::RatioLeast(_)) => self.ratio.is_some(),
-            Some(Aim::Most(_)) | None => self.value.is_some(),
+        match self.target {
+            Some(Threshold::RatioMost(_) | Threshold::RatioLeast(_)) => self.ratio.is_some(),
+            Some(Threshold::Most(_)) | None => self.value.is_some(),
         }
     }
 
-    /// Returns the cells of its row, in the order of [`HEADS`].
+    /// Returns the cells of its row, in the order of [`HEADINGS`].
     pub fn cells(&self) -> Vec<String> {
         let optional = |value: Option<String>| value.unwrap_or_else(|| "-".into());
-        let aim = self.aim.map(|aim| {
-            let verdict = if self.keeps_aim() == Some(true) { "met" } else { "missed" };
-            match aim {
-                Aim::Most(bound) | Aim::RatioMost(bound) => format!("≤ {bound} {verdict}"),
-                Aim::RatioLeast(bound) => format!("≥ {bound} {verdict}"),
+        let target = self.target.map(|target| {
+            let verdict = if self.meets_target() == Some(true) { "met" } else { "missed" };
+            match target {
+                Threshold::Most(bound) | Threshold::RatioMost(bound) => {
+                    format!("≤ {bound} {verdict}")
+                }
+                Threshold::RatioLeast(bound) => format!("≥ {bound} {verdict}"),
             }
         });
         vec![
@@ -122,26 +120,28 @@ impl Figure {
             self.unit.to_owned(),
             optional(self.ratio.map(digits)),
             optional(self.spread.map(|(low, high)| format!("{} to {}", digits(low), digits(high)))),
-            optional(aim),
+            optional(target),
         ]
     }
 
-    /// Returns it for programs.
+    /// Returns the figure as JSON.
     pub fn json(&self) -> Value {
-        let (bound, is) = match self.aim {
-            Some(Aim::Most(bound) | Aim::RatioMost(bound)) => (Some(bound), Some("at most")),
-            Some(Aim::RatioLeast(bound)) => (Some(bound), Some("at least")),
+        let (bound, is) = match self.target {
+            Some(Threshold::Most(bound) | Threshold::RatioMost(bound)) => {
+                (Some(bound), Some("at most"))
+            }
+            Some(Threshold::RatioLeast(bound)) => (Some(bound), Some("at least")),
             None => (None, None),
         };
         json!({
             "what": self.what, "ranges": self.ranges, "value": self.value, "unit": self.unit,
             "ratio": self.ratio, "spread": self.spread, "aim": bound, "aim_is": is,
-            "met": self.keeps_aim(), "errors": self.errors,
+            "met": self.meets_target(), "errors": self.errors,
         })
     }
 }
 
-/// Formats a number with three digits, or with all before the point.
+/// Formats a number with two decimals below 10, one below 100, and none otherwise.
 fn digits(value: f64) -> String {
     let places = match value.abs() {
         small if small < 9.995 => 2,
@@ -174,35 +174,36 @@ mod tests {
 
     #[test]
     fn each_kind_of_aim_is_met_up_to_its_bound_and_missed_beyond() {
-        for (aim, value, ratio, is_met) in [
-            (Aim::Most(50.0), 50.0, 9.0, true),
-            (Aim::Most(50.0), 50.1, 0.1, false),
-            (Aim::RatioMost(1.3), 236.0, 1.3, true),
-            (Aim::RatioMost(1.3), 0.1, 1.31, false),
-            (Aim::RatioLeast(0.7), 0.1, 0.7, true),
-            (Aim::RatioLeast(0.7), 5_000.0, 0.69, false),
+        for (target, value, ratio, is_met) in [
+            (Threshold::Most(50.0), 50.0, 9.0, true),
+            (Threshold::Most(50.0), 50.1, 0.1, false),
+            (Threshold::RatioMost(1.3), 236.0, 1.3, true),
+            (Threshold::RatioMost(1.3), 0.1, 1.31, false),
+            (Threshold::RatioLeast(0.7), 0.1, 0.7, true),
+            (Threshold::RatioLeast(0.7), 5_000.0, 0.69, false),
         ] {
-            let (value, ratio, aim) = (Some(value), Some(ratio), Some(aim));
-            let figure = Figure { value, ratio, aim, ..Figure::default() };
-            assert_eq!(figure.keeps_aim(), Some(is_met), "{figure:?}");
+            let (value, ratio, target) = (Some(value), Some(ratio), Some(target));
+            let figure = Figure { value, ratio, target, ..Figure::default() };
+            assert_eq!(figure.meets_target(), Some(is_met), "{figure:?}");
             let failing = Figure { errors: 1, ..figure };
-            assert_eq!(failing.keeps_aim(), Some(false), "{failing:?}");
+            assert_eq!(failing.meets_target(), Some(false), "{failing:?}");
         }
     }
 
     #[test]
     fn a_missing_measurement_misses_its_aim_and_is_shown_as_missing() {
-        for aim in [Aim::Most(1.0), Aim::RatioMost(1.0), Aim::RatioLeast(0.0)] {
-            let missing = Figure { aim: Some(aim), ..Figure::default() };
-            assert_eq!((missing.keeps_aim(), missing.is_measured()), (Some(false), false));
+        for target in [Threshold::Most(1.0), Threshold::RatioMost(1.0), Threshold::RatioLeast(0.0)]
+        {
+            let missing = Figure { target: Some(target), ..Figure::default() };
+            assert_eq!((missing.meets_target(), missing.is_measured()), (Some(false), false));
             let cells = missing.cells();
             assert_eq!((cells[2].as_str(), cells[4].as_str()), ("-", "-"));
             assert!(cells[6].ends_with(" missed"), "{cells:?}");
         }
         // A value alone says nothing about a ratio.
-        let aim = Some(Aim::RatioLeast(0.7));
-        let half = Figure { value: Some(5_000.0), aim, ..Figure::default() };
-        assert_eq!((half.keeps_aim(), half.is_measured()), (Some(false), false));
+        let target = Some(Threshold::RatioLeast(0.7));
+        let half = Figure { value: Some(5_000.0), target, ..Figure::default() };
+        assert_eq!((half.meets_target(), half.is_measured()), (Some(false), false));
     }
 
     #[test]

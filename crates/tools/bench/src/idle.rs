@@ -1,4 +1,5 @@
-//! Nodes and ranges without work: processor time, memory, and the first answer after the silence.
+//! Measures idle nodes: their CPU time and memory, and the latency of the first request to each
+//! idle range (shard).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,10 +20,11 @@ use crate::workload;
 const KEYSPACE: &str = "idle";
 /// Number of ranges of a new cluster: range 0, eight of `default`, and that of `etcd`.
 const RANGES_FRESH: u32 = 10;
-/// Number of ranges of the unused keyspace: of the large one, and of the one after it.
+/// Numbers of ranges of the unused keyspace, which is first created large and then smaller.
 const RANGES_MORE: u32 = 256;
 const RANGES_SOME: u32 = 64;
-/// Maximum per cent of a core that a node should use in a new cluster, and beside each keyspace.
+/// Targets for a node's CPU usage, in per cent of a core: in a new cluster, and with the large and
+/// the smaller unused keyspace.
 const PERCENT_FRESH_MAX: f64 = 1.0;
 const PERCENT_MORE_MAX: f64 = 2.0;
 const PERCENT_SOME_MAX: f64 = 7.0;
@@ -30,21 +32,21 @@ const PERCENT_SOME_MAX: f64 = 7.0;
 const FRESH_MB_MAX: f64 = 50.0;
 /// Maximum memory that another empty range should cost a node, in kilobytes.
 const RANGE_KB_MAX: f64 = 100.0;
-/// Maximum time until an idle range answers its first request, in milliseconds.
-const ANSWER_MS_MAX: f64 = 50.0;
+/// Target for the latency of the first request to an idle range, in milliseconds.
+const FIRST_REQUEST_MS_MAX: f64 = 50.0;
 /// Pause before idle nodes are measured: for ten seconds after a change they are busier.
 pub const SETTLE: Duration = Duration::from_secs(15);
-/// Time limit of the first answers of all ranges together.
-const ANSWERS_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for the first requests to all ranges together.
+const FIRST_REQUESTS_LIMIT: Duration = Duration::from_secs(60);
 /// Number of reads of other ranges that open the connections to all nodes.
 const CONNECTING_READS: u32 = 64;
 /// Number of keys that are tried to find one for each range.
 const KEYS_TRIED: u32 = 20 * RANGES_MORE;
 
-/// A node without work.
+/// The resource usage of an idle node.
 #[derive(Clone, Copy, Debug)]
-struct Quiet {
-    /// Processor time, in per cent of one core.
+struct IdleUsage {
+    /// CPU usage, in per cent of one core.
     percent: f64,
     /// Resident memory.
     bytes: f64,
@@ -52,18 +54,18 @@ struct Quiet {
 
 /// The results; empty lists are missing measurements.
 #[derive(Debug, Default)]
-struct Seen {
+struct Results {
     /// The nodes of a new cluster.
-    fresh: Vec<Quiet>,
-    /// The same nodes beside [`RANGES_MORE`] more ranges.
-    more: Vec<Quiet>,
-    first: FirstAnswers,
+    fresh: Vec<IdleUsage>,
+    /// The same nodes with [`RANGES_MORE`] more ranges.
+    more: Vec<IdleUsage>,
+    first: FirstRequests,
 }
 
-impl Seen {
+impl Results {
     /// Returns all figures, including those that are missing.
     fn figures(&self) -> Vec<Figure> {
-        let percent = |nodes: &[Quiet]| nodes.iter().map(|node| node.percent).collect();
+        let percent = |nodes: &[IdleUsage]| nodes.iter().map(|node| node.percent).collect();
         let fresh_mb = self.fresh.iter().map(|node| node.bytes / 1e6).collect();
         let grown = self.more.iter().zip(&self.fresh).map(|(more, fresh)| more.bytes - fresh.bytes);
         let range_kb = grown.map(|bytes| bytes / f64::from(RANGES_MORE) / 1e3).collect();
@@ -80,18 +82,18 @@ impl Seen {
     }
 }
 
-/// Times until the first answers of idle ranges, in milliseconds.
+/// Latencies of the first requests to idle ranges, in milliseconds.
 #[derive(Debug, Default)]
-pub struct FirstAnswers {
-    /// Those to reads; one for every other range.
+pub struct FirstRequests {
+    /// Latencies of reads, which go to every second range.
     reads_ms: Vec<f64>,
-    /// Those to writes, for the other ranges.
+    /// Latencies of writes, which go to the remaining ranges.
     writes_ms: Vec<f64>,
 }
 
-impl FirstAnswers {
-    /// Sends one request to each of the `ranges` ranges of `keyspace`, one after another: reads and
-    /// writes in turns.
+impl FirstRequests {
+    /// Sends one request to each of the `ranges` ranges of `keyspace`, one after another,
+    /// alternating between reads and writes.
     ///
     /// # Errors
     /// A request fails, or all take too long; no time is added then.
@@ -101,18 +103,18 @@ impl FirstAnswers {
         keyspace: &str,
         ranges: u32,
     ) -> Result<()> {
-        let answers = first_answers(endpoints, keyspace, ranges);
-        let answers = tokio::time::timeout(ANSWERS_LIMIT, answers).await;
-        let answers = answers.context("first answers of idle ranges")??;
-        self.reads_ms.extend(answers.reads_ms);
-        self.writes_ms.extend(answers.writes_ms);
+        let latencies = first_requests(endpoints, keyspace, ranges);
+        let latencies = tokio::time::timeout(FIRST_REQUESTS_LIMIT, latencies).await;
+        let latencies = latencies.context("first answers of idle ranges")??;
+        self.reads_ms.extend(latencies.reads_ms);
+        self.writes_ms.extend(latencies.writes_ms);
         Ok(())
     }
 
     /// Returns the figures of reads and of writes, in a cluster with `ranges` ranges.
     pub fn figures(&self, ranges: u32) -> [Figure; 2] {
         [("first read of a range", &self.reads_ms), ("first write to a range", &self.writes_ms)]
-            .map(|(what, ms)| Figure::highest(what, ranges, ms.clone(), "ms", ANSWER_MS_MAX))
+            .map(|(what, ms)| Figure::highest(what, ranges, ms.clone(), "ms", FIRST_REQUEST_MS_MAX))
     }
 }
 
@@ -122,35 +124,35 @@ impl FirstAnswers {
 /// A measurement could not run; the others are in the report.
 pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
     let seconds = arguments.idle_seconds.unwrap_or((3 * arguments.seconds).div_ceil(2));
-    let mut seen = Seen::default();
-    let done = measure_new(nodes, seconds, &mut seen).await;
-    report.figures.extend(seen.figures());
+    let mut results = Results::default();
+    let done = measure_new(nodes, seconds, &mut results).await;
+    report.figures.extend(results.figures());
     done?;
     report.idle = Some(measure_some(nodes, seconds).await?);
     Ok(())
 }
 
-/// Measures a new cluster, and then the same beside an unused keyspace.
-async fn measure_new(nodes: &Nodes, seconds: u64, seen: &mut Seen) -> Result<()> {
+/// Measures a new cluster, first as it is and then with a large unused keyspace.
+async fn measure_new(nodes: &Nodes, seconds: u64, results: &mut Results) -> Result<()> {
     let endpoints = nodes.endpoints();
-    seen.fresh = rest(nodes, RANGES_FRESH, seconds).await;
+    results.fresh = measure_idle(nodes, RANGES_FRESH, seconds).await;
     let work = async {
-        seen.more = rest(nodes, RANGES_FRESH + RANGES_MORE, seconds).await;
-        seen.first.measure(&endpoints, KEYSPACE, RANGES_MORE).await
+        results.more = measure_idle(nodes, RANGES_FRESH + RANGES_MORE, seconds).await;
+        results.first.measure(&endpoints, KEYSPACE, RANGES_MORE).await
     };
     workload::in_keyspace(&endpoints, KEYSPACE, RANGES_MORE, work).await
 }
 
-/// Measures the nodes beside a smaller unused keyspace.
+/// Measures the nodes with a smaller unused keyspace.
 async fn measure_some(nodes: &Nodes, seconds: u64) -> Result<Idle> {
-    let work = async { anyhow::Ok(rest(nodes, RANGES_FRESH + RANGES_SOME, seconds).await) };
-    let quiet = workload::in_keyspace(&nodes.endpoints(), KEYSPACE, RANGES_SOME, work).await?;
-    let percent = quiet.iter().map(|node| node.percent).collect();
+    let work = async { anyhow::Ok(measure_idle(nodes, RANGES_FRESH + RANGES_SOME, seconds).await) };
+    let usage = workload::in_keyspace(&nodes.endpoints(), KEYSPACE, RANGES_SOME, work).await?;
+    let percent = usage.iter().map(|node| node.percent).collect();
     Ok(Idle { percent, ranges: RANGES_SOME, seconds, percent_max: PERCENT_SOME_MAX })
 }
 
-/// Leaves the nodes alone and measures each.
-async fn rest(nodes: &Nodes, ranges: u32, seconds: u64) -> Vec<Quiet> {
+/// Waits for the nodes to become idle, then measures each for `seconds`.
+async fn measure_idle(nodes: &Nodes, ranges: u32, seconds: u64) -> Vec<IdleUsage> {
     output::note(&format!("idle nodes with {ranges} ranges: measuring for {seconds} s"));
     tokio::time::sleep(SETTLE).await;
     let pids = nodes.pids();
@@ -158,15 +160,19 @@ async fn rest(nodes: &Nodes, ranges: u32, seconds: u64) -> Vec<Quiet> {
     let begin = Instant::now();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let elapsed = begin.elapsed().as_secs_f64();
-    let quiet = |(pid, before): (&i32, &f64)| Quiet {
+    let usage = |(pid, before): (&i32, &f64)| IdleUsage {
         percent: 100.0 * (cpu_of(&[*pid]) - before) / elapsed,
         bytes: resident_bytes(*pid).unwrap_or_default() as f64,
     };
-    pids.iter().zip(&before).map(quiet).collect()
+    pids.iter().zip(&before).map(usage).collect()
 }
 
-/// Implements [`FirstAnswers::measure`], without its time limit.
-async fn first_answers(endpoints: &[String], keyspace: &str, ranges: u32) -> Result<FirstAnswers> {
+/// Implements [`FirstRequests::measure`], without its time limit.
+async fn first_requests(
+    endpoints: &[String],
+    keyspace: &str,
+    ranges: u32,
+) -> Result<FirstRequests> {
     let client = Client::builder(endpoints.iter().cloned()).keyspace(keyspace).connect().await?;
     let others = client.keyspace(DEFAULT_KEYSPACE);
     for i in 0..CONNECTING_READS {
@@ -184,7 +190,7 @@ async fn first_answers(endpoints: &[String], keyspace: &str, ranges: u32) -> Res
         };
         times.push(begin.elapsed().as_secs_f64() * 1e3);
     }
-    Ok(FirstAnswers { reads_ms, writes_ms })
+    Ok(FirstRequests { reads_ms, writes_ms })
 }
 
 /// Returns a key for each of the `ranges` ranges of `keyspace`.
@@ -210,36 +216,36 @@ mod tests {
 
     use super::*;
 
-    fn nodes(percent: [f64; 3], megabytes: f64) -> Vec<Quiet> {
-        percent.map(|percent| Quiet { percent, bytes: megabytes * 1e6 }).into()
+    fn nodes(percent: [f64; 3], megabytes: f64) -> Vec<IdleUsage> {
+        percent.map(|percent| IdleUsage { percent, bytes: megabytes * 1e6 }).into()
     }
 
-    fn verdicts(seen: &Seen) -> Vec<Option<bool>> {
-        seen.figures().iter().map(Figure::keeps_aim).collect()
+    fn verdicts(results: &Results) -> Vec<Option<bool>> {
+        results.figures().iter().map(Figure::meets_target).collect()
     }
 
     #[test]
     fn the_worst_node_and_the_slowest_range_decide() {
-        let good = Seen {
+        let good = Results {
             fresh: nodes([0.4, 0.9, 0.5], 45.0),
             more: nodes([1.2, 1.9, 1.4], 65.0),
-            first: FirstAnswers { reads_ms: vec![0.8, 12.0, 1.1], writes_ms: vec![2.0, 49.0] },
+            first: FirstRequests { reads_ms: vec![0.8, 12.0, 1.1], writes_ms: vec![2.0, 49.0] },
         };
         assert_eq!(verdicts(&good), [Some(true); 6]);
         let figures = good.figures();
         assert_eq!((figures[0].value, figures[0].spread), (Some(0.9), Some((0.4, 0.9))));
         assert_eq!(figures[3].value, Some(78.125), "20 MB for 256 ranges");
-        let bad = Seen {
+        let bad = Results {
             fresh: nodes([0.4, 3.8, 0.5], 105.0),
             more: nodes([1.2, 15.7, 1.4], 668.0),
-            first: FirstAnswers { reads_ms: vec![0.8, 51.0, 1.1], writes_ms: vec![2.0, 190.0] },
+            first: FirstRequests { reads_ms: vec![0.8, 51.0, 1.1], writes_ms: vec![2.0, 190.0] },
         };
         assert_eq!(verdicts(&bad), [Some(false); 6]);
     }
 
     #[test]
     fn missing_measurements_miss_their_aims() {
-        let half = Seen { fresh: nodes([0.4, 0.5, 0.5], 45.0), ..Seen::default() };
+        let half = Results { fresh: nodes([0.4, 0.5, 0.5], 45.0), ..Results::default() };
         let (met, missed) = (Some(true), Some(false));
         assert_eq!(verdicts(&half), [met, missed, met, missed, missed, missed]);
         assert_eq!(half.figures().iter().filter(|figure| figure.is_measured()).count(), 2);

@@ -1,4 +1,8 @@
-//! `holdfast bench`: closed loops over the SDK, CPU time per operation, a gRPC echo as a baseline.
+//! `holdfast bench`: runs workloads through the SDK, and reports throughput, latency and the
+//! servers' CPU time per operation.
+//!
+//! A single workload runs on the user's cluster (`scratch`). The suite and the restart, expiry and
+//! scale benchmarks start their own nodes. The suite uses a gRPC echo server as its baseline.
 //!
 //! Owns: the workloads, the nodes that the suite starts, its targets, the reports.
 //! Must never know: other commands, how a server works inside.
@@ -38,7 +42,7 @@ use crate::args::{BenchArgs, Workload};
 use crate::report::Report;
 use crate::scratch::Finished;
 
-/// The cluster of the command line.
+/// The cluster that the command line selects.
 #[derive(Clone, Copy)]
 pub struct Target<'a> {
     /// Its client addresses.

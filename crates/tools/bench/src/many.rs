@@ -1,4 +1,7 @@
-//! A thousand idle ranges: their first answers, and their new leaders after a node is killed.
+//! Measures 1,024 idle ranges (shards): the latency of the first request to each, and their
+//! failover time after a node is killed.
+//!
+//! The *orphans* are the ranges that the killed node led.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_model::History;
 use holdfast_terminal::output;
 
-use crate::figure::{Aim, Figure};
-use crate::idle::{self, FirstAnswers};
+use crate::figure::{Figure, Threshold};
+use crate::idle::{self, FirstRequests};
 use crate::nodes::Nodes;
 use crate::report::Report;
 use crate::workload;
@@ -22,34 +25,35 @@ const RANGES: u32 = RANGES_EACH * KEYSPACES.len() as u32;
 const KILLED: u16 = 1;
 const SURVIVORS: [u16; 2] = [2, 3];
 /// Maximum time until a range of the killed node has another leader, in milliseconds.
-const LED_MS_MAX: f64 = 2_000.0;
-/// Maximum time until a range answers after that, in milliseconds: less than an election takes.
+const FAILOVER_MS_MAX: f64 = 2_000.0;
+/// Target for the latency of the first request after that, in milliseconds. It is less than an
+/// election takes.
 const SERVED_MS_MAX: f64 = 500.0;
 /// Fewest ranges that the killed node has to lead: half of its share.
 const ORPHANS_MIN: usize = RANGES as usize / 6;
-/// Pause between two questions for the leaders.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+/// Interval at which the surviving nodes are polled for the ranges that they lead.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which ranges without a leader end the measurement.
-const LED_LIMIT: Duration = Duration::from_secs(60);
+const FAILOVER_LIMIT: Duration = Duration::from_secs(60);
 
 /// The results; empty lists are missing measurements.
 #[derive(Debug, Default)]
-struct Seen {
-    first: FirstAnswers,
+struct Results {
+    first: FirstRequests,
     /// Times from the kill until the ranges that the node led were led again, in milliseconds.
-    led_ms: Vec<f64>,
-    /// The answers after that: a leader counts only if it serves.
-    after_kill: FirstAnswers,
+    failover_ms: Vec<f64>,
+    /// The first requests after the failover. They check that the new leaders really serve.
+    after_kill: FirstRequests,
 }
 
-impl Seen {
+impl Results {
     /// Returns all figures, including those that are missing.
     fn figures(&self) -> Vec<Figure> {
         let what = "new leader of a killed node's range";
-        let led = Figure::highest(what, RANGES, self.led_ms.clone(), "ms", LED_MS_MAX);
+        let led = Figure::highest(what, RANGES, self.failover_ms.clone(), "ms", FAILOVER_MS_MAX);
         let after_kill = self.after_kill.figures(RANGES).map(|figure| Figure {
             what: format!("{} after the kill", figure.what),
-            aim: Some(Aim::Most(SERVED_MS_MAX)),
+            target: Some(Threshold::Most(SERVED_MS_MAX)),
             ..figure
         });
         self.first.figures(RANGES).into_iter().chain([led]).chain(after_kill).collect()
@@ -62,13 +66,13 @@ impl Seen {
 /// # Errors
 /// A measurement could not run; the others are in the report.
 pub async fn measure(nodes: &Nodes, report: &mut Report) -> Result<()> {
-    let mut seen = Seen::default();
-    let done = measure_all(nodes, &mut seen).await;
-    report.figures.extend(seen.figures());
+    let mut results = Results::default();
+    let done = measure_all(nodes, &mut results).await;
+    report.figures.extend(results.figures());
     done
 }
 
-async fn measure_all(nodes: &Nodes, seen: &mut Seen) -> Result<()> {
+async fn measure_all(nodes: &Nodes, results: &mut Results) -> Result<()> {
     output::note(&format!(
         "{RANGES} idle ranges: measuring first-request latency, then killing a node"
     ));
@@ -77,43 +81,43 @@ async fn measure_all(nodes: &Nodes, seen: &mut Seen) -> Result<()> {
         workload::create_keyspace(&endpoints, keyspace, RANGES_EACH, History::default()).await?;
     }
     tokio::time::sleep(idle::SETTLE).await;
-    seen.first = first_answers(&endpoints).await?;
+    results.first = first_requests(&endpoints).await?;
     tokio::time::sleep(idle::SETTLE).await;
     let orphans = nodes.ranges_led_by(KILLED).await?;
     ensure!(orphans.len() >= ORPHANS_MIN, "node {KILLED} leads only {} ranges", orphans.len());
     let killed_at = Instant::now();
     nodes.kill_one(KILLED);
-    seen.led_ms = led_again(nodes, orphans, killed_at).await?;
+    results.failover_ms = failover_times(nodes, orphans, killed_at).await?;
     let survivors = SURVIVORS.map(|i| nodes.endpoint(i));
-    seen.after_kill = first_answers(&survivors).await.context("after the kill")?;
+    results.after_kill = first_requests(&survivors).await.context("after the kill")?;
     Ok(())
 }
 
 /// Sends one request to each range.
-async fn first_answers(endpoints: &[String]) -> Result<FirstAnswers> {
-    let mut answers = FirstAnswers::default();
+async fn first_requests(endpoints: &[String]) -> Result<FirstRequests> {
+    let mut latencies = FirstRequests::default();
     for keyspace in KEYSPACES {
-        answers.measure(endpoints, keyspace, RANGES_EACH).await?;
+        latencies.measure(endpoints, keyspace, RANGES_EACH).await?;
     }
-    Ok(answers)
+    Ok(latencies)
 }
 
-/// Returns for each of the `orphans` the time from `killed_at` until a survivor said that it leads
-/// it, in milliseconds. The question wakes no range.
-async fn led_again(
+/// Returns for each of the `orphans` the time from `killed_at` until a survivor reported that it is
+/// the leader, in milliseconds. The status request does not wake idle ranges.
+async fn failover_times(
     nodes: &Nodes,
     mut orphans: BTreeSet<u64>,
     killed_at: Instant,
 ) -> Result<Vec<f64>> {
     let mut times_ms = Vec::new();
     while !orphans.is_empty() {
-        if killed_at.elapsed() >= LED_LIMIT {
+        if killed_at.elapsed() >= FAILOVER_LIMIT {
             bail!(
-                "{} ranges still have no leader {LED_LIMIT:?} after the node was killed",
+                "{} ranges still have no leader {FAILOVER_LIMIT:?} after the node was killed",
                 orphans.len()
             );
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         for survivor in SURVIVORS {
             let led = nodes.ranges_led_by(survivor).await?;
             let elapsed_ms = killed_at.elapsed().as_secs_f64() * 1e3;
@@ -129,9 +133,14 @@ mod tests {
 
     #[test]
     fn the_last_range_decides_and_no_range_is_no_measurement() {
-        let verdict = |led_ms: &[f64]| {
-            let seen = Seen { led_ms: led_ms.to_vec(), ..Seen::default() };
-            seen.figures().iter().find(|f| f.what.starts_with("new leader")).unwrap().keeps_aim()
+        let verdict = |failover_ms: &[f64]| {
+            let results = Results { failover_ms: failover_ms.to_vec(), ..Results::default() };
+            results
+                .figures()
+                .iter()
+                .find(|f| f.what.starts_with("new leader"))
+                .unwrap()
+                .meets_target()
         };
         assert_eq!(verdict(&[800.0, 1_999.0]), Some(true));
         assert_eq!(verdict(&[800.0, 2_001.0, 900.0]), Some(false));

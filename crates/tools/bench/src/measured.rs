@@ -1,4 +1,4 @@
-//! Runs together with what they cost the servers.
+//! The outcome of a benchmark run, together with the CPU time and memory that the servers used.
 
 use anyhow::Result;
 use holdfast_local::resident_bytes;
@@ -11,9 +11,8 @@ use crate::suite;
 /// One run, or several of the same operations.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// The operations.
     pub outcome: Outcome,
-    /// Processor time that all servers used meanwhile, in seconds.
+    /// CPU time that all servers used meanwhile, in seconds.
     cpu_seconds: f64,
     /// Resident memory of the largest server at the end, in bytes.
     resident_bytes: Option<u64>,
@@ -32,9 +31,9 @@ impl Measured {
         Ok(Self { outcome, cpu_seconds, resident_bytes })
     }
 
-    /// Returns the results of a run that did not take place.
+    /// Returns fake results for tests.
     #[cfg(test)]
-    pub fn made_up(operations: u64, cpu_seconds: f64) -> Self {
+    pub fn fake(operations: u64, cpu_seconds: f64) -> Self {
         let outcome = Outcome { operations, ..Outcome::default() };
         Self { outcome, cpu_seconds, resident_bytes: None }
     }
@@ -49,8 +48,8 @@ impl Measured {
         self.outcome.add(later.outcome)
     }
 
-    /// Returns the processor time per operation in microseconds; `None` if no operation succeeded
-    /// or a server has ended.
+    /// Returns the CPU time per operation in microseconds; `None` if no operation succeeded
+    /// or a server has exited.
     pub fn cpu_us(&self) -> Option<f64> {
         let is_measured = self.outcome.operations > 0 && self.cpu_seconds > 0.0;
         is_measured.then(|| self.cpu_seconds * 1e6 / self.outcome.operations as f64)
@@ -74,9 +73,9 @@ mod tests {
     fn processor_time_is_that_of_all_runs_for_each_operation() {
         let mut sum = Measured::default();
         assert_eq!(sum.cpu_us(), None);
-        sum.add(Measured::made_up(1_000, 0.5)).unwrap();
-        sum.add(Measured::made_up(3_000, 1.5)).unwrap();
+        sum.add(Measured::fake(1_000, 0.5)).unwrap();
+        sum.add(Measured::fake(3_000, 1.5)).unwrap();
         assert_eq!(sum.row("put", 1).cpu_us, Some(500.0));
-        assert_eq!(Measured::made_up(1_000, -3.0).cpu_us(), None, "a server has ended");
+        assert_eq!(Measured::fake(1_000, -3.0).cpu_us(), None, "a server has ended");
     }
 }

@@ -1,4 +1,5 @@
-//! The nodes of a measurement: usually three, separate from a running local cluster.
+//! The temporary cluster that a benchmark starts for itself, usually of three nodes. It has its own
+//! addresses and directory, so it does not disturb a running local cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,10 +14,10 @@ use rustix::process::Signal;
 /// Loopback address and ports of the nodes; they do not collide with a running local cluster.
 const ADDRESS: &str = "127.0.0.77";
 const PORT_BASE: u16 = 17_400;
-const FOLDER: &str = "target/bench-cluster";
-/// The same for nodes whose connections are encrypted.
+const DIRECTORY: &str = "target/bench-cluster";
+/// The same for the nodes that use TLS.
 const ENCRYPTED_ADDRESS: &str = "127.0.0.78";
-const ENCRYPTED_FOLDER: &str = "target/bench-cluster-tls";
+const ENCRYPTED_DIRECTORY: &str = "target/bench-cluster-tls";
 /// Longest wait for the status of a node.
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
@@ -24,7 +25,7 @@ const STATUS_LIMIT: Duration = Duration::from_secs(5);
 pub struct Nodes(Layout);
 
 impl Nodes {
-    /// Starts three empty nodes with `settings` on top of the defaults, founds the cluster and
+    /// Starts three empty nodes with `settings` on top of the defaults, bootstraps the cluster and
     /// waits until it is healthy.
     ///
     /// # Errors
@@ -38,7 +39,7 @@ impl Nodes {
     /// # Errors
     /// Those of [`Nodes::start`].
     pub async fn start_some(count: u16, settings: Vec<String>) -> Result<Self> {
-        let mut nodes = Self::at(ADDRESS, FOLDER)?;
+        let mut nodes = Self::at(ADDRESS, DIRECTORY)?;
         nodes.0.nodes = count;
         nodes.0.settings = settings;
         nodes.launch()?;
@@ -46,15 +47,15 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Does the same for three more nodes, whose connections are encrypted. From then on, this
-    /// process reaches only them and those of [`Nodes::start`].
+    /// Starts a second cluster of three nodes with TLS. From then on, this process can connect only
+    /// to them and to the nodes of [`Nodes::start`].
     ///
     /// # Errors
     /// Those of [`Nodes::start`].
     pub async fn start_encrypted() -> Result<Self> {
-        let mut nodes = Self::at(ENCRYPTED_ADDRESS, ENCRYPTED_FOLDER)?;
+        let mut nodes = Self::at(ENCRYPTED_ADDRESS, ENCRYPTED_DIRECTORY)?;
         nodes.0.is_encrypted = true;
-        // This makes the certificates.
+        // Launching creates the certificates.
         nodes.launch()?;
         network::encrypt_all_but(ADDRESS, &nodes.0.files())?;
         lifecycle::found_and_wait(&nodes.0).await?;
@@ -99,15 +100,15 @@ impl Nodes {
     /// Sends SIGKILL to node `i`.
     pub fn kill_one(&self, i: u16) {
         if let Some(process) = self.0.process(i) {
-            // If it has ended already, it is as dead as wanted.
+            // An error means that the process has already exited.
             let _ = process.signal(Signal::KILL);
         }
     }
 
-    /// Returns the ids of the ranges that node `i` leads, as it says itself.
+    /// Returns the ids of the ranges that node `i` leads, according to its own status.
     ///
     /// # Errors
-    /// The node does not answer.
+    /// The node does not respond.
     pub async fn ranges_led_by(&self, i: u16) -> Result<BTreeSet<u64>> {
         let status = admin::status(&self.0.client(i), STATUS_LIMIT).await?;
         let led = status.replicas.iter().filter(|replica| replica.role == "leader");
@@ -127,7 +128,7 @@ impl Nodes {
     /// Returns the HTTP address of the node that leads a range of `keyspace`.
     ///
     /// # Errors
-    /// A node does not answer, or none leads one.
+    /// A node does not respond, or none leads one.
     pub async fn http_of_leader(&self, keyspace: &str) -> Result<String> {
         for i in self.0.numbers() {
             let status = admin::status(&self.0.client(i), STATUS_LIMIT).await?;
@@ -176,7 +177,7 @@ impl Drop for Nodes {
     }
 }
 
-/// Returns the total processor time of these processes, in seconds.
+/// Returns the total CPU time of these processes, in seconds.
 pub fn cpu_of(pids: &[i32]) -> f64 {
     pids.iter().filter_map(|pid| cpu_seconds(*pid)).sum()
 }
@@ -188,7 +189,7 @@ fn evict(path: &Path) {
     }
     #[cfg(target_os = "linux")]
     if let Ok(file) = std::fs::File::open(path) {
-        // The bytes that are then read from the disk show whether the advice was taken.
+        // This is only advice. The reported disk reads show whether the kernel followed it.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     }
 }

@@ -1,8 +1,9 @@
-//! The cost of more ranges: the same puts and the same load on 1, 8, 64 and 256 of them.
+//! Measures the cost of more ranges (shards): the same puts and the same `holdfast load` on 1, 8,
+//! 64 and 256 ranges.
 //!
-//! All numbers of ranges take turns, in several short rounds, and are compared with one range in
-//! each round, because the rest of the machine changes from minute to minute. Each has a keyspace
-//! that is dropped before the next one is created: idle ranges cost processor time, too.
+//! Each of several short rounds measures every range count and compares it with one range, because
+//! other load on the machine changes from minute to minute. Each measurement has its own keyspace,
+//! which is dropped before the next one is created, since idle ranges also cost CPU time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 use crate::args::{BenchArgs, Workload};
-use crate::figure::{Aim, Figure, Spread, ratio};
+use crate::figure::{Figure, Spread, Threshold, ratio};
 use crate::measured::Measured;
 use crate::nodes::Nodes;
 use crate::records::records;
@@ -30,7 +31,7 @@ const RECORDS: u64 = 64_000;
 const ROUNDS: u64 = 3;
 /// Duration of the puts in a round, unless `--seconds` is less.
 const PUTS_TIME: Duration = Duration::from_secs(2);
-/// Run of puts before they are measured.
+/// Warm-up time of the puts.
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Time limit of one load.
 const LOAD_LIMIT: Duration = Duration::from_secs(120);
@@ -40,7 +41,7 @@ const LOADS_APART_MAX: f64 = 1.3;
 /// The results with one number of ranges in one round.
 #[derive(Clone, Copy, Debug)]
 struct Cell {
-    /// Processor time of all nodes per put, in microseconds; `None` if it was not measured.
+    /// CPU time of all nodes per put, in microseconds; `None` if it was not measured.
     cpu_us: Option<f64>,
     /// Puts per second.
     puts: f64,
@@ -57,45 +58,44 @@ type Round = BTreeMap<u32, Cell>;
 struct Quantity {
     /// Its name in the table.
     name: &'static str,
-    /// Its unit.
     unit: &'static str,
     /// Returns it; `None` if it was not measured.
     of: fn(&Cell) -> Option<f64>,
     /// Returns the number of failed operations behind it.
     failed: fn(&Cell) -> u64,
-    /// Returns its aim for a number of ranges.
-    aim: fn(u32) -> Option<Aim>,
+    /// Returns its target for a number of ranges.
+    target: fn(u32) -> Option<Threshold>,
 }
 
-/// The processor time of a put.
+/// The CPU time of a put.
 const CPU: Quantity = Quantity {
     name: "CPU per put",
     unit: "us",
     of: |cell| cell.cpu_us,
     failed: |cell| cell.errors,
-    aim: |ranges| match ranges {
-        8 => Some(Aim::RatioMost(1.3)),
-        64 => Some(Aim::RatioMost(2.5)),
+    target: |ranges| match ranges {
+        8 => Some(Threshold::RatioMost(1.3)),
+        64 => Some(Threshold::RatioMost(2.5)),
         _ => None,
     },
 };
 
-/// The rate of puts.
+/// The throughput of puts.
 const PUTS: Quantity = Quantity {
     name: "puts",
     unit: "per second",
     of: |cell| Some(cell.puts),
     failed: |cell| cell.errors,
-    aim: |ranges| (ranges > 1).then_some(Aim::RatioLeast(0.7)),
+    target: |ranges| (ranges > 1).then_some(Threshold::RatioLeast(0.7)),
 };
 
-/// The rate of a load. All rates have a common aim, see [`loads_apart`].
+/// The throughput of a load. All range counts share one target, see [`loads_apart`].
 const LOADS: Quantity = Quantity {
     name: "records loaded",
     unit: "per second",
     of: |cell| Some(cell.records),
     failed: |_| 0,
-    aim: |_| None,
+    target: |_| None,
 };
 
 impl Quantity {
@@ -120,10 +120,10 @@ impl Quantity {
         rounds.iter().map(|round| round.get(&ranges).map_or(1, self.failed)).sum()
     }
 
-    /// Returns the figure for `ranges` ranges, beside one range in the same rounds.
+    /// Returns the figure for `ranges` ranges, relative to one range in the same rounds.
     fn figure(&self, rounds: &[Round], ranges: u32) -> Figure {
         let values = self.across(rounds, ranges);
-        let (ratios, errors_beside) = match ranges {
+        let (ratios, baseline_errors) = match ranges {
             1 => (None, 0),
             _ => (self.ratios(rounds, ranges, 1), self.errors(rounds, 1)),
         };
@@ -134,8 +134,8 @@ impl Quantity {
             unit: self.unit,
             ratio: ratios.map(|ratios| ratios.median),
             spread: ratios.or(values).map(|spread| (spread.low, spread.high)),
-            aim: (self.aim)(ranges),
-            errors: self.errors(rounds, ranges) + errors_beside,
+            target: (self.target)(ranges),
+            errors: self.errors(rounds, ranges) + baseline_errors,
         }
     }
 }
@@ -156,7 +156,7 @@ fn loads_apart(rounds: &[Round]) -> Figure {
         what: "fastest load / slowest".into(),
         ratio: ratios.map(|ratios| ratios.median),
         spread: ratios.map(|ratios| (ratios.low, ratios.high)),
-        aim: Some(Aim::RatioMost(LOADS_APART_MAX)),
+        target: Some(Threshold::RatioMost(LOADS_APART_MAX)),
         errors: RANGES.into_iter().map(|ranges| LOADS.errors(rounds, ranges)).sum(),
         ..Figure::default()
     }
@@ -171,7 +171,7 @@ fn figures(rounds: &[Round]) -> Vec<Figure> {
 /// Measures all rounds and adds the figures to `report`.
 ///
 /// # Errors
-/// A measurement could not run; the figures rest on those before it.
+/// A measurement could not run. The figures then use the earlier measurements.
 pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
     let count = (ROUNDS * arguments.seconds).div_ceil(10);
     let mut rounds = vec![Round::new(); count as usize];
@@ -186,7 +186,7 @@ async fn measure_rounds(nodes: &Nodes, arguments: &BenchArgs, rounds: &mut [Roun
     let count = rounds.len();
     for (number, round) in (1..).zip(rounds) {
         output::note(&format!("puts and loads on {RANGES:?} ranges: round {number} of {count}"));
-        // Every other round goes backwards, so that a machine that slows down does not favour one.
+        // Reverse every other round, so that a machine that slows down does not bias the result.
         let mut order = RANGES;
         if number % 2 == 0 {
             order.reverse();
@@ -222,7 +222,7 @@ async fn measure_cell(
     Ok(Cell { cpu_us: puts.cpu_us(), puts: rate, records, errors })
 }
 
-/// Answer of `holdfast load`.
+/// The JSON output of `holdfast load`.
 #[derive(Deserialize)]
 struct Loaded {
     loaded: u64,
@@ -238,7 +238,7 @@ async fn load(endpoints: &[String], keyspace: &str, file: &Path) -> Result<f64> 
     for name in ["HOLDFAST_CA", "HOLDFAST_CERT", "HOLDFAST_KEY"] {
         command.env_remove(name);
     }
-    // Its notes about progress are deleted with the nodes.
+    // Put its progress files where they are deleted with the nodes.
     command.env("XDG_STATE_HOME", file.with_extension("state"));
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(LOAD_LIMIT, command.output()).await;
@@ -248,16 +248,16 @@ async fn load(endpoints: &[String], keyspace: &str, file: &Path) -> Result<f64> 
     rate(&output.stdout)
 }
 
-/// Returns the records per second according to the answer of a load.
+/// Returns the records per second from the JSON output of a load.
 ///
 /// # Errors
 /// Some of the records are missing.
-fn rate(answer: &[u8]) -> Result<f64> {
-    let answer: Loaded =
-        serde_json::from_slice(answer).context("cannot parse the output of `load`")?;
-    let loaded = answer.loaded;
+fn rate(stdout: &[u8]) -> Result<f64> {
+    let summary: Loaded =
+        serde_json::from_slice(stdout).context("cannot parse the output of `load`")?;
+    let loaded = summary.loaded;
     ensure!(loaded == RECORDS, "`load` wrote only {loaded} of {RECORDS} records");
-    Ok(loaded as f64 / answer.seconds.max(1e-3))
+    Ok(loaded as f64 / summary.seconds.max(1e-3))
 }
 
 #[cfg(test)]
@@ -290,9 +290,9 @@ mod tests {
         )
     }
 
-    /// Returns the figures with a verdict, as `NAME RANGES`, that have missed their aims.
+    /// Returns the figures with a verdict, as `NAME RANGES`, that have missed their targets.
     fn missed(figures: &[Figure]) -> Vec<String> {
-        let missed = figures.iter().filter(|figure| figure.keeps_aim() == Some(false));
+        let missed = figures.iter().filter(|figure| figure.meets_target() == Some(false));
         missed.map(|figure| format!("{} {}", figure.what, figure.ranges)).collect()
     }
 
@@ -300,7 +300,7 @@ mod tests {
     fn a_busy_round_changes_no_ratio() {
         let figures = figures(&good());
         assert_eq!(missed(&figures), [""; 0]);
-        assert_eq!(figures.iter().filter_map(Figure::keeps_aim).count(), 6);
+        assert_eq!(figures.iter().filter_map(Figure::meets_target).count(), 6);
         let cpu = figures.iter().find(|figure| figure.ranges == 8).unwrap();
         assert_eq!((cpu.value, cpu.ratio), (Some(250.0), Some(1.25)));
         assert_eq!(cpu.spread, Some((1.25, 1.25)));

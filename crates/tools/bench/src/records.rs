@@ -1,7 +1,8 @@
-//! Records for a load that are as varied as real ones.
+//! Generates realistic input records for the benchmark of `holdfast load`.
 //!
-//! Their lengths follow those of a package index: keys of some 20 bytes, and values of some 200, of
-//! which a few are twenty times as long. Text of a vocabulary compresses to a third.
+//! Their lengths follow those of a package index: keys of about 20 bytes, and values of about 200,
+//! of which a few are twenty times as long. The text comes from a fixed vocabulary, and compresses
+//! to a third of its size.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Benchmark results, as a table for the terminal and as an HTML page.
+//! Benchmark results, as a table for the terminal, as JSON and as an HTML page.
 
 use holdfast_terminal::exit::Exit;
 use holdfast_terminal::output::Table;
@@ -9,7 +9,6 @@ use crate::figure::{self, Figure};
 /// One row of the table.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Name of the workload.
     pub workload: String,
     /// Number of ranges; 0 = does not apply.
     pub ranges: u32,
@@ -21,12 +20,12 @@ pub struct Row {
     pub p99_ms: f64,
     /// 99.9th percentile of the latency in milliseconds.
     pub p999_ms: f64,
-    /// Processor time of all server processes per operation, in microseconds.
+    /// CPU time of all server processes per operation, in microseconds.
     pub cpu_us: Option<f64>,
     /// The same as a multiple of the echo server's.
     pub times_echo: Option<f64>,
-    /// Maximum that `times_echo` should have.
-    pub aim: Option<f64>,
+    /// Target for `times_echo`, an upper limit.
+    pub target: Option<f64>,
     /// Resident memory of the largest server process, in bytes.
     pub resident_bytes: Option<u64>,
     /// Number of failed operations.
@@ -36,9 +35,9 @@ pub struct Row {
 impl Row {
     /// Whether the row meets its target; `None` if it has none. A failed operation misses it, as
     /// does a missing measurement.
-    pub fn keeps_aim(&self) -> Option<bool> {
-        let aim = self.aim?;
-        Some(self.errors == 0 && self.times_echo.is_some_and(|times| times <= aim))
+    pub fn meets_target(&self) -> Option<bool> {
+        let target = self.target?;
+        Some(self.errors == 0 && self.times_echo.is_some_and(|times| times <= target))
     }
 
     fn json(&self) -> Value {
@@ -46,7 +45,7 @@ impl Row {
             "workload": self.workload, "ranges": self.ranges, "operations_per_second": self.rate,
             "p50_ms": self.p50_ms, "p99_ms": self.p99_ms, "p999_ms": self.p999_ms,
             "cpu_us_per_operation": self.cpu_us, "times_echo": self.times_echo,
-            "aim": self.aim, "met": self.keeps_aim(),
+            "aim": self.target, "met": self.meets_target(),
             "resident_bytes": self.resident_bytes, "errors": self.errors,
         })
     }
@@ -62,10 +61,10 @@ impl Row {
 
     fn cells(&self) -> Vec<String> {
         let optional = |value: Option<String>| value.unwrap_or_else(|| "-".into());
-        let aim = match (self.aim, self.keeps_aim()) {
-            (Some(aim), Some(true)) => format!("{aim:.1} met"),
-            (Some(aim), Some(false)) => format!("{aim:.1} missed"),
-            (aim, _) => optional(aim.map(|a| format!("{a:.1}"))),
+        let target = match (self.target, self.meets_target()) {
+            (Some(target), Some(true)) => format!("{target:.1} met"),
+            (Some(target), Some(false)) => format!("{target:.1} missed"),
+            (target, _) => optional(target.map(|a| format!("{a:.1}"))),
         };
         vec![
             self.workload.clone(),
@@ -76,14 +75,14 @@ impl Row {
             format!("{:.2}", self.p999_ms),
             optional(self.cpu_us.map(|us| format!("{us:.1}"))),
             optional(self.times_echo.map(|x| format!("{x:.2}"))),
-            aim,
+            target,
             optional(self.resident_bytes.map(|b| format!("{}", b >> 20))),
             self.errors.to_string(),
         ]
     }
 }
 
-const HEADS: [&str; 11] = [
+const HEADINGS: [&str; 11] = [
     "workload",
     "ranges",
     "ops/s",
@@ -106,7 +105,7 @@ pub struct Report {
     pub setting: String,
     /// The machine, as a sentence.
     pub machine: String,
-    /// Processor time of the idle nodes; `None` if it was not measured.
+    /// CPU time of the idle nodes; `None` if it was not measured.
     pub idle: Option<Idle>,
     /// Single figures, some with a target.
     pub findings: Vec<Finding>,
@@ -121,29 +120,27 @@ pub struct Report {
 pub struct Finding {
     /// Name of the figure.
     pub what: String,
-    /// Its measured value.
     pub value: f64,
-    /// Its unit.
     pub unit: &'static str,
-    /// Maximum that it should have; `None` if it has no target.
+    /// The target, an upper limit; `None` if it has none.
     pub most: Option<f64>,
     /// Lowest and highest value, if it is the median of several.
     pub spread: Option<(f64, f64)>,
 }
 
 /// Returns a figure without a target.
-pub fn told(what: &str, value: f64, unit: &'static str) -> Finding {
+pub fn observed(what: &str, value: f64, unit: &'static str) -> Finding {
     Finding { what: what.into(), value, unit, most: None, spread: None }
 }
 
 /// Returns a figure that should be at most `most`.
 pub fn bound(what: &str, value: f64, unit: &'static str, most: f64) -> Finding {
-    Finding { most: Some(most), ..told(what, value, unit) }
+    Finding { most: Some(most), ..observed(what, value, unit) }
 }
 
 impl Finding {
     /// Whether it meets its target; `None` if it has none.
-    pub fn keeps_aim(&self) -> Option<bool> {
+    pub fn meets_target(&self) -> Option<bool> {
         Some(self.value <= self.most?)
     }
 
@@ -152,23 +149,23 @@ impl Finding {
         let Self { what, value, unit, .. } = self;
         let spread = self.spread.map(|(low, high)| format!(", {low:.2} to {high:.2}"));
         let spread = spread.unwrap_or_default();
-        let aim = match (self.most, self.keeps_aim()) {
+        let target = match (self.most, self.meets_target()) {
             (Some(most), Some(true)) => format!(" (target ≤ {most}: met)"),
             (Some(most), _) => format!(" (target ≤ {most}: missed)"),
             (None, _) => String::new(),
         };
-        format!("{what}: {value:.2} {unit}{spread}{aim}")
+        format!("{what}: {value:.2} {unit}{spread}{target}")
     }
 
     fn json(&self) -> Value {
         json!({
             "what": self.what, "value": self.value, "unit": self.unit,
-            "aim": self.most, "met": self.keeps_aim(), "spread": self.spread,
+            "aim": self.most, "met": self.meets_target(), "spread": self.spread,
         })
     }
 }
 
-/// Processor time of nodes without work.
+/// CPU usage of idle nodes.
 #[derive(Clone, Debug)]
 pub struct Idle {
     /// Per cent of one core, by node.
@@ -177,19 +174,19 @@ pub struct Idle {
     pub ranges: u32,
     /// Duration of the measurement.
     pub seconds: u64,
-    /// Maximum that it should have.
+    /// Target for each node, an upper limit.
     pub percent_max: f64,
 }
 
 impl Idle {
     /// Whether every node meets the target.
-    pub fn keeps_aim(&self) -> bool {
+    pub fn meets_target(&self) -> bool {
         self.percent.iter().all(|percent| *percent <= self.percent_max)
     }
 
     fn sentence(&self) -> String {
         let percent: Vec<String> = self.percent.iter().map(|p| format!("{p:.1} %")).collect();
-        let verdict = if self.keeps_aim() { "met" } else { "missed" };
+        let verdict = if self.meets_target() { "met" } else { "missed" };
         format!(
             "idle for {} s, {} additional ranges: {} of one core per node (target ≤ {} %: \
              {verdict})",
@@ -208,18 +205,18 @@ impl Report {
     }
 
     /// Returns the number of targets that were met, and of all targets.
-    pub fn aims(&self) -> (usize, usize) {
-        let idle = self.idle.iter().map(Idle::keeps_aim);
-        let rows = self.rows.iter().filter_map(Row::keeps_aim);
-        let findings = self.findings.iter().filter_map(Finding::keeps_aim);
-        let figures = self.figures.iter().filter_map(Figure::keeps_aim);
-        let aims: Vec<bool> = rows.chain(idle).chain(findings).chain(figures).collect();
-        (aims.iter().filter(|met| **met).count(), aims.len())
+    pub fn targets(&self) -> (usize, usize) {
+        let idle = self.idle.iter().map(Idle::meets_target);
+        let rows = self.rows.iter().filter_map(Row::meets_target);
+        let findings = self.findings.iter().filter_map(Finding::meets_target);
+        let figures = self.figures.iter().filter_map(Figure::meets_target);
+        let targets: Vec<bool> = rows.chain(idle).chain(findings).chain(figures).collect();
+        (targets.iter().filter(|met| **met).count(), targets.len())
     }
 
     /// Returns the exit code: done if everything was measured and every target was met.
     pub fn exit(&self) -> Exit {
-        let (met, total) = self.aims();
+        let (met, total) = self.targets();
         let is_measured = self.unfinished.is_empty()
             && self.rows.iter().all(|row| row.rate > 0.0)
             && self.figures.iter().all(Figure::is_measured);
@@ -232,7 +229,7 @@ impl Report {
 
     /// Returns the summary, which is one line.
     pub fn summary(&self) -> String {
-        let (met, total) = self.aims();
+        let (met, total) = self.targets();
         let errors: u64 = self.rows.iter().map(|row| row.errors).sum();
         format!("bench: {met} of {total} targets met, {errors} errors; {}", self.setting)
     }
@@ -241,13 +238,13 @@ impl Report {
     pub fn text(&self) -> String {
         let mut text = String::new();
         if !self.rows.is_empty() {
-            let mut table = Table::new(HEADS);
+            let mut table = Table::new(HEADINGS);
             self.rows.iter().for_each(|row| table.row(row.cells()));
             text = table.render();
         }
         if !self.figures.is_empty() {
             text.push_str(if text.is_empty() { "" } else { "\n" });
-            let mut table = Table::new(figure::HEADS);
+            let mut table = Table::new(figure::HEADINGS);
             self.figures.iter().for_each(|figure| table.row(figure.cells()));
             text.push_str(&table.render());
         }
@@ -260,19 +257,19 @@ impl Report {
         for part in &self.unfinished {
             text.push_str(&format!("not finished: {part}\n"));
         }
-        if self.aims().1 > 0 {
+        if self.targets().1 > 0 {
             text.push_str(&format!("{}\n", self.summary()));
         }
         text
     }
 
-    /// Returns the report for programs, as one document.
+    /// Returns the report as one JSON document.
     pub fn json(&self) -> Value {
-        let (met, total) = self.aims();
+        let (met, total) = self.targets();
         let idle = self.idle.as_ref().map(|idle| {
             json!({
                 "percent_of_core": idle.percent, "ranges": idle.ranges,
-                "seconds": idle.seconds, "aim": idle.percent_max, "met": idle.keeps_aim(),
+                "seconds": idle.seconds, "aim": idle.percent_max, "met": idle.meets_target(),
             })
         });
         json!({
@@ -295,7 +292,7 @@ impl Report {
         let unfinished = self.unfinished.iter().map(|part| format!("not finished: {part}"));
         let sentences = findings.chain(self.idle.iter().map(Idle::sentence)).chain(unfinished);
         let sentences: Vec<String> = sentences.map(|text| escape(&text)).collect();
-        let summary = if self.aims().1 > 0 { self.summary() } else { self.setting.clone() };
+        let summary = if self.targets().1 > 0 { self.summary() } else { self.setting.clone() };
         format!(
             "<!doctype html>\n<html lang=en><meta charset=utf-8>\n\
              <title>Holdfast benchmark</title>\n\
@@ -303,8 +300,8 @@ impl Report {
              {}{}<p>{}</p>\n{LEGEND}\n",
             escape(&summary),
             escape(&self.machine),
-            table_html(HEADS.iter().chain(&["p50 to p99"]), &rows),
-            table_html(figure::HEADS.iter(), &figures),
+            table_html(HEADINGS.iter().chain(&["p50 to p99"]), &rows),
+            table_html(figure::HEADINGS.iter(), &figures),
             sentences.join("<br>"),
         )
     }
@@ -363,7 +360,7 @@ pub fn machine() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::figure::Aim;
+    use crate::figure::Threshold;
 
     fn row() -> Row {
         Row {
@@ -375,7 +372,7 @@ mod tests {
             p999_ms: 3.0,
             cpu_us: Some(100.0),
             times_echo: Some(4.0),
-            aim: Some(4.5),
+            target: Some(4.5),
             resident_bytes: Some(64 << 20),
             errors: 0,
         }
@@ -393,7 +390,7 @@ mod tests {
         }
     }
 
-    /// Returns the processor time of a put, as a multiple of that with one range.
+    /// Returns the CPU time of a put, as a multiple of that with one range.
     fn figure(ratio: Option<f64>) -> Figure {
         Figure {
             what: "CPU per put".into(),
@@ -402,7 +399,7 @@ mod tests {
             unit: "us",
             ratio,
             spread: ratio.map(|ratio| (ratio - 0.05, ratio + 0.05)),
-            aim: Some(Aim::RatioMost(1.3)),
+            target: Some(Threshold::RatioMost(1.3)),
             errors: 0,
         }
     }
@@ -414,7 +411,7 @@ mod tests {
         assert!(good.text().ends_with("bench: 3 of 3 targets met, 0 errors; s\n"));
         let slow = report(Row { times_echo: Some(5.0), ..row() }, 9.0);
         assert!(slow.text().contains("4.5 missed") && slow.text().contains("%: missed"));
-        assert_eq!(slow.aims(), (1, 3));
+        assert_eq!(slow.targets(), (1, 3));
         assert_eq!(slow.json()["aims_met"], 1);
     }
 
@@ -424,16 +421,16 @@ mod tests {
         assert_eq!(finding.sentence(), "w: 3.50 s (target ≤ 3: missed)");
         let of_rounds = Finding { spread: Some((2.0, 4.25)), ..finding.clone() };
         assert_eq!(of_rounds.sentence(), "w: 3.50 s, 2.00 to 4.25 (target ≤ 3: missed)");
-        let told = Finding { most: None, ..finding };
-        assert_eq!((told.keeps_aim(), told.sentence().as_str()), (None, "w: 3.50 s"));
+        let observed = Finding { most: None, ..finding };
+        assert_eq!((observed.meets_target(), observed.sentence().as_str()), (None, "w: 3.50 s"));
     }
 
     #[test]
     fn a_figure_that_rests_on_failed_operations_misses_its_aim() {
         let failing = Row { errors: 1, ..row() };
-        assert_eq!(failing.keeps_aim(), Some(false));
+        assert_eq!(failing.meets_target(), Some(false));
         let missing = Row { times_echo: None, ..row() };
-        assert_eq!(missing.keeps_aim(), Some(false));
+        assert_eq!(missing.meets_target(), Some(false));
     }
 
     #[test]
@@ -442,7 +439,7 @@ mod tests {
             [(Some(1.25), Exit::Done, 4), (Some(1.97), Exit::No, 3), (None, Exit::Failed, 3)]
         {
             let report = Report { figures: vec![figure(ratio)], ..report(row(), 2.0) };
-            assert_eq!((report.exit(), report.aims()), (exit, (met, 4)));
+            assert_eq!((report.exit(), report.targets()), (exit, (met, 4)));
         }
         let still = Row { rate: 0.0, ..row() };
         assert_eq!(report(still, 2.0).exit(), Exit::Failed);

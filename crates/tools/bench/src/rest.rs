@@ -1,4 +1,5 @@
-//! Puts and gets through the REST API, beside the same calls of the SDK.
+//! Measures the CPU cost of the REST API: puts and gets over HTTP, compared with the same requests
+//! through the gRPC SDK.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use crate::paired::PairedRuns;
 use crate::report::Report;
 use crate::workload::{self, Plan};
 
-/// The measured keyspace, which has one range: all calls go to its leader.
+/// The measured keyspace. It has one range, and all requests go to its leader.
 const KEYSPACE: &str = "rest";
-/// Maximum cost that a call should have, as a multiple of the processor time of the SDK's.
+/// Target for the CPU time of a REST request, as a multiple of that of an SDK request.
 const TIMES_NATIVE_MAX: f64 = 1.3;
-/// Run of each workload before it is measured.
+/// Warm-up time of each workload.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// A connection for one request after the other.
+/// An HTTP/1.1 connection that sends one request at a time.
 struct Connection(BufReader<TcpStream>);
 
 impl Connection {
@@ -34,8 +35,8 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Sends a request and reads its answer.
-    async fn ask(&mut self, request: &[u8]) -> Result<()> {
+    /// Sends a request and reads its response.
+    async fn round_trip(&mut self, request: &[u8]) -> Result<()> {
         self.0.get_mut().write_all(request).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
@@ -81,7 +82,7 @@ async fn run(
         let plan = plan.clone();
         let address = address.clone();
         let mut random = Random::new(u64::from(i));
-        // Only one operation is under way, but the compiler cannot know.
+        // The mutex is never contended: a client has only one operation in flight.
         let idle = Arc::new(Mutex::new(None));
         move || {
             let request = request(&plan, &address, workload, random.below(plan.keys()));
@@ -93,7 +94,7 @@ async fn run(
                     Some(connection) => connection,
                     None => Connection::open(&address).await?,
                 };
-                connection.ask(&request).await?;
+                connection.round_trip(&request).await?;
                 *idle = Some(connection);
                 Ok(())
             }
@@ -106,17 +107,17 @@ fn name(workload: Workload) -> String {
     format!("REST {}", workload::name(workload))
 }
 
-/// Measures puts and linearizable gets through the REST API, in turns with the same calls of the
-/// SDK.
+/// Measures puts and linearizable gets through the REST API and through the SDK, in alternating
+/// rounds.
 ///
 /// # Errors
 /// A measurement could not run.
 pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
-    let work = measure_calls(nodes, arguments, report);
+    let work = measure_requests(nodes, arguments, report);
     workload::in_keyspace(&nodes.endpoints(), KEYSPACE, 1, work).await
 }
 
-async fn measure_calls(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
+async fn measure_requests(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
     let plan = Plan::new(&nodes.endpoints(), KEYSPACE, arguments).await?;
     plan.fill_in_bulk(|_| None).await?;
     let address = nodes.http_of_leader(KEYSPACE).await?;
@@ -129,14 +130,14 @@ async fn measure_calls(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report
         native(WARM_UP).await?;
         rest(WARM_UP).await?;
         let runs = PairedRuns::measure(duration, [&pids, &pids], native, rest).await?;
-        for message in &runs.other.outcome.messages {
+        for message in &runs.variant.outcome.messages {
             output::note(&format!("{}: {message}", name(workload)));
         }
         let finding = runs.finding(&name(workload), "times the SDK's", TIMES_NATIVE_MAX);
         report.findings.push(finding);
         report.rows.extend([
-            runs.usual.row(workload::name(workload), 1),
-            runs.other.row(&name(workload), 1),
+            runs.baseline.row(workload::name(workload), 1),
+            runs.variant.row(&name(workload), 1),
         ]);
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Many records on three replicas, all nodes killed at once: the time until all ranges serve again,
-//! and the memory that the nodes use.
+//! `holdfast bench restart`: writes many records to three replicas, and kills all nodes at once.
+//! Measures the time until all ranges (shards) serve again, and the memory that the nodes use.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,13 @@ use holdfast_terminal::output;
 
 use crate::args::{BenchArgs, Workload};
 use crate::nodes::Nodes;
-use crate::report::{Report, bound, told};
+use crate::report::{Report, bound, observed};
 use crate::suite;
 use crate::workload::{self, Plan};
 
 const KEYSPACE: &str = "restart";
 const RANGES: u32 = 8;
-/// Maximum duration that a restart should have, in seconds.
+/// Target for the duration of the restart, in seconds.
 const RESTART_SECONDS_MAX: f64 = 3.0;
 /// Time limit of the restart.
 const RESTART_LIMIT: Duration = Duration::from_secs(60);
@@ -66,9 +66,13 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     Ok(Report {
         rows: vec![suite::row("mixed 90/10 after it", RANGES, &outcome)],
         findings: vec![
-            told("records on every node", arguments.keys as f64, "records"),
-            told("records written", fill_rate, "records/s"),
-            told("files of all ranges, largest node", mib(nodes.range_bytes_max() as f64), "MiB"),
+            observed("records on every node", arguments.keys as f64, "records"),
+            observed("records written", fill_rate, "records/s"),
+            observed(
+                "files of all ranges, largest node",
+                mib(nodes.range_bytes_max() as f64),
+                "MiB",
+            ),
             bound("SIGKILL of all nodes to all ranges serving", restart, "s", RESTART_SECONDS_MAX),
             bound(
                 "memory of the largest node",
@@ -102,8 +106,8 @@ async fn probe(plan: &Plan, limit: Duration) -> Result<()> {
     let client: &Client = plan.client();
     let stride = (plan.keys() / PROBES).max(1);
     let keys: Vec<_> = (0..PROBES.min(plan.keys())).map(|i| plan.key(i * stride)).collect();
-    for (key, answer) in keys.iter().zip(client.batch_get(keys.clone()).deadline(limit).await?) {
-        if answer?.entry.is_none() {
+    for (key, result) in keys.iter().zip(client.batch_get(keys.clone()).deadline(limit).await?) {
+        if result?.entry.is_none() {
             bail!("{key:?} was lost although its write was acknowledged");
         }
     }

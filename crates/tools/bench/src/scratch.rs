@@ -1,4 +1,4 @@
-//! A measurement on a user's cluster: under a key prefix of its own, which is deleted afterwards.
+//! Runs one workload on a user's cluster, under an unused key prefix that is deleted afterwards.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
@@ -18,13 +18,13 @@ use crate::workload::{KEY_PREFIX, Plan};
 const ID_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// Length of the ID if the keys are long enough: 41 random bits.
 const ID_BYTES_MAX: usize = 8;
-/// Maximum number of IDs that are tried. Only the shortest are ever taken.
+/// Maximum number of IDs that are tried. In practice, only the shortest IDs collide.
 const ID_ATTEMPTS_MAX: usize = 32;
 /// Time within which further signals count as the first: some supervisors send one to both a
 /// process and its process group.
 const SAME_SIGNAL: Duration = Duration::from_millis(300);
 
-/// The result of a measurement whose keys have been dealt with.
+/// The result of a measurement, after the cleanup of its keys.
 pub enum Finished {
     /// It ran to its end. The error is that of deleting its keys.
     Measured(Box<Outcome>, Result<()>),
@@ -133,7 +133,7 @@ async fn unused_prefix(client: &Client, id_bytes: usize) -> Result<String> {
         match client.scan(prefix.clone()).keys_only().limit(1).collect().await {
             Ok(found) if found.is_empty() => return Ok(prefix),
             Ok(_) => {}
-            // A user who may only write cannot look, but no other run has an ID of this length.
+            // A write-only user cannot scan, but an ID of this length does not collide in practice.
             Err(Error::PermissionDenied(_)) if id_bytes == ID_BYTES_MAX => return Ok(prefix),
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,5 @@
-//! Clients that send operations at a steady rate, independently of the load on the cluster.
+//! Background clients for the expiry benchmark. They send operations at a fixed rate, independently
+//! of the load on the cluster, and record the latencies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,16 +34,14 @@ pub struct Steady {
 }
 
 /// The results of the clients; latencies are in microseconds from the time an operation was due.
-pub struct Seen {
-    /// Latencies of puts.
+pub struct Results {
     pub puts: Histogram<u64>,
-    /// Latencies of gets.
     pub gets: Histogram<u64>,
     /// Number of failed operations.
     pub errors: u64,
 }
 
-impl Seen {
+impl Results {
     fn new() -> Self {
         Self { puts: driver::histogram(), gets: driver::histogram(), errors: 0 }
     }
@@ -74,11 +73,11 @@ impl Steady {
     async fn write(&self, keys: std::ops::Range<u64>) -> Result<BTreeMap<u64, u64>> {
         let put = |batch: Batch, i| batch.put(Self::key(i), self.values.of(i));
         let mut newest = BTreeMap::new();
-        for answer in keys.fold(self.client.batch(), put).await? {
-            let answer = answer?;
+        for response in keys.fold(self.client.batch(), put).await? {
+            let response = response?;
             self.puts.fetch_add(1, Ordering::Relaxed);
-            let revision = newest.entry(answer.range.0).or_default();
-            *revision = answer.revision.0.max(*revision);
+            let revision = newest.entry(response.range.0).or_default();
+            *revision = response.revision.0.max(*revision);
         }
         Ok(newest)
     }
@@ -97,27 +96,27 @@ impl Steady {
     ///
     /// # Errors
     /// A client could not run; failed operations are counted, not returned.
-    pub async fn run(&self, end: impl Future<Output = ()>) -> Result<Seen> {
+    pub async fn run(&self, end: impl Future<Output = ()>) -> Result<Results> {
         let stop = Arc::new(AtomicBool::new(false));
         let start = Instant::now();
         let clients: Vec<_> =
             (0..CLIENTS).map(|i| tokio::spawn(self.clone().work(i, start, stop.clone()))).collect();
         end.await;
         stop.store(true, Ordering::Relaxed);
-        let mut all = Seen::new();
+        let mut all = Results::new();
         for client in clients {
-            let seen = client.await?;
-            all.puts.add(seen.puts)?;
-            all.gets.add(seen.gets)?;
-            all.errors += seen.errors;
+            let results = client.await?;
+            all.puts.add(results.puts)?;
+            all.gets.add(results.gets)?;
+            all.errors += results.errors;
         }
         Ok(all)
     }
 
-    async fn work(self, number: u32, start: Instant, stop: Arc<AtomicBool>) -> Seen {
+    async fn work(self, number: u32, start: Instant, stop: Arc<AtomicBool>) -> Results {
         let mut random = Random::new(u64::from(number));
         let mut due = start + self.interval * number / CLIENTS;
-        let mut seen = Seen::new();
+        let mut results = Results::new();
         while !stop.load(Ordering::Relaxed) {
             // An operation that had to wait for the previous one counts from the time it was due.
             let is_late = Instant::now() > due;
@@ -128,15 +127,15 @@ impl Steady {
             let (histogram, is_done) = if random.below(2) == 0 {
                 let is_done = self.client.put(key, self.values.of(number)).send().await.is_ok();
                 self.puts.fetch_add(u64::from(is_done), Ordering::Relaxed);
-                (&mut seen.puts, is_done)
+                (&mut results.puts, is_done)
             } else {
-                let answer = self.client.get(key).send().await;
-                (&mut seen.gets, answer.is_ok_and(|answer| answer.entry.is_some()))
+                let response = self.client.get(key).send().await;
+                (&mut results.gets, response.is_ok_and(|response| response.entry.is_some()))
             };
             histogram.saturating_record(begin.elapsed().as_micros() as u64);
-            seen.errors += u64::from(!is_done);
+            results.errors += u64::from(!is_done);
             due += self.interval;
         }
-        seen
+        results
     }
 }

@@ -1,5 +1,7 @@
-//! The whole suite on nodes of its own, part by part; this file has the workloads that are compared
-//! with a gRPC echo.
+//! `holdfast bench suite`: starts a cluster and runs each part of the suite on it.
+//!
+//! This file also has the part that compares the CPU time of each workload with that of a gRPC echo
+//! server, which does no work. The other parts have their own modules.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,7 +16,7 @@ use crate::driver::Outcome;
 use crate::figure::ratio;
 use crate::measured::Measured;
 use crate::nodes::Nodes;
-use crate::report::{Report, Row, told};
+use crate::report::{Report, Row, observed};
 use crate::workload::{self, Plan};
 use crate::{echo, encryption, idle, many, ranges, rest};
 
@@ -22,11 +24,11 @@ use crate::{echo, encryption, idle, many, ranges, rest};
 const ECHO: &str = "127.0.0.77:17499";
 /// Numbers of ranges of the measured keyspaces.
 const RANGES: [u32; 3] = [1, 8, 64];
-/// Run of each workload before it is measured.
+/// Warm-up time of each workload.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Maximum cost that a workload should have, as a multiple of the echo's processor time.
-fn aim(workload: Workload, ranges: u32) -> Option<f64> {
+/// Returns the target for a workload's CPU time, as a multiple of the echo server's.
+fn target(workload: Workload, ranges: u32) -> Option<f64> {
     match (workload, ranges) {
         (Workload::Put, 1) => Some(4.5),
         (Workload::Put, 8) => Some(6.5),
@@ -71,14 +73,14 @@ impl Drop for Echo {
     }
 }
 
-/// Processor time of the echo server per operation, for messages of a put and of a get.
+/// CPU time of the echo server per operation, for messages of a put and of a get.
 #[derive(Clone, Copy)]
-struct Ceiling {
+struct EchoBaseline {
     put_us: f64,
     get_us: f64,
 }
 
-impl Ceiling {
+impl EchoBaseline {
     fn of(self, workload: Workload) -> f64 {
         match workload {
             Workload::Put | Workload::Cas => self.put_us,
@@ -88,7 +90,7 @@ impl Ceiling {
     }
 }
 
-/// Returns one row of the table, without what the servers used.
+/// Returns one row of the table, without the CPU time and memory of the servers.
 pub fn row(name: &str, ranges: u32, outcome: &Outcome) -> Row {
     Row {
         workload: name.to_owned(),
@@ -99,7 +101,7 @@ pub fn row(name: &str, ranges: u32, outcome: &Outcome) -> Row {
         p999_ms: outcome.quantile_ms(0.999),
         cpu_us: None,
         times_echo: None,
-        aim: None,
+        target: None,
         resident_bytes: None,
         errors: outcome.errors,
     }
@@ -118,8 +120,8 @@ async fn measure_echo(arguments: &BenchArgs) -> Result<[Measured; 2]> {
     Ok(both)
 }
 
-/// Measures every workload, and the echo before and after them: what it costs shows whether the
-/// machine has changed meanwhile.
+/// Measures every workload, and the echo server before and after them. A change in its CPU time
+/// shows that the speed of the machine has changed meanwhile.
 async fn measure_workloads(
     nodes: &Nodes,
     arguments: &BenchArgs,
@@ -134,25 +136,25 @@ async fn measure_workloads(
     }
     let after = measure_echo(arguments).await?;
     let ([put, get], [put_after, get_after]) = (before, after);
-    let ceiling = Ceiling {
+    let baseline = EchoBaseline {
         put_us: add_echo("echo put", put, put_after, report)?,
         get_us: add_echo("echo get", get, get_after, report)?,
     };
     report.rows.extend(rows.into_iter().map(|(workload, row)| Row {
-        times_echo: row.cpu_us.map(|us| us / ceiling.of(workload)),
-        aim: aim(workload, row.ranges),
+        times_echo: row.cpu_us.map(|us| us / baseline.of(workload)),
+        target: target(workload, row.ranges),
         ..row
     }));
     Ok(())
 }
 
-/// Adds the row of the echo, and the change of its cost; returns its processor time per operation,
+/// Adds the row of the echo, and the change of its cost; returns its CPU time per operation,
 /// in microseconds.
 fn add_echo(name: &str, before: Measured, after: Measured, report: &mut Report) -> Result<f64> {
     const MISSING: &str = "the echo baseline was not measured";
     let change = ratio(after.cpu_us(), before.cpu_us()).context(MISSING)?;
     let what = format!("processor time of an {name} after all workloads");
-    report.findings.push(told(&what, change, "times that before them"));
+    report.findings.push(observed(&what, change, "times that before them"));
     let mut both = before;
     both.add(after)?;
     report.rows.push(Row { times_echo: Some(1.0), ..both.row(name, 0) });
@@ -208,8 +210,8 @@ fn parts(only: &[SuitePart]) -> impl Iterator<Item = SuitePart> {
     SuitePart::value_variants().iter().copied().filter(is_wanted)
 }
 
-/// Runs the parts that were asked for, or all. One that cannot be finished is named in the report,
-/// and the others follow anyway.
+/// Runs the selected parts, or all. If a part fails, the report lists it, and the remaining parts
+/// still run.
 ///
 /// # Errors
 /// The nodes do not start.
@@ -260,7 +262,7 @@ mod tests {
 
     #[test]
     fn the_echo_is_the_mean_of_both_runs_and_its_change_is_told() {
-        let run = Measured::made_up;
+        let run = Measured::fake;
         let mut report = Report::default();
         let per_put = add_echo("echo put", run(1_000, 0.02), run(1_000, 0.03), &mut report);
         assert!((per_put.unwrap() - 25.0).abs() < 1e-9);

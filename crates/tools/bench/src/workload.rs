@@ -1,4 +1,5 @@
-//! The operations of the closed loop against a cluster.
+//! The benchmark workloads: the keys, values and operations that the load generator in `driver`
+//! sends to a cluster, and the setup of their keyspaces.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -123,8 +124,8 @@ async fn drop_keyspace(endpoints: &[String], name: &str) -> Result<()> {
     healthy(endpoints, name).await
 }
 
-/// Does `work` in a new keyspace, which is dropped afterwards, even if `work` fails: the next
-/// measurements must not pay for it.
+/// Does `work` in a new keyspace. The keyspace is dropped afterwards, even if `work` fails, so that
+/// it does not affect later measurements.
 ///
 /// # Errors
 /// Those of the cluster and of `work`.
@@ -173,7 +174,7 @@ impl Plan {
     /// Connects to `keyspace` of nodes that the measurement has started.
     ///
     /// # Errors
-    /// No endpoint answers.
+    /// No endpoint responds.
     pub async fn new(endpoints: &[String], keyspace: &str, arguments: &BenchArgs) -> Result<Self> {
         Self::connect(&Target { endpoints, keyspace, token: "" }, arguments).await
     }
@@ -181,7 +182,7 @@ impl Plan {
     /// Connects to `target`.
     ///
     /// # Errors
-    /// No endpoint answers, or the token is refused.
+    /// No endpoint responds, or the token is refused.
     pub async fn connect(target: &Target<'_>, arguments: &BenchArgs) -> Result<Self> {
         let client = Client::builder(target.endpoints.iter().cloned())
             .keyspace(target.keyspace)
@@ -222,7 +223,7 @@ impl Plan {
         self.keys
     }
 
-    /// Returns the `i`-th key: the prefix and digits, with the length that was asked for.
+    /// Returns the `i`-th key: the prefix and digits, padded to `--key-bytes`.
     pub fn key(&self, i: u64) -> Bytes {
         let width = self.key_bytes.saturating_sub(self.prefix.len());
         Bytes::from(format!("{}{i:0width$}", self.prefix))
@@ -270,8 +271,8 @@ impl Plan {
             batch.deadline(BULK_LIMIT).send()
         });
         let mut batches = futures_util::stream::iter(batches).buffer_unordered(BULK_CONCURRENCY);
-        while let Some(answers) = batches.next().await {
-            answers?.into_iter().collect::<Result<Vec<_>, _>>()?;
+        while let Some(results) = batches.next().await {
+            results?.into_iter().collect::<Result<Vec<_>, _>>()?;
         }
         Ok(())
     }
@@ -317,8 +318,8 @@ impl Plan {
             Workload::GetFollower => ReadLevel::Follower,
             _ => ReadLevel::Linearizable,
         };
-        let answer = self.client.get(self.key(number)).level(level).send().await?;
-        match answer.entry {
+        let response = self.client.get(self.key(number)).level(level).send().await?;
+        match response.entry {
             Some(_) => Ok(()),
             None => bail!("a key that was written is missing"),
         }
@@ -338,13 +339,15 @@ impl Plan {
         self.distant_pair(0).map(drop)
     }
 
-    /// Returns two keys with the same tag, which is one of half as many as there are keys.
+    /// Returns two keys with the same hash tag, and so in the same range. There are half as many
+    /// tags as keys.
     fn tagged_pair(&self, number: u64) -> [Bytes; 2] {
         let width = self.key_bytes.saturating_sub(self.prefix.len() + "{}a".len());
         ['a', 'b'].map(|last| format!("{}{{{:0width$}}}{last}", self.prefix, number / 2).into())
     }
 
-    /// Returns a key and the next one in the other half of the ring, where the first split is.
+    /// Returns a key and the next one in the other half of the hash ring. The first split divides
+    /// these halves, so the keys are in different ranges.
     fn distant_pair(&self, number: u64) -> Result<[Bytes; 2]> {
         let half = |key: &Bytes| position(key) >> 63;
         let first = self.key(number);
@@ -364,8 +367,8 @@ impl Plan {
     /// # Errors
     /// Those of the cluster.
     pub async fn put(&self, number: u64) -> Result<()> {
-        let answer = self.client.put(self.key(number), self.value(number)).send().await?;
-        if answer.applied { Ok(()) } else { bail!("an unconditional put was not applied") }
+        let response = self.client.put(self.key(number), self.value(number)).send().await?;
+        if response.applied { Ok(()) } else { bail!("an unconditional put was not applied") }
     }
 }
 
@@ -381,13 +384,13 @@ impl OwnKey {
         let known = self.revision.load(Ordering::Relaxed);
         let put = client.put(self.key.clone(), value);
         let put = if known == 0 { put } else { put.if_revision(Revision(known)) };
-        let answer = put.send().await?;
-        if !answer.applied {
-            let current = answer.current.map_or(0, |entry| entry.revision.0);
+        let response = put.send().await?;
+        if !response.applied {
+            let current = response.current.map_or(0, |entry| entry.revision.0);
             self.revision.store(current, Ordering::Relaxed);
             bail!("a compare-and-swap failed on an uncontended key");
         }
-        self.revision.store(answer.revision.0, Ordering::Relaxed);
+        self.revision.store(response.revision.0, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! The memory settings of the nodes, and the budget that follows from them.
+//! The memory settings of the nodes in `holdfast bench scale`, and the limit of resident memory
+//! that follows from them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The resources that the nodes have used, as the kernel counts them.
+//! Reads from `/proc` the CPU time, disk I/O, network traffic and memory that the nodes have used.
 
 use std::time::{Duration, Instant};
 

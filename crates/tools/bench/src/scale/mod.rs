@@ -1,4 +1,5 @@
-//! The cost of reads and writes as the data outgrows the caches, and memory, space and restarts.
+//! `holdfast bench scale`: measures reads, writes, memory, disk space and restarts as the data
+//! outgrows the caches.
 //!
 //! By default, keys are loaded in ascending order, which is the fastest. The load pauses at every
 //! checkpoint for random overwrites and reads. In the end the nodes restart three times: after
@@ -21,7 +22,7 @@ use self::meter::{Cost, Usage};
 use self::requests::{Amount, Data, Kind, Phase};
 use crate::args::BenchArgs;
 use crate::nodes::Nodes;
-use crate::report::{Finding, Report, Row, bound, told};
+use crate::report::{Finding, Report, Row, bound, observed};
 use crate::{suite, workload};
 
 const KEYSPACE: &str = "scale";
@@ -35,7 +36,7 @@ const OVERWRITES_PER_KEY: u64 = 4;
 const OVERWRITES_MAX: u64 = 5_000_000;
 /// Time after the last write within which the nodes flush idle memtables.
 const IDLE_FLUSH: Duration = Duration::from_secs(21);
-/// Time limit of a restart, and the interval at which the nodes are asked meanwhile.
+/// Time limit of a restart, and the interval at which the nodes are polled meanwhile.
 const RESTART_LIMIT: Duration = Duration::from_secs(300);
 const RESTART_POLL: Duration = Duration::from_millis(20);
 /// Disk space that a node needs besides its keys and values: the journal and compactions.
@@ -101,7 +102,7 @@ impl Run<'_> {
             let costs = self.checkpoint(keys).await?;
             for ((name, now), (_, earlier)) in costs.iter().zip(&before) {
                 let what = format!("CPU time of {name}, relative to the previous checkpoint");
-                self.find(told(&what, now / earlier, "times"));
+                self.add_finding(observed(&what, now / earlier, "times"));
             }
             before = costs;
         }
@@ -124,7 +125,7 @@ impl Run<'_> {
         for (name, is_batched, amount) in [("batch put", true, overwrites), ("put", false, timed)] {
             costs.push((name, self.measure(name, Kind::Put, is_batched, amount).await?));
         }
-        // The reads must not pay for the writes.
+        // Wait for flushes and compactions, so that their CPU time is not charged to the reads.
         tokio::time::sleep(IDLE_FLUSH).await;
         meter::settle(&self.nodes.pids()).await?;
         let hot = Kind::GetAmong(HOT_KEYS.min(keys));
@@ -137,7 +138,11 @@ impl Run<'_> {
             costs.push((single, self.measure(single, kind, false, timed).await?));
         }
         let bytes = self.nodes.range_bytes_max() as f64;
-        self.find(told("table files of the largest node", bytes / keys as f64, "bytes/key"));
+        self.add_finding(observed(
+            "table files of the largest node",
+            bytes / keys as f64,
+            "bytes/key",
+        ));
         self.check_memory("peak memory")?;
         Ok(costs)
     }
@@ -151,9 +156,9 @@ impl Run<'_> {
         self.measure("batch get after SIGKILL", Kind::Get, true, self.timed()).await?;
         let begin = Instant::now();
         let counted = self.data.count().await.context("cannot count the keys")?;
-        self.find(told("scan of all keys", begin.elapsed().as_secs_f64(), "s"));
+        self.add_finding(observed("scan of all keys", begin.elapsed().as_secs_f64(), "s"));
         let wrong = counted.abs_diff(self.data.keys()) as f64;
-        self.find(bound("missing or surplus keys", wrong, "keys", 0.0));
+        self.add_finding(bound("missing or surplus keys", wrong, "keys", 0.0));
         self.check_memory("peak memory after SIGKILL")?;
         self.nodes.stop();
         self.start("restart after a graceful stop").await
@@ -181,7 +186,7 @@ impl Run<'_> {
             tokio::time::sleep(RESTART_POLL).await;
         }
         self.data.probe().await.context(what.to_owned())?;
-        self.find(told(what, begin.elapsed().as_secs_f64(), "s"));
+        self.add_finding(observed(what, begin.elapsed().as_secs_f64(), "s"));
         meter::settle(&self.nodes.pids()).await
     }
 
@@ -212,12 +217,13 @@ impl Run<'_> {
             row.rate, row.p50_ms, row.p99_ms,
         ));
         self.report.rows.push(Row { cpu_us: Some(cpu_us), resident_bytes, ..row });
-        let disk = match kind.writes() {
-            true => ("written to disk", written_bytes),
-            false => ("read from disk", read_bytes),
+        let disk = if kind.writes() {
+            ("written to disk", written_bytes)
+        } else {
+            ("read from disk", read_bytes)
         };
         for (what, bytes) in [disk, ("network traffic", network_bytes)] {
-            self.report.findings.push(told(&format!("{name}, {what}"), bytes, "bytes/key"));
+            self.report.findings.push(observed(&format!("{name}, {what}"), bytes, "bytes/key"));
         }
         Ok(cpu_us)
     }
@@ -225,12 +231,17 @@ impl Run<'_> {
     /// Compares the highest resident memory since the nodes started with their budget.
     fn check_memory(&mut self, what: &str) -> Result<()> {
         let peak = meter::peak_resident_bytes(&self.nodes.pids())? as f64 / MIB;
-        self.find(bound(what, peak, "MiB", (self.memory.budget_bytes() as f64 / MIB).floor()));
+        self.add_finding(bound(
+            what,
+            peak,
+            "MiB",
+            (self.memory.budget_bytes() as f64 / MIB).floor(),
+        ));
         Ok(())
     }
 
     /// Prints a figure of the current checkpoint, and adds it to the report.
-    fn find(&mut self, finding: Finding) {
+    fn add_finding(&mut self, finding: Finding) {
         let what = format!("{} keys: {}", self.data.keys(), finding.what);
         let finding = Finding { what, ..finding };
         output::note(&finding.sentence());

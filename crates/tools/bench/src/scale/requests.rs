@@ -1,4 +1,7 @@
-//! The requests of a phase. Every value that is read is compared with the one last written.
+//! Sends the requests of `holdfast bench scale`, and verifies every value that it reads.
+//!
+//! A *phase* is a run of requests of one kind, such as batched overwrites. A value is derived from
+//! its key and the phase that wrote it, so one byte per key is enough to know what to expect.
 
 use std::time::{Duration, Instant};
 
@@ -53,11 +56,8 @@ pub enum Amount {
 /// Requests of one kind.
 #[derive(Clone, Copy, Debug)]
 pub struct Phase {
-    /// Their operation.
     pub kind: Kind,
-    /// Whether they are batches.
     pub is_batched: bool,
-    /// Their amount.
     pub amount: Amount,
     /// Number of requests in flight, unless they are batches.
     pub clients: usize,
@@ -128,10 +128,8 @@ impl Data {
     /// # Errors
     /// A request fails, or a value is missing or wrong.
     pub async fn run(&mut self, phase: Phase) -> Result<Outcome> {
-        let (request_keys, in_flight) = match phase.is_batched {
-            true => (BATCH_KEYS, BATCHES_IN_FLIGHT),
-            false => (1, phase.clients),
-        };
+        let (request_keys, in_flight) =
+            if phase.is_batched { (BATCH_KEYS, BATCHES_IN_FLIGHT) } else { (1, phase.clients) };
         self.phase = self.phase.wrapping_add(1);
         let (first, keys) = (self.loaded, self.keys());
         let Self { store, written_in, loaded, phase: number, random } = self;
@@ -217,13 +215,13 @@ impl Store {
                 for record in &records {
                     batch = batch.put(self.key(*record), self.value(*record));
                 }
-                batch.send().await?.into_iter().try_for_each(|answer| answer.map(drop))?;
+                batch.send().await?.into_iter().try_for_each(|result| result.map(drop))?;
             }
             (false, ..) => {
                 let keys = records.iter().map(|record| self.key(*record));
-                let answers = self.client.batch_get(keys).send().await?;
-                for (record, answer) in records.iter().zip(answers) {
-                    self.verify(*record, answer?.entry)?;
+                let results = self.client.batch_get(keys).send().await?;
+                for (record, result) in records.iter().zip(results) {
+                    self.verify(*record, result?.entry)?;
                 }
             }
         }
