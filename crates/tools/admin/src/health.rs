@@ -1,7 +1,10 @@
-//! Collects the statuses of all nodes from outside the cluster, for the health model.
+//! Collects the statuses of all nodes from outside the cluster, and assesses the cluster's health
+//! with `holdfast_health`.
 //!
-//! Each node is asked at its client port. If it does not respond there, another node asks it over
-//! the peer port. So the result describes the cluster, and not the network of the client.
+//! Each node is queried at its client port. If it does not respond there, another node *relays* the
+//! query over the peer port. So the result describes the cluster, and not the client's network. The
+//! *map* is the cluster's list of nodes, keyspaces and ranges, and the *endpoints* are the
+//! addresses on the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -21,7 +24,7 @@ pub use holdfast_health::named;
 
 /// Time for a node to respond at its client port before other nodes are asked for its status.
 const HEAD_START: Duration = Duration::from_millis(300);
-/// Further time for it to respond there, once its status is known in that way.
+/// Additional time for the direct response, once a relayed status has arrived.
 const GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of nodes, besides the endpoints, that are asked for the status of another.
 const RELAYS_MAX: usize = 3;
@@ -77,21 +80,21 @@ impl Health {
     }
 }
 
-/// The result of asking one node.
-struct Asked {
+/// The result of querying one node.
+struct Probe {
     /// The status from its client port.
     direct: Result<StatusResponse>,
-    /// The status that another node got for it.
+    /// The status that another node relayed.
     relayed: Option<StatusResponse>,
 }
 
-impl Asked {
+impl Probe {
     fn status(&self) -> Option<&StatusResponse> {
         self.direct.as_ref().ok().or(self.relayed.as_ref())
     }
 }
 
-/// Asks all nodes at once, each within `limit`, and assesses their statuses.
+/// Queries all nodes concurrently, each within `limit`, and assesses their statuses.
 pub async fn health(endpoints: &[String], limit: Duration) -> Health {
     let mut map = match requests::map(endpoints, limit).await {
         Ok(map) => map,
@@ -104,56 +107,59 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
         }
     };
     let known = BTreeMap::new();
-    let (mut asked, outsiders) =
-        tokio::join!(ask_all(&map, &known, endpoints, limit), outsiders(&map, endpoints, limit));
-    if let Some(newer) = newer_map(&map, &asked, limit).await {
+    let (mut probes, unjoined_nodes) = tokio::join!(
+        probe_all(&map, &known, endpoints, limit),
+        unjoined_nodes(&map, endpoints, limit)
+    );
+    if let Some(newer) = newer_map(&map, &probes, limit).await {
         map = newer;
-        asked.retain(|node, _| map.nodes.contains_key(node));
-        let added = ask_all(&map, &asked, endpoints, limit).await;
-        asked.extend(added);
+        probes.retain(|node, _| map.nodes.contains_key(node));
+        let added = probe_all(&map, &probes, endpoints, limit).await;
+        probes.extend(added);
     }
-    ask_neighbors(&map, &mut asked, limit).await;
-    let observations = asked.iter().map(|(node, asked)| {
-        let error = asked.direct.as_ref().err().map(message);
-        (*node, Observation { status: asked.status(), error })
+    probe_via_neighbors(&map, &mut probes, limit).await;
+    let observations = probes.iter().map(|(node, probe)| {
+        let error = probe.direct.as_ref().err().map(message);
+        (*node, Observation { status: probe.status(), error })
     });
     let mut assessment = Assessment::of(&map, &observations.collect());
-    assessment.findings.extend(outsiders);
-    let answer = |asked: Asked| asked.direct.or_else(|error| asked.relayed.ok_or(error));
-    let answers = asked.into_iter().map(|(node, asked)| (node, answer(asked))).collect();
+    assessment.findings.extend(unjoined_nodes);
+    let best = |probe: Probe| probe.direct.or_else(|error| probe.relayed.ok_or(error));
+    let answers = probes.into_iter().map(|(node, probe)| (node, best(probe))).collect();
     let denial = denial(&answers, endpoints, limit).await;
     Health { denial, ..Health::new(map, answers, assessment) }
 }
 
-/// Returns the rejection of a caller who may read the map, but no status. The endpoints decide,
-/// because such a caller may not even trust the certificates at the advertised addresses.
+/// Returns the permission error of a caller who may read the map, but no status. It queries the
+/// endpoints, because such a caller may not even trust the certificates at the advertised
+/// addresses.
 async fn denial(answers: &Answers, endpoints: &[String], limit: Duration) -> Option<anyhow::Error> {
     if answers.values().any(Result::is_ok) {
         return None;
     }
-    let asked = join_all(endpoints.iter().map(|address| requests::status(address, limit))).await;
-    asked.into_iter().filter_map(Result::err).find(|error| Exit::from(error) == Exit::Usage)
+    let probes = join_all(endpoints.iter().map(|address| requests::status(address, limit))).await;
+    probes.into_iter().filter_map(Result::err).find(|error| Exit::from(error) == Exit::Usage)
 }
 
-/// Asks the nodes of `map` that are not among those `known`.
-async fn ask_all(
+/// Queries the nodes of `map` that are not among those `known`.
+async fn probe_all(
     map: &ClusterMap,
-    known: &BTreeMap<NodeId, Asked>,
+    known: &BTreeMap<NodeId, Probe>,
     endpoints: &[String],
     limit: Duration,
-) -> BTreeMap<NodeId, Asked> {
+) -> BTreeMap<NodeId, Probe> {
     let unknown = map.nodes.values().filter(|node| !known.contains_key(&node.id));
-    let asked = unknown.map(async |node| (node.id, ask(map, node, endpoints, limit).await));
-    join_all(asked).await.into_iter().collect()
+    let probes = unknown.map(async |node| (node.id, probe_node(map, node, endpoints, limit).await));
+    join_all(probes).await.into_iter().collect()
 }
 
-/// Asks a node directly and, if that fails or takes long, through the endpoints.
-async fn ask(
+/// Queries a node directly and, if that fails or is slow, through the endpoints.
+async fn probe_node(
     map: &ClusterMap,
     node: &NodeDescriptor,
     endpoints: &[String],
     limit: Duration,
-) -> Asked {
+) -> Probe {
     let mut direct = pin!(async {
         let status = Member::of(map, node).status(limit).await?;
         impostor(node.id, &status).map_or(Ok(status), |reason| bail!(reason))
@@ -167,12 +173,12 @@ async fn ask(
         },
     };
     match first {
-        Either::Left(Ok(status)) => Asked { direct: Ok(status), relayed: None },
-        Either::Left(direct) => Asked { direct, relayed: relayed.await },
-        Either::Right(None) => Asked { direct: direct.await, relayed: None },
+        Either::Left(Ok(status)) => Probe { direct: Ok(status), relayed: None },
+        Either::Left(direct) => Probe { direct, relayed: relayed.await },
+        Either::Right(None) => Probe { direct: direct.await, relayed: None },
         Either::Right(relayed) => {
             let late = |_| bail!("{}: no response", node.client_address);
-            Asked { direct: timeout(GRACE, direct).await.unwrap_or_else(late), relayed }
+            Probe { direct: timeout(GRACE, direct).await.unwrap_or_else(late), relayed }
         }
     }
 }
@@ -195,13 +201,17 @@ async fn relay(
     timeout(limit, requests::first_of(relays, through)).await.ok()?.ok()
 }
 
-/// Asks for the missing statuses through nodes that are connected to theirs. The endpoints may be
-/// on the other side of a partition.
-async fn ask_neighbors(map: &ClusterMap, asked: &mut BTreeMap<NodeId, Asked>, limit: Duration) {
-    let missing = asked.iter().filter(|(_, asked)| asked.status().is_none());
+/// Requests each missing status through nodes that are connected to that node. The endpoints may be
+/// on the other side of a network partition.
+async fn probe_via_neighbors(
+    map: &ClusterMap,
+    probes: &mut BTreeMap<NodeId, Probe>,
+    limit: Duration,
+) {
+    let missing = probes.iter().filter(|(_, probe)| probe.status().is_none());
     let relayed = missing.map(|(node, _)| {
         let is_neighbor = |other: &&NodeDescriptor| {
-            let status = asked.get(&other.id).and_then(|asked| asked.direct.as_ref().ok());
+            let status = probes.get(&other.id).and_then(|probe| probe.direct.as_ref().ok());
             status.is_some_and(|status| status.connected_node_ids.contains(&node.0))
         };
         let neighbors = map.nodes.values().filter(is_neighbor).take(RELAYS_MAX);
@@ -209,31 +219,34 @@ async fn ask_neighbors(map: &ClusterMap, asked: &mut BTreeMap<NodeId, Asked>, li
         async move { (*node, relay(map.cluster, *node, &relays, limit).await) }
     });
     for (node, relayed) in join_all(relayed).await {
-        asked.entry(node).and_modify(|asked| asked.relayed = relayed);
+        probes.entry(node).and_modify(|probe| probe.relayed = relayed);
     }
 }
 
 /// Returns the map of the node that has the newest one, if that is newer than `map`.
 async fn newer_map(
     map: &ClusterMap,
-    asked: &BTreeMap<NodeId, Asked>,
+    probes: &BTreeMap<NodeId, Probe>,
     limit: Duration,
 ) -> Option<ClusterMap> {
-    let direct = asked.iter().filter_map(|(id, asked)| Some((asked.direct.as_ref().ok()?, id)));
+    let direct = probes.iter().filter_map(|(id, probe)| Some((probe.direct.as_ref().ok()?, id)));
     let (revision, node) = direct.map(|(status, id)| (status.map_revision, id)).max()?;
-    let node = map.nodes.get(node).filter(|_| revision > map.revision.0)?;
+    if revision <= map.revision.0 {
+        return None;
+    }
+    let node = map.nodes.get(node)?;
     let newer = requests::map_of(&node.client_address, limit).await.ok()?;
     (newer.cluster == map.cluster && newer.revision > map.revision).then_some(newer)
 }
 
-/// Describes the endpoints with a node that is about to join: the cluster is not complete yet.
-async fn outsiders(map: &ClusterMap, endpoints: &[String], limit: Duration) -> Vec<Finding> {
+/// Returns a finding for each endpoint whose node has not joined the cluster yet.
+async fn unjoined_nodes(map: &ClusterMap, endpoints: &[String], limit: Duration) -> Vec<Finding> {
     let members: BTreeSet<&String> = map.nodes.values().map(|node| &node.client_address).collect();
     let others = endpoints.iter().filter(|address| !members.contains(address));
-    let asked = others.map(async |address| {
+    let probes = others.map(async |address| {
         let status = requests::status(address, limit.min(GRACE)).await.ok()?;
         let text = format!("the node at {address} has not joined the cluster yet");
         (status.node_id == 0).then_some(Finding { kind: Kind::Growth, text })
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(probes).await.into_iter().flatten().collect()
 }

@@ -1,4 +1,5 @@
-//! The network of this process. It is encrypted if the nodes of the cluster have certificates.
+//! The process-wide network through which commands connect to a cluster. It is plain TCP until
+//! [`encrypt`] enables TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,10 +11,11 @@ use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, Stream};
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
 use holdfast_terminal::exit::refused;
 
-/// The encrypted network; a command uses one cluster, but for a benchmark that compares two.
+/// The TLS network. There is only one, because a command uses one cluster. The benchmark that
+/// compares two uses [`Mixed`].
 static ENCRYPTED: OnceLock<Arc<dyn Net>> = OnceLock::new();
 
-/// A network on which all connections are encrypted but those to one host.
+/// A network that uses TLS for all hosts except one.
 #[derive(Debug)]
 struct Mixed {
     plain_host: String,
@@ -39,10 +41,10 @@ fn encrypted(files: &Files) -> Result<ClientNet> {
     Ok(ClientNet::new(Arc::new(RealNet), tls))
 }
 
-/// Encrypts all connections to the cluster from now on. Only the first call counts.
+/// Uses TLS for all connections to the cluster from now on. Later calls have no effect.
 ///
 /// # Errors
-/// A file cannot be used; the text names it and the remedy.
+/// A file cannot be used. The message gives the file and the remedy.
 pub fn encrypt(files: &Files) -> Result<()> {
     if is_encrypted() {
         return Ok(());
@@ -68,7 +70,7 @@ pub fn is_encrypted() -> bool {
     ENCRYPTED.get().is_some()
 }
 
-/// Returns the network that leads to the cluster.
+/// Returns the network for connections to the cluster.
 pub fn net() -> Arc<dyn Net> {
     ENCRYPTED.get().cloned().unwrap_or_else(|| Arc::new(RealNet))
 }

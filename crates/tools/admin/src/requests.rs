@@ -1,4 +1,7 @@
-//! Requests to one named node: connecting, the token, status, map.
+//! Administrative requests to one specific node, without the routing of the SDK: its status, its
+//! replica moves, its hot keys and its cluster map (the list of nodes, keyspaces and ranges).
+//!
+//! This module also holds the authentication token that these requests send.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,9 +23,9 @@ use crate::search::{self, Reached};
 
 /// Time limit of connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after which the next address is asked as well.
+/// Delay after which the next address is tried in parallel.
 pub(crate) const START: Duration = Duration::from_millis(100);
-/// Requests to a load balancer in search of one node: per node of the cluster, and at most.
+/// Attempts to reach one node through a load balancer: per node of the cluster, and in total.
 const TRIES_PER_NODE: usize = 16;
 const TRIES_MAX: usize = 256;
 /// Longest wait of a node for a quorum to confirm its map.
@@ -35,7 +38,6 @@ const BETTER_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
     map: &'a ClusterMap,
-    /// Its ID.
     pub id: NodeId,
     /// The advertised address of its client port.
     pub address: &'a str,
@@ -64,28 +66,28 @@ impl<'a> Member<'a> {
         Err(search::unreachable(self.id, &why))
     }
 
-    /// Returns how often a request is worth repeating while other nodes respond to it.
+    /// Returns the maximum number of attempts at a request while other nodes respond to it.
     pub fn tries(self) -> usize {
         (TRIES_PER_NODE * self.map.nodes.len()).clamp(1, TRIES_MAX)
     }
 
-    /// Names its cluster in `request`, so that nodes of other clusters refuse it.
+    /// Adds the cluster id to `request`, so that nodes of other clusters reject it.
     pub fn to<T>(self, mut request: tonic::Request<T>) -> tonic::Request<T> {
         request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(self.map.cluster));
         request
     }
 
-    /// Returns its status. If nothing leads to it, that may be the status of another node, which
-    /// now has its address.
+    /// Returns its status. If it is unreachable, this may be the status of another node that now
+    /// has its address.
     pub async fn status(self, timeout: Duration) -> Result<v1::StatusResponse> {
         Ok(search::find(self, timeout).await?.status)
     }
 
-    /// Returns the moves and the standing of all nodes, as it knows them.
+    /// Returns the replica moves and the states of all nodes, as this node knows them.
     pub async fn moves(self, timeout: Duration) -> Result<v1::MovesResponse> {
         let mut client = self.connect(timeout).await?;
-        let answer = client.moves(self.to(within(timeout, v1::MovesRequest {}))).await;
-        Ok(answer.map_err(|status| told(self.address, &status))?.into_inner())
+        let response = client.moves(self.to(within(timeout, v1::MovesRequest {}))).await;
+        Ok(response.map_err(|status| status_error(self.address, &status))?.into_inner())
     }
 
     /// Returns its hot keys.
@@ -95,17 +97,17 @@ impl<'a> Member<'a> {
         let entropy = network::environment().entropy;
         for _ in 0..self.tries() {
             let request = self.to(within(timeout, v1::HotKeysRequest::default()));
-            let answer = client.hot_keys(request).await.map_err(|status| match status.code() {
+            let response = client.hot_keys(request).await.map_err(|status| match status.code() {
                 Code::Unimplemented => {
                     let text =
                         format!("{address} runs an older version, which does not track hot keys");
                     failure("Unimplemented", Exit::Failed, text)
                 }
-                _ => told(address, &status),
+                _ => status_error(address, &status),
             });
-            let answer = answer?.into_inner();
-            if answer.node_id == self.id.0 {
-                return Ok(answer);
+            let response = response?.into_inner();
+            if response.node_id == self.id.0 {
+                return Ok(response);
             }
             tokio::time::sleep(search::jitter(entropy.u64())).await;
         }
@@ -116,9 +118,9 @@ impl<'a> Member<'a> {
     /// cluster.
     pub(crate) async fn reach(self, address: &str, timeout: Duration) -> Result<Reached> {
         let mut client = connect(address, timeout).await?;
-        let answer = client.status(self.to(within(timeout, v1::StatusRequest::default()))).await;
-        let status = answer.map_err(|status| told(address, &status))?.into_inner();
-        // Nodes of version 0.1.0 ignore the cluster that a request names.
+        let response = client.status(self.to(within(timeout, v1::StatusRequest::default()))).await;
+        let status = response.map_err(|status| status_error(address, &status))?.into_inner();
+        // Nodes of version 0.1.0 ignore the cluster id in a request.
         match ClusterId::from_bytes(&status.cluster_id) {
             Some(found) if found != self.map.cluster => {
                 let text = cluster_id::mismatch(found, self.map.cluster);
@@ -153,13 +155,13 @@ pub async fn channel(address: &str, timeout: Duration) -> Result<Channel> {
         async move { network::net().connect(&dialled).await.map(TokioIo::new) }
     });
     let connected = endpoint.connect_with_connector(connector).await;
-    connected.map_err(|e| unavailable(format!("{address}: {}", root(&e))))
+    connected.map_err(|e| unavailable(format!("{address}: {}", root_cause(&e))))
 }
 
 /// The token that every request of this process sends; a command line has only one.
 static TOKEN: OnceLock<AsciiMetadataValue> = OnceLock::new();
 
-/// Makes all requests send `token`; an empty one has no effect. Only the first token counts.
+/// Makes all requests send `token`. An empty token has no effect, and neither has a second one.
 ///
 /// # Errors
 /// It contains characters that no token has.
@@ -190,7 +192,7 @@ pub fn with_token<T>(message: T) -> tonic::Request<T> {
 }
 
 /// Returns the innermost cause of an error, which is the part that helps the user.
-fn root(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -198,8 +200,8 @@ fn root(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// Returns the error for a status with which the node at `address` has answered.
-fn told(address: &str, status: &Status) -> anyhow::Error {
+/// Converts an error status from the node at `address` to an error of the command.
+fn status_error(address: &str, status: &Status) -> anyhow::Error {
     let text = format!("{address}: {}", status.message());
     failure(code_name(status.code()), status.into(), text)
 }
@@ -207,8 +209,8 @@ fn told(address: &str, status: &Status) -> anyhow::Error {
 /// Returns the status of the node at `address`.
 pub async fn status(address: &str, timeout: Duration) -> Result<v1::StatusResponse> {
     let mut client = connect(address, timeout).await?;
-    let answer = client.status(within(timeout, v1::StatusRequest::default())).await;
-    Ok(answer.map_err(|status| told(address, &status))?.into_inner())
+    let response = client.status(within(timeout, v1::StatusRequest::default())).await;
+    Ok(response.map_err(|status| status_error(address, &status))?.into_inner())
 }
 
 /// Returns the cluster of the node at `address`; `None` if it is unreachable or reports none. Needs
@@ -222,11 +224,11 @@ pub async fn cluster_at(address: &str, timeout: Duration) -> Option<ClusterId> {
     }
 }
 
-/// Returns the moves and the standing of all nodes, as the node at `address` knows them.
+/// Returns the replica moves and the states of all nodes, as the node at `address` knows them.
 pub async fn moves(address: &str, timeout: Duration) -> Result<v1::MovesResponse> {
     let mut client = connect(address, timeout).await?;
-    let answer = client.moves(within(timeout, v1::MovesRequest {})).await;
-    Ok(answer.map_err(|status| told(address, &status))?.into_inner())
+    let response = client.moves(within(timeout, v1::MovesRequest {})).await;
+    Ok(response.map_err(|status| status_error(address, &status))?.into_inner())
 }
 
 /// Returns the cluster map of the node at `address`.
@@ -237,22 +239,21 @@ pub async fn map_of(address: &str, timeout: Duration) -> Result<ClusterMap> {
 
 fn map_in(
     address: &str,
-    answer: Result<tonic::Response<v1::MapResponse>, Status>,
+    response: Result<tonic::Response<v1::MapResponse>, Status>,
 ) -> Result<ClusterMap> {
-    let answer = answer.map_err(|status| {
+    let response = response.map_err(|status| {
         let text = format!("{address}: {}", status.message());
         anyhow::Error::new(status).context(text)
     })?;
-    Ok(ClusterMap::try_from(answer.into_inner())?)
+    Ok(ClusterMap::try_from(response.into_inner())?)
 }
 
 /// A cluster map that was fetched from an endpoint.
 #[derive(Debug)]
 pub struct FetchedMap {
-    /// The map.
     pub map: ClusterMap,
-    /// The endpoint, if its node could not confirm that the map is current. Nodes of version 0.1.0
-    /// are taken at their word.
+    /// The endpoint, if its node could not confirm that the map is current. Maps from nodes of
+    /// version 0.1.0 count as confirmed.
     pub unconfirmed_by: Option<String>,
 }
 
@@ -263,11 +264,11 @@ pub async fn map(endpoints: &[String], timeout: Duration) -> Result<ClusterMap> 
 
 /// Returns the first current map that an endpoint sends, or else the newest of their maps.
 pub async fn fetch_map(endpoints: &[String], timeout: Duration) -> Result<FetchedMap> {
-    let mut asked = staggered(endpoints.iter().map(|address| fetch_from(address, timeout)));
-    let mut newest = next_success(&mut asked).await?;
+    let mut in_flight = staggered(endpoints.iter().map(|address| fetch_from(address, timeout)));
+    let mut newest = next_success(&mut in_flight).await?;
     let end = tokio::time::Instant::now() + BETTER_MAP_TIMEOUT;
     while newest.unconfirmed_by.is_some()
-        && let Ok(Ok(next)) = tokio::time::timeout_at(end, next_success(&mut asked)).await
+        && let Ok(Ok(next)) = tokio::time::timeout_at(end, next_success(&mut in_flight)).await
     {
         let is_better = next.unconfirmed_by.is_none() || next.map.revision > newest.map.revision;
         if is_better && next.map.cluster == newest.map.cluster {
@@ -285,41 +286,43 @@ async fn fetch_from(address: &str, timeout: Duration) -> Result<FetchedMap> {
         Err(status) if status.code() != Code::Unauthenticated => {
             matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
         }
-        answer => return Ok(FetchedMap { map: map_in(address, answer)?, unconfirmed_by: None }),
+        response => {
+            return Ok(FetchedMap { map: map_in(address, response)?, unconfirmed_by: None });
+        }
     };
     let left = end.saturating_duration_since(tokio::time::Instant::now());
     let map = map_in(address, client.map(within(left, v1::MapRequest::default())).await)?;
     Ok(FetchedMap { map, unconfirmed_by: (!is_old).then(|| address.to_owned()) })
 }
 
-/// Returns what `ask` gets from the endpoint that answers first. Each endpoint gets a short head
-/// start over the next.
-pub async fn first_of<'a, T, F>(endpoints: &'a [String], ask: impl Fn(&'a str) -> F) -> Result<T>
+/// Sends a request to each endpoint with `send`, and returns the first successful result. Each
+/// endpoint gets a short head start over the next.
+pub async fn first_of<'a, T, F>(endpoints: &'a [String], send: impl Fn(&'a str) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
-    let mut asked = staggered(endpoints.iter().map(|address| ask(address.as_str())));
-    next_success(&mut asked).await
+    let mut in_flight = staggered(endpoints.iter().map(|address| send(address.as_str())));
+    next_success(&mut in_flight).await
 }
 
 /// Runs `requests` concurrently, each with a short head start over the next.
 fn staggered<F: Future>(
     requests: impl Iterator<Item = F>,
 ) -> FuturesUnordered<impl Future<Output = F::Output>> {
-    let in_turn = |(turn, request): (u32, F)| async move {
-        tokio::time::sleep(START * turn).await;
+    let delayed = |(index, request): (u32, F)| async move {
+        tokio::time::sleep(START * index).await;
         request.await
     };
-    (0..).zip(requests).map(in_turn).collect()
+    (0..).zip(requests).map(delayed).collect()
 }
 
-/// Returns the next result that is no error, or else the last error.
+/// Returns the next successful result, or else the last error.
 async fn next_success<T>(
-    asked: &mut FuturesUnordered<impl Future<Output = Result<T>>>,
+    in_flight: &mut FuturesUnordered<impl Future<Output = Result<T>>>,
 ) -> Result<T> {
     let mut last = refused("no endpoint was given");
-    while let Some(answer) = asked.next().await {
-        match answer {
+    while let Some(response) = in_flight.next().await {
+        match response {
             Ok(found) => return Ok(found),
             Err(error) => last = error,
         }

@@ -1,7 +1,9 @@
-//! The search for one node: at its advertised address, and behind the endpoints of the command.
+//! Finds a connection to one specific node: at its advertised address, or else through the
+//! endpoints on the command line.
 //!
-//! Behind NAT only the endpoints may work. Each leads to one node, or is a load balancer that leads
-//! to another node with each connection. A node is recognized by the ID in its status.
+//! Behind NAT, only the endpoints may be reachable. An endpoint either leads to one node, or is a
+//! load balancer that may pick another node for each connection. The search therefore connects
+//! repeatedly, and recognizes the node by the ID in its status.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -24,9 +26,10 @@ use crate::requests::{Member, START};
 
 /// Longest search behind the endpoints.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-/// An endpoint that has led to the same node this often, and never to another, is no load balancer.
+/// An endpoint that has led to the same node this often, and never to another, is not a load
+/// balancer.
 const SAMPLES_MIN: usize = 16;
-/// Failed connections after which an endpoint is given up.
+/// Number of failed connections after which the search abandons an endpoint.
 const FAILURES_MAX: usize = 3;
 /// Maximum number of connections that one search is opening to one endpoint.
 const IN_FLIGHT_MAX: usize = 4;
@@ -40,10 +43,10 @@ const JITTER_MS: u64 = 4;
 /// The endpoints of this process; a command line has only one list.
 static ENDPOINTS: OnceLock<Vec<String>> = OnceLock::new();
 /// The nodes that each endpoint has led to. Locked because the searches for all nodes share it.
-static SEEN: Mutex<BTreeMap<&str, Seen>> = Mutex::new(BTreeMap::new());
+static ROUTING: Mutex<BTreeMap<&str, Routing>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone, Copy, Debug)]
-enum Seen {
+enum Routing {
     Always { node: u64, samples: usize },
     Several,
 }
@@ -60,8 +63,8 @@ pub fn use_endpoints(endpoints: &[String]) {
     ENDPOINTS.get_or_init(|| endpoints.to_vec());
 }
 
-/// Connects to `member`. If nothing leads to it, returns what its advertised address leads to:
-/// another node, or an error.
+/// Connects to `member`. If it is unreachable, returns the result of connecting to its advertised
+/// address: another node, or an error.
 pub(crate) async fn find(member: Member<'_>, limit: Duration) -> Result<Reached, Error> {
     let is_found = |reached: &Result<Reached, Error>| {
         reached.as_ref().is_ok_and(|reached| reached.status.node_id == member.id.0)
@@ -80,7 +83,8 @@ pub(crate) async fn find(member: Member<'_>, limit: Duration) -> Result<Reached,
     }
 }
 
-/// Returns the error for a node that nothing leads to; `why` describes its advertised address.
+/// Returns the error for an unreachable node; `why` describes the failure at its advertised
+/// address.
 pub(crate) fn unreachable(node: NodeId, why: &str) -> Error {
     unavailable(format!(
         "{why}; no endpoint leads to node {} either: if it is running, add an address of it to \
@@ -90,7 +94,7 @@ pub(crate) fn unreachable(node: NodeId, why: &str) -> Error {
 }
 
 /// Returns the pause before the next request to a load balancer. Without it, concurrent searches
-/// could take turns in a fixed order, and round robin would lead each to the same node every time.
+/// could run in lockstep, and round robin would send each to the same node every time.
 pub(crate) fn jitter(random: u64) -> Duration {
     Duration::from_millis(random % JITTER_MS)
 }
@@ -129,7 +133,8 @@ async fn behind(endpoint: &'static str, member: Member<'_>, limit: Duration) -> 
             continue;
         };
         let node = reached.status.node_id;
-        let is_fixed = note(endpoint, node) || member.is_own_address(NodeId(node), endpoint);
+        let is_fixed =
+            record_routing(endpoint, node) || member.is_own_address(NodeId(node), endpoint);
         if node == member.id.0 {
             return Some(reached);
         }
@@ -143,14 +148,14 @@ async fn behind(endpoint: &'static str, member: Member<'_>, limit: Duration) -> 
 }
 
 /// Records that `endpoint` has led to `node`; returns whether it evidently always does.
-fn note(endpoint: &'static str, node: u64) -> bool {
-    let mut all = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let seen = all.entry(endpoint).or_insert(Seen::Always { node, samples: 0 });
-    *seen = match *seen {
-        Seen::Always { node: usual, samples } if usual == node => {
-            Seen::Always { node, samples: samples.saturating_add(1) }
+fn record_routing(endpoint: &'static str, node: u64) -> bool {
+    let mut all = ROUTING.lock().unwrap_or_else(PoisonError::into_inner);
+    let routing = all.entry(endpoint).or_insert(Routing::Always { node, samples: 0 });
+    *routing = match *routing {
+        Routing::Always { node: usual, samples } if usual == node => {
+            Routing::Always { node, samples: samples.saturating_add(1) }
         }
-        _ => Seen::Several,
+        _ => Routing::Several,
     };
-    matches!(*seen, Seen::Always { samples, .. } if samples >= SAMPLES_MIN)
+    matches!(*routing, Routing::Always { samples, .. } if samples >= SAMPLES_MIN)
 }

@@ -1,4 +1,4 @@
-//! The grammar of `holdfast cert`.
+//! The command-line arguments of `holdfast cert`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! The authority of a cluster, which signs the certificates of its nodes and users.
+//! The certificate authority (CA) of a cluster: creating or loading it, and issuing the
+//! certificates of nodes and users.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,22 +19,20 @@ use rustls_pki_types::DnsName;
 use crate::cert::files::{self, ELSEWHERE};
 use crate::cert::issuer::{self, Name};
 
-/// Seconds of a day.
+/// Seconds per day.
 pub const DAY_S: u64 = 86_400;
-/// File of the certificates that nodes and clients trust.
+/// Name of the file with the CA certificates that nodes and clients trust.
 pub const CA: &str = "ca.crt";
-/// File of the key that signs.
+/// Name of the file with the CA's private key.
 pub const CA_KEY: &str = "ca.key";
 /// Names under which every node is reached on its own machine.
 pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// A new certificate and its key, as texts.
+/// A new certificate and its private key, in PEM format.
 pub struct Pair {
-    /// The certificate.
     pub certificate: String,
-    /// Its key.
     pub key: String,
-    /// The last second of its validity, counted from 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub end_s: u64,
 }
 
@@ -44,12 +43,13 @@ impl Pair {
     }
 }
 
-/// Returns the seconds since 1970.
+/// Returns the seconds since the Unix epoch.
 pub fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Returns a certificate without usages. It is valid since yesterday, because clocks differ.
+/// Returns certificate parameters without key usages. Validity starts a day ago, to allow for clock
+/// skew.
 fn blank(name: &str, end_s: u64) -> CertificateParams {
     let at = |second| date_time_ymd(1970, 1, 1) + Duration::from_secs(second);
     let mut blank = CertificateParams::default();
@@ -60,15 +60,15 @@ fn blank(name: &str, end_s: u64) -> CertificateParams {
     blank
 }
 
-/// Returns the name of a new authority with this key. No two have the same, so that programs can
-/// tell them apart while both are trusted.
+/// Returns the name of a new CA with this key. It includes part of the key identifier, so that TLS
+/// libraries can distinguish an old CA from a new one while both are trusted.
 fn name_of(key: &KeyPair) -> String {
     let id = CertificateParams::default().key_identifier(key);
     let id: String = id.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     format!("Holdfast CA {id}")
 }
 
-/// Makes an authority that is valid for `days`.
+/// Creates a self-signed CA that is valid for `days`.
 ///
 /// # Errors
 /// The system has no random numbers.
@@ -81,22 +81,22 @@ pub fn found(days: u32) -> Result<Pair> {
     Ok(Pair::new(authority.self_signed(&key)?.der(), &key, end_s))
 }
 
-/// An authority with its key.
+/// A CA with its private key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     name: Name,
-    /// The last second of its validity, counted from 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub end_s: u64,
-    /// The certificates of all authorities that are trusted, for nodes and clients.
+    /// The PEM bundle of all trusted CAs, for nodes and clients.
     pub trusted: String,
 }
 
 impl Authority {
-    /// Opens the authority in `folder`. Another program may have made it.
+    /// Loads the CA in `folder`. Another tool may have created it.
     ///
     /// # Errors
-    /// Its files are missing, damaged or too old, or the key cannot sign here. The text names the
-    /// file and the remedy.
+    /// Its files are missing or corrupt, it has expired, or its key type is unsupported. The
+    /// message gives the file and the remedy.
     pub fn open(folder: &Path) -> Result<Self> {
         let path = folder.join(CA);
         let key_path = folder.join(CA_KEY);
@@ -109,7 +109,8 @@ impl Authority {
             refused(format!("{path} {problem}"))
         };
         let key_unusable = |problem: &str| refused(format!("{} {problem}", key_path.display()));
-        // A new CA would overwrite the only copy of the key, while every node has the certificate.
+        // If the key exists, do not suggest a new CA: that would overwrite the only copy of the
+        // key, while the certificate can be restored from any node.
         let trusted = files::read(&path).map_err(|problem| match key_path.exists() {
             true => {
                 let remedy = "restore it from the directory of a node or user";
@@ -117,8 +118,9 @@ impl Authority {
             }
             false => unusable(&problem),
         })?;
-        let odd: Option<Vec<_>> = trusted.iter().map(|(_, der)| Unsupported::of_ca(der)).collect();
-        if let Some(problem) = odd.as_ref().and_then(|all| all.first()) {
+        let unsupported: Option<Vec<_>> =
+            trusted.iter().map(|(_, der)| Unsupported::of_ca(der)).collect();
+        if let Some(problem) = unsupported.as_ref().and_then(|all| all.first()) {
             return Err(unusable(&problem.to_string()));
         }
         let key = files::key(&key_path).map_err(|problem| key_unusable(&problem))?;
@@ -148,7 +150,7 @@ impl Authority {
         Some(Self { issuer: Issuer::new(parameters, key), name, end_s, trusted })
     }
 
-    /// Makes a certificate for `addresses` that is valid neither for a node nor for a client.
+    /// Issues a server-only certificate for `addresses`. It cannot authenticate a node or a client.
     ///
     /// # Errors
     /// One of them is neither a host name nor an IP address.
@@ -161,7 +163,7 @@ impl Authority {
         self.sign(server, end_s)
     }
 
-    /// Makes the certificate of a node that others reach at `addresses`.
+    /// Issues the certificate of a node that others reach at `addresses`.
     ///
     /// # Errors
     /// One of them is neither a host name nor an IP address.
@@ -180,7 +182,7 @@ impl Authority {
         self.sign(node, end_s)
     }
 
-    /// Makes the certificate of a user.
+    /// Issues the client certificate of a user.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -191,7 +193,7 @@ impl Authority {
         self.sign(client, end_s)
     }
 
-    /// Returns the end of a certificate for `days`; none outlives the authority.
+    /// Returns the expiry time of a certificate for `days`, capped at that of the CA.
     fn end_s(&self, days: u32) -> u64 {
         (now_s() + u64::from(days) * DAY_S).min(self.end_s)
     }
@@ -209,7 +211,7 @@ impl Authority {
     }
 }
 
-/// Returns the name or address of a server, which may be written with its port.
+/// Converts a host name or IP address, with an optional port, to a subject alternative name.
 fn server_name(address: &str) -> Result<SanType> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     // The last group of an IPv6 address is not a port.
@@ -226,7 +228,7 @@ fn server_name(address: &str) -> Result<SanType> {
         Ok(ip) => return Ok(SanType::IpAddress(ip)),
         Err(_) => {}
     }
-    // A star stands for one part of a name.
+    // A wildcard matches one DNS label.
     if DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
         return Err(refused(format!("{address:?} is neither a host name nor an IP address")));
     }
@@ -279,7 +281,7 @@ mod tests {
         assert!(facts.is_node() && facts.not_after_s == end_s, "{facts:?}");
         assert_eq!(facts.names, ["a", "localhost", "127.0.0.1", "::1"]);
     }
-    /// An authority of `openssl`. Its name repeats a part, and its parts differ in their types.
+    /// A CA from `openssl`. Its name repeats a part, and its parts differ in their types.
     const OTHER: &str = "-----BEGIN CERTIFICATE-----
 MIIBnDCCAUOgAwIBAgIBBzAKBggqhkjOPQQDAjA9MRMwEQYKCZImiZPyLGQBGRYD
 b3JnMRcwFQYKCZImiZPyLGQBGRYHZXhhbXBsZTENMAsGA1UEAxMEUm9vdDAgFw0y
@@ -302,7 +304,7 @@ tDOySZQJ5qCZD+wQ8/Itc5C0i11Nc+9D9O5GtndjywZIvKaM82mig9o+
     #[test]
     fn an_authority_of_another_program_signs_too() {
         let dir = tempfile::tempdir().unwrap();
-        // Another authority may stand before it.
+        // Another CA may precede it.
         let trusted = found(10).unwrap().certificate + OTHER;
         let texts = [(CA, trusted), (CA_KEY, OTHER_KEY.to_owned())];
         files::write(dir.path(), &texts, false).unwrap();

@@ -1,4 +1,5 @@
-//! `holdfast cert check`: the state of each file in a folder of certificates.
+//! `holdfast cert check`: validates each certificate, key and revocation list in a directory, and
+//! reports each problem with the command that fixes it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,11 +21,11 @@ use crate::cert::files::{self, Whole, cause};
 /// left.
 const LEFT_S_MIN: u64 = 30 * DAY_S;
 
-/// The state of a file, or of one of the authorities in it.
+/// The result of checking a file, or one of the CA certificates in it.
 struct Finding {
     path: PathBuf,
     kind: &'static str,
-    /// The names of its holder.
+    /// The user and the host names of the certificate.
     names: String,
     until: String,
     /// The problem and its remedy.
@@ -44,10 +45,10 @@ impl Finding {
     }
 }
 
-/// Runs `holdfast cert check`. The answer is no if something has to be done.
+/// Runs `holdfast cert check`. It exits with code 1 if a file has a problem.
 ///
 /// # Errors
-/// `dir` cannot be read, or holds nothing of interest.
+/// `dir` cannot be read, or contains no certificates or keys.
 pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     if dir.is_file() {
         return Err(refused(format!(
@@ -57,8 +58,8 @@ pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     }
     let remedy = format!("run `holdfast cert ca --dir {}` to create a CA", word(dir.display()));
     let paths = paths(dir).map_err(|problem| refused(format!("{problem}; {remedy}")))?;
-    let folder = Folder { dir, now_s: now_s() };
-    let found: Vec<Finding> = paths.iter().flat_map(|path| folder.look(path)).collect();
+    let folder = Checker { dir, now_s: now_s() };
+    let found: Vec<Finding> = paths.iter().flat_map(|path| folder.check(path)).collect();
     if found.is_empty() {
         return Err(refused(format!("{} contains no certificates; {remedy}", dir.display())));
     }
@@ -87,7 +88,7 @@ pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     Ok(if found.iter().all(|one| one.problem.is_none()) { Exit::Done } else { Exit::No })
 }
 
-/// Returns the certificates and keys in `dir` and in the folders of nodes and users there.
+/// Returns the certificates and keys in `dir` and in the directories of nodes and users there.
 fn paths(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let entries = |folder: &Path| {
         let entries: io::Result<Vec<PathBuf>> = fs::read_dir(folder)
@@ -114,23 +115,23 @@ fn encoded(certificates: &[Whole]) -> Vec<CertificateDer<'static>> {
     certificates.iter().map(|(_, der)| der.clone()).collect()
 }
 
-/// A folder of certificates at a moment.
-struct Folder<'a> {
+/// Checks the files of the directory `dir` as of the time `now_s`.
+struct Checker<'a> {
     dir: &'a Path,
     now_s: u64,
 }
 
-impl Folder<'_> {
-    fn look(&self, path: &Path) -> Vec<Finding> {
+impl Checker<'_> {
+    fn check(&self, path: &Path) -> Vec<Finding> {
         if has_extension(path, &["pem", "crl"]) {
-            return self.look_at_other(path).into_iter().collect();
+            return self.check_foreign_file(path).into_iter().collect();
         }
         if has_extension(path, &["key"]) {
-            return vec![Finding::new(path, "key", self.problem_of_key(path))];
+            return vec![Finding::new(path, "key", self.key_problem(path))];
         }
         let is_trust = path.file_name().is_some_and(|name| name == CA);
         match files::read(path) {
-            Ok(certificates) if is_trust => self.look_at_trust(path, &certificates),
+            Ok(certificates) if is_trust => self.check_trust_bundle(path, &certificates),
             Ok(certificates) => {
                 let own = certificates.first().map(|(own, _)| {
                     let kind = if own.is_node() { "node" } else { "client" };
@@ -139,15 +140,15 @@ impl Folder<'_> {
                 own.into_iter().collect()
             }
             Err(problem) => {
-                let problem = files::with_remedy(&problem, &self.maker(path));
+                let problem = files::with_remedy(&problem, &self.remedy_by_name(path));
                 vec![Finding::new(path, "certificate", Some(problem))]
             }
         }
     }
 
-    /// Looks at a file that another tool has named, such as `server.pem`. Its key and its CA are
-    /// not known, so only its kind and its validity are checked.
-    fn look_at_other(&self, path: &Path) -> Option<Finding> {
+    /// Checks a file that another tool has named, such as `server.pem`. Its key and its CA are not
+    /// known, so only its type and its validity period are checked.
+    fn check_foreign_file(&self, path: &Path) -> Option<Finding> {
         let Ok(certificates) = files::read(path) else {
             let text = files::text(path).ok()?;
             let is_list =
@@ -157,24 +158,26 @@ impl Folder<'_> {
         };
         let (own, der) = certificates.first()?;
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-        let (kind, odd) = match parsed.subject().as_raw() == parsed.issuer().as_raw() {
-            true => ("authority", Unsupported::of_ca(der)),
-            false => ("certificate", Unsupported::of(&encoded(&certificates), &[])),
+        let (kind, unsupported) = if parsed.subject().as_raw() == parsed.issuer().as_raw() {
+            ("authority", Unsupported::of_ca(der))
+        } else {
+            ("certificate", Unsupported::of(&encoded(&certificates), &[]))
         };
         let remedy = "reissue it with the tool that created it, or with `holdfast cert`";
-        let problem = odd.map(|odd| format!("{odd}; {remedy}"));
-        Some(Finding::of(path, kind, own, problem.or_else(|| self.problem_of_time(own, remedy))))
+        let problem = unsupported.map(|unsupported| format!("{unsupported}; {remedy}"));
+        Some(Finding::of(path, kind, own, problem.or_else(|| self.validity_problem(own, remedy))))
     }
 
-    /// Looks at the authorities that are trusted: those of this folder, or of a node or user in it.
-    fn look_at_trust(&self, path: &Path, trusted: &[Whole]) -> Vec<Finding> {
+    /// Checks the trusted CAs in a `ca.crt`: the top-level one, or the copy of a node or user.
+    fn check_trust_bundle(&self, path: &Path, trusted: &[Whole]) -> Vec<Finding> {
         let here = self.dir.join(CA);
-        let remedy = match path == here {
-            true => self.remedy(["ca", "--keep-old"]),
-            false => self.maker(path),
+        let remedy = if path == here {
+            self.remedy(["ca", "--keep-old"])
+        } else {
+            self.remedy_by_name(path)
         };
         let is_replaced = trusted.iter().any(|(_, der)| Unsupported::of_ca(der).is_none());
-        let if_odd = match is_replaced {
+        let unsupported_remedy = match is_replaced {
             true => "remove this CA from the file".to_owned(),
             false if path == here => self.remedy(["ca"]),
             false => format!("replace the top-level {CA} if it has the same CA, then {remedy}"),
@@ -184,18 +187,20 @@ impl Folder<'_> {
         let mut lack = is_lacking.then(|| {
             format!("is missing a CA certificate that the top-level {CA} contains; {remedy}")
         });
-        let look = |(one, der): &Whole| {
+        let check = |(one, der): &Whole| {
             let is_old = trusted.iter().any(|(other, _)| other.not_after_s > one.not_after_s);
             let remedy = if is_old {
                 "remove this CA from the file, which also has a newer one"
             } else {
                 &remedy
             };
-            let odd = Unsupported::of_ca(der).map(|odd| format!("{odd}; {if_odd}"));
-            let problem = odd.or_else(|| self.problem_of_time(one, remedy)).or_else(|| lack.take());
+            let unsupported = Unsupported::of_ca(der)
+                .map(|unsupported| format!("{unsupported}; {unsupported_remedy}"));
+            let problem =
+                unsupported.or_else(|| self.validity_problem(one, remedy)).or_else(|| lack.take());
             Finding::of(path, "authority", one, problem)
         };
-        trusted.iter().map(look).collect()
+        trusted.iter().map(check).collect()
     }
 
     /// Returns the problem of the certificate of a node or a user.
@@ -207,11 +212,13 @@ impl Folder<'_> {
         }
         let remedy = match own.is_node() {
             true => self.remedy(["node", &own.user].into_iter().chain(given)),
-            // Without names, as in version 1, the file's name tells what it is for.
-            false if own.names.is_empty() && path.ends_with("node.crt") => self.maker(path),
+            // An X.509 version 1 certificate has no names, so the file name shows its purpose.
+            false if own.names.is_empty() && path.ends_with("node.crt") => {
+                self.remedy_by_name(path)
+            }
             false => self.remedy(["client", &own.user]),
         };
-        if let Some(problem) = self.problem_of_time(own, &remedy) {
+        if let Some(problem) = self.validity_problem(own, &remedy) {
             return Some(problem);
         }
         let authorities = [self.dir.join(CA), path.with_file_name(CA)];
@@ -220,33 +227,35 @@ impl Folder<'_> {
         let certificate = Some(path.to_owned());
         let key = Some(path.with_extension("key"));
         let files = Files { ca, certificate, key, revoked: None };
-        // The same look as that of a node or client that is going to use them.
+        // Load the files exactly as a node or client does.
         let problem = match Keyring::load(files, Demands::default()) {
             Err(problem) => format!("cannot be used: {problem}"),
             Ok(keyring) => keyring.judge_as_client().err()?.to_string(),
         };
         Some(match Unsupported::of(&encoded(chain), &encoded(&trusted)) {
-            Some(odd) if odd.is_of_ca => format!("{odd}; replace that CA, then {remedy}"),
-            Some(odd) => format!("{odd}; {remedy}"),
+            Some(unsupported) if unsupported.is_of_ca => {
+                format!("{unsupported}; replace that CA, then {remedy}")
+            }
+            Some(unsupported) => format!("{unsupported}; {remedy}"),
             None => files::with_remedy(&problem, &remedy),
         })
     }
 
-    fn problem_of_time(&self, own: &Certificate, remedy: &str) -> Option<String> {
+    fn validity_problem(&self, own: &Certificate, remedy: &str) -> Option<String> {
         let begin_s = own.not_before_s;
         let end_s = own.not_after_s;
         if self.now_s < begin_s {
             return Some(format!("is not valid before {}; check the system clocks", date(begin_s)));
         }
-        let verb = match end_s.saturating_sub(self.now_s) {
+        let tense = match end_s.saturating_sub(self.now_s) {
             0 => "expired",
             left_s if left_s < LEFT_S_MIN.min((end_s - begin_s) / 3) => "expires",
             _ => return None,
         };
-        Some(format!("{verb} at {}; {remedy}", date(end_s)))
+        Some(format!("{tense} at {}; {remedy}", date(end_s)))
     }
 
-    fn problem_of_key(&self, path: &Path) -> Option<String> {
+    fn key_problem(&self, path: &Path) -> Option<String> {
         if path == self.dir.join(CA_KEY) {
             if let Err(error) = Authority::open(self.dir) {
                 return Some(format!("cannot sign certificates: {error:#}"));
@@ -261,19 +270,18 @@ impl Folder<'_> {
         (mode & 0o077 != 0).then(|| format!("is readable by other users; run `chmod 600 {path}`"))
     }
 
-    /// Returns the command `holdfast cert` that replaces something; `what` follows these words.
+    /// Returns the advice to run `holdfast cert` with the arguments `what`, to replace a file.
     fn remedy<'a>(&self, what: impl IntoIterator<Item = &'a str>) -> String {
         let what = what.into_iter().map(word).collect::<Vec<_>>().join(" ");
-        match self.dir.join(CA_KEY).exists() {
-            true => {
-                format!("run `holdfast cert {what} --dir {} --force`", word(self.dir.display()))
-            }
-            false => format!("run `holdfast cert {what} --force` where {CA_KEY} is kept"),
+        if self.dir.join(CA_KEY).exists() {
+            format!("run `holdfast cert {what} --dir {} --force`", word(self.dir.display()))
+        } else {
+            format!("run `holdfast cert {what} --force` where {CA_KEY} is kept")
         }
     }
 
-    /// Returns the command that makes the file `path` again without knowing its content.
-    fn maker(&self, path: &Path) -> String {
+    /// Returns the advice for recreating the file `path`, based only on its name.
+    fn remedy_by_name(&self, path: &Path) -> String {
         let here = self.dir.join(CA);
         let other = self.dir.join("NAME").join(CA);
         match path.file_name().and_then(OsStr::to_str) {
@@ -302,13 +310,13 @@ mod tests {
     fn an_authority_that_ends_is_replaced_unless_another_one_lasts_longer() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(CA);
-        let folder = Folder { dir: dir.path(), now_s: now_s() + 9 * DAY_S };
+        let folder = Checker { dir: dir.path(), now_s: now_s() + 9 * DAY_S };
         let [old, new] = [10, 1_000].map(|days| found(days).unwrap().certificate);
         for (content, problems) in
             [(old.clone(), vec!["cert ca --keep-old"]), (new + &old, vec!["", "remove this CA"])]
         {
             fs::write(&path, content).unwrap();
-            let found = folder.look(&path);
+            let found = folder.check(&path);
             assert_eq!(found.len(), problems.len());
             for (found, words) in found.into_iter().zip(problems) {
                 assert_eq!(found.problem.is_none(), words.is_empty());
@@ -319,14 +327,14 @@ mod tests {
 
     #[test]
     fn a_certificate_is_to_be_replaced_in_its_last_month_or_third() {
-        let folder = |now_s| Folder { dir: Path::new("certs"), now_s };
+        let folder = |now_s| Checker { dir: Path::new("certs"), now_s };
         let of_days = |days: u64| Certificate {
             not_before_s: DAY_S,
             not_after_s: (1 + days) * DAY_S,
             ..Certificate::default()
         };
         let told =
-            |days, after: u64| folder((1 + after) * DAY_S).problem_of_time(&of_days(days), "do");
+            |days, after: u64| folder((1 + after) * DAY_S).validity_problem(&of_days(days), "do");
         assert_eq!((told(365, 0), told(365, 335), told(9, 6)), (None, None, None));
         for (days, after, words) in
             [(365, 336, "expires at"), (9, 7, "expires at"), (365, 365, "expired at")]
@@ -334,7 +342,7 @@ mod tests {
             let problem = told(days, after).unwrap();
             assert!(problem.starts_with(words) && problem.ends_with("; do"), "{problem}");
         }
-        let early = folder(0).problem_of_time(&of_days(365), "do").unwrap();
+        let early = folder(0).validity_problem(&of_days(365), "do").unwrap();
         assert!(early.contains("check the system clocks"), "{early}");
     }
 }

@@ -1,4 +1,5 @@
-//! The files of certificates and keys: reading them, and writing them without harm to others.
+//! Reads and writes the PEM files of certificates and keys. Each file is written under a temporary
+//! name and then renamed, so that a running node never reads a partial file.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -22,27 +23,28 @@ use crate::cert::pkcs8;
 
 /// Largest file that is read.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Bytes that fill a line of 64 characters.
+/// Bytes that encode to one Base64 line of 64 characters.
 const LINE_BYTES: usize = 48;
 /// Permissions of keys: only their owner reads them.
 const SECRET_MODE: u32 = 0o600;
 /// Permissions of certificates, which hold no secret.
 const PUBLIC_MODE: u32 = 0o644;
-/// Byte order marks of UTF-8 and UTF-16. Programs do not find the first certificate behind one.
-const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-/// A word in every key that a password protects, and in no other.
-const LOCKED: &[u8] = b"ENCRYPTED";
-/// Advice to users who lack the key of the authority.
+/// Byte order marks of UTF-8 and UTF-16. PEM parsers miss a certificate that follows one.
+const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+/// A word that occurs in every password-protected PEM key, and in no other.
+const ENCRYPTED_MARKER: &[u8] = b"ENCRYPTED";
+/// Advice for users who lack the CA key.
 pub const ELSEWHERE: &str =
     "the CA key is needed to sign certificates, so copy it from where it is kept";
 
-/// A certificate: the facts in it, and its bytes.
+/// A parsed certificate with its DER encoding.
 pub type Whole = (Certificate, CertificateDer<'static>);
 
-/// Reads the certificates in `path`. The first one counts, the others lead to its authority.
+/// Reads the certificates in `path`. In a chain, the first is the leaf, and the others lead to the
+/// CA.
 ///
 /// # Errors
-/// A sentence without the name of the file: why it cannot be read, or what is damaged.
+/// A message to follow the file name: why the file cannot be read, or what is corrupt.
 pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
     certificates_in(path, &text(path)?)
 }
@@ -61,10 +63,10 @@ pub fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<Whole>, String> {
     Ok(certificates)
 }
 
-/// Reads the key of an authority.
+/// Reads the private key of a CA.
 ///
 /// # Errors
-/// As those of [`read`], with the remedy.
+/// The same as for [`read`], with the remedy.
 pub fn key(path: &Path) -> Result<KeyPair, String> {
     key_in(path, &text(path).map_err(|problem| format!("{problem}; {ELSEWHERE}"))?)
 }
@@ -72,12 +74,12 @@ pub fn key(path: &Path) -> Result<KeyPair, String> {
 /// Does the same as [`key`] with the content of the file.
 pub fn key_in(path: &Path, text: &[u8]) -> Result<KeyPair, String> {
     let command = format!("`openssl pkey -in {} -out new.key`", word(path.display()));
-    if text.windows(LOCKED.len()).any(|word| word == LOCKED) {
+    if text.windows(ENCRYPTED_MARKER.len()).any(|word| word == ENCRYPTED_MARKER) {
         return Err(format!(
             "is protected by a password; run {command} to create an unencrypted copy"
         ));
     }
-    // The error repeats lines of the file.
+    // Discard the parser's error, because it would quote lines of the key file.
     let Ok(key) = PrivateKeyDer::from_pem_slice(text) else {
         let other = formats::of_key(path, text);
         return Err(other.unwrap_or_else(|| format!("contains no key in PEM format; {ELSEWHERE}")));
@@ -91,7 +93,7 @@ pub fn key_in(path: &Path, text: &[u8]) -> Result<KeyPair, String> {
 /// Reads a file with certificates or keys.
 ///
 /// # Errors
-/// As those of [`read`].
+/// The same as for [`read`].
 pub fn text(path: &Path) -> Result<Vec<u8>, String> {
     let unreadable = |error| format!("cannot be read: {}", cause(&error));
     let length = fs::metadata(path).map_err(unreadable)?.len();
@@ -99,10 +101,10 @@ pub fn text(path: &Path) -> Result<Vec<u8>, String> {
         return Err(format!("is too large for a certificate or key file ({length} bytes)"));
     }
     let text = fs::read(path).map_err(unreadable)?;
-    match MARKS.iter().any(|mark| text.starts_with(mark)) {
-        true => Err("begins with a byte order mark; save it as plain text without one".to_owned()),
-        false => Ok(text),
+    if BYTE_ORDER_MARKS.iter().any(|mark| text.starts_with(mark)) {
+        return Err("begins with a byte order mark; save it as plain text without one".to_owned());
     }
+    Ok(text)
 }
 
 /// Adds `remedy` to a problem of a file, unless converting the file solves that problem.
@@ -115,46 +117,46 @@ pub fn cause(error: &io::Error) -> String {
     error.to_string().split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// Returns `der` as text; `kind` says what it is.
+/// Encodes `der` as a PEM block with the label `kind`.
 pub fn pem(kind: &str, der: &[u8]) -> String {
     let lines = der.chunks(LINE_BYTES).map(|line| STANDARD.encode(line) + "\n");
     format!("-----BEGIN {kind}-----\n{}-----END {kind}-----\n", lines.collect::<String>())
 }
 
-/// Returns certificates as one text.
+/// Encodes certificates as one PEM bundle.
 pub fn bundle(certificates: &[Whole]) -> String {
     certificates.iter().map(|(_, der)| pem("CERTIFICATE", der)).collect()
 }
 
-/// Writes `files`, names with their texts, into `folder`, which is created if it is missing. Those
-/// that end in `.key` can be read by their owner alone.
+/// Writes `files`, pairs of name and content, into `folder`, which is created if it is missing.
+/// Files that end in `.key` are readable only by their owner.
 ///
 /// # Errors
-/// One of them exists and `force` is not set, or the folder cannot be written: nothing has changed.
+/// A file exists and `force` is not set, or the directory cannot be written. Nothing has changed.
 pub fn write(folder: &Path, files: &[(&str, String)], force: bool) -> Result<()> {
     let path = |name: &str| folder.join(name);
     let exists = |(name, _): &&(&str, String)| path(name).symlink_metadata().is_ok();
-    if let Some((name, _)) = files.iter().find(exists).filter(|_| !force) {
-        return Err(taken(&path(name)));
+    if !force && let Some((name, _)) = files.iter().find(exists) {
+        return Err(already_exists(&path(name)));
     }
     fs::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
-    // Under other names at first: a disk may be full, and nodes may just be reading the old ones.
-    let draft = |name: &str| folder.join(format!(".{name}.{}", std::process::id()));
+    // Write temporary files first: the disk may be full, and nodes may be reading the old files.
+    let temporary = |name: &str| folder.join(format!(".{name}.{}", std::process::id()));
     let written = files.iter().try_for_each(|(name, text)| {
         let mode = if name.ends_with(".key") { SECRET_MODE } else { PUBLIC_MODE };
-        write_new(&draft(name), text, mode).map_err(|error| unwritable(&path(name), &error))
+        write_new(&temporary(name), text, mode).map_err(|error| unwritable(&path(name), &error))
     });
     let done = written.and_then(|()| {
         files.iter().try_for_each(|(name, _)| {
-            publish(&draft(name), &path(name), force).map_err(|error| match error.kind() {
-                io::ErrorKind::AlreadyExists => taken(&path(name)),
+            publish(&temporary(name), &path(name), force).map_err(|error| match error.kind() {
+                io::ErrorKind::AlreadyExists => already_exists(&path(name)),
                 _ => unwritable(&path(name), &error),
             })
         })
     });
     if done.is_err() {
-        // Those that were published are no longer there.
-        files.iter().for_each(|(name, _)| drop(fs::remove_file(draft(name))));
+        // Temporary files that were already renamed are gone, so errors are ignored.
+        files.iter().for_each(|(name, _)| drop(fs::remove_file(temporary(name))));
     }
     done
 }
@@ -168,7 +170,7 @@ pub fn check_writable(folder: &Path) -> Result<()> {
     access(nearest.join("."), Access::WRITE_OK).map_err(|error| unwritable(folder, &error.into()))
 }
 
-fn taken(path: &Path) -> anyhow::Error {
+fn already_exists(path: &Path) -> anyhow::Error {
     refused(format!("{} already exists; use --force to replace it", path.display()))
 }
 
@@ -179,24 +181,24 @@ fn unwritable(path: &Path, error: &io::Error) -> anyhow::Error {
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    // One is left if the system went down: a container gives its processes the same ids again.
+    // A crash can leave a file of this name behind, because a container reuses process ids.
     let _ = fs::remove_file(path);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
 
-/// Gives the file `draft` its name.
-fn publish(draft: &Path, path: &Path, force: bool) -> io::Result<()> {
+/// Renames the temporary file `temporary` to `path`. Without `force`, it does not replace a file.
+fn publish(temporary: &Path, path: &Path, force: bool) -> io::Result<()> {
     if !force {
-        // Another process may have written one since the look.
-        match renameat_with(CWD, draft, CWD, path, RenameFlags::NOREPLACE) {
-            // Some file systems cannot do that.
+        // Another process may have created the file since it was checked.
+        match renameat_with(CWD, temporary, CWD, path, RenameFlags::NOREPLACE) {
+            // Some file systems do not support `NOREPLACE`.
             Err(Errno::INVAL | Errno::NOSYS) => {}
             done => return Ok(done?),
         }
     }
-    fs::rename(draft, path)
+    fs::rename(temporary, path)
 }
 
 #[cfg(test)]
@@ -230,12 +232,15 @@ mod tests {
     #[test]
     fn a_file_that_appears_meanwhile_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (draft, path) = (dir.path().join(".a"), dir.path().join("a"));
-        fs::write(&draft, "late").unwrap();
+        let (temporary, path) = (dir.path().join(".a"), dir.path().join("a"));
+        fs::write(&temporary, "late").unwrap();
         fs::write(&path, "first").unwrap();
-        assert_eq!(publish(&draft, &path, false).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            publish(&temporary, &path, false).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
         assert_eq!(fs::read_to_string(&path).unwrap(), "first");
-        publish(&draft, &path, true).unwrap();
+        publish(&temporary, &path, true).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "late");
     }
 

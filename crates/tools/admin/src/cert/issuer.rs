@@ -1,9 +1,9 @@
-//! The name of an authority, copied into the certificates that it signs.
+//! Copies the exact name of a CA into the issuer field of the certificates that it signs.
 //!
-//! Programs follow a certificate to its authority by the bytes of that name. `rcgen` can write only
-//! names as it makes them, but those of other programs repeat parts and use other types of text. So
-//! a certificate gets the right name after `rcgen` has made it, and is signed again. The format is
-//! DER (X.690), as RFC 5280 uses it:
+//! TLS libraries find a certificate's CA by comparing the bytes of that name. `rcgen` can encode
+//! only names of its own form, but CAs from other tools may repeat attributes or use other string
+//! types. So the issuer is replaced after `rcgen` has created a certificate, and the certificate is
+//! signed again. The format is DER (X.690), as RFC 5280 uses it:
 //!
 //! ```text
 //! certificate  { content  algorithm  signature }
@@ -15,7 +15,7 @@ use x509_parser::asn1_rs::{BitString, Sequence, ToDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
-/// An authority as the certificates that it signs name it.
+/// The DER-encoded subject name of a CA.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Name {
     encoded: Vec<u8>,
@@ -24,7 +24,7 @@ pub struct Name {
 }
 
 impl Name {
-    /// Returns the name in the certificate of an authority; `None` if `public_key` is not its key.
+    /// Returns the name in a CA certificate; `None` if `public_key` is not its key.
     pub fn read(certificate: &[u8], public_key: &[u8]) -> Option<Self> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
         if parsed.public_key().subject_public_key.data != public_key {
@@ -34,8 +34,8 @@ impl Name {
         Some(Self { encoded: der::subject(certificate)?.whole.to_vec(), key_id })
     }
 
-    /// Puts this name into a certificate in place of the one that signed it. Returns the content to
-    /// sign, and the algorithm of the signature; `None` if the certificate is damaged.
+    /// Replaces the issuer of a certificate with this name. Returns the content to sign, and the
+    /// signature algorithm; `None` if the certificate is malformed.
     pub fn put_into(&self, certificate: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let mut parts = Values(certificate).within(SEQUENCE)?;
         let mut fields: Vec<&[u8]> = parts.within(SEQUENCE)?.map(|field| field.whole).collect();
@@ -63,7 +63,7 @@ fn key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
     })
 }
 
-/// Returns the certificate of these parts.
+/// Assembles a DER certificate from these parts.
 pub fn signed(content: &[u8], algorithm: &[u8], signature: &[u8]) -> Vec<u8> {
     sequence(&[content, algorithm, &encoded(&BitString::new(0, signature))])
 }

@@ -1,4 +1,5 @@
-//! The certificates of a tenant: those that its owner brings, and those that are created for it.
+//! The certificates of a tenant: those that its owner supplies, and those that are created for it.
+//! A tenant is an etcd keyspace with its own CA, whose certificates give access to nothing else.
 //!
 //! Every file is parsed and encoded again, so a public field never gets a private key that was in
 //! the same file, whatever the encoding of that file.
@@ -35,7 +36,6 @@ pub struct PemFile {
 /// The directory with the CA and the client certificate that are created for a tenant.
 pub struct Directory {
     path: PathBuf,
-    /// The CA.
     pub signer: Signer,
     /// The files that are not written yet.
     unsaved: Vec<(&'static str, String)>,
@@ -130,10 +130,10 @@ impl PemFile {
         has_issuer(&self.text, chain)
     }
 
-    /// Returns its path, for other programs to read certificates from.
+    /// Returns its path, so that client programs can read the certificates from it.
     ///
     /// # Errors
-    /// The reason why they cannot, or must not.
+    /// It contains a private key, is not plain UTF-8, or can be read only once.
     pub fn for_clients(&self) -> Result<&Path> {
         let obstacles = [
             (self.has_key(), "contains a private key"),
