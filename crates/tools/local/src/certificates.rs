@@ -1,4 +1,4 @@
-//! The certificates of an encrypted local cluster.
+//! Creates and finds the certificates of a local cluster that uses TLS.
 
 use std::path::Path;
 
@@ -9,33 +9,33 @@ use holdfast_runtime::tls::Files;
 
 use crate::{FOLDER, Layout};
 
-/// The clients that need a certificate: browsers have none, and should see the console.
+/// The setting `tls.client_certificates`. They are optional so that browsers can open the console.
 pub const CLIENT_CERTIFICATES: &str = "optional";
 
-/// Makes the certificates that the cluster lacks: the authority, the administrator, the nodes.
+/// Creates the missing certificates: those of the CA, the administrator and the nodes.
 ///
 /// # Errors
-/// The authority's key is missing, or the disk refuses.
+/// The CA key is missing, or a file cannot be written.
 pub fn make(layout: &Layout) -> Result<()> {
-    // All of them live as long as the authority: those of a local cluster are not replaced in time.
-    let made = CertArgs { dir: layout.certificates(), days: Some(cert::CA_DAYS), force: false };
+    // All are valid as long as the CA, because a local cluster's certificates are not renewed.
+    let options = CertArgs { dir: layout.certificates(), days: Some(cert::CA_DAYS), force: false };
     let files = layout.files();
     let is_missing = |file: Option<&Path>| file.is_some_and(|file| !file.exists());
     if is_missing(files.ca.as_deref()) {
-        cert::found(&made, false)?;
+        cert::found(&options, false)?;
     }
     if is_missing(files.certificate.as_deref()) {
-        cert::client(&made, cert::ROOT)?;
+        cert::client(&options, cert::ROOT)?;
     }
     for i in layout.numbers() {
         if !layout.node_certificates(i).join("node.crt").exists() {
-            cert::node(&made, &format!("node{i}"), &[layout.client(i), layout.peer(i)])?;
+            cert::node(&options, &format!("node{i}"), &[layout.client(i), layout.peer(i)])?;
         }
     }
     Ok(())
 }
 
-/// Encrypts the connections of this process, if the cluster is encrypted.
+/// Enables TLS for the connections of this process, if the cluster uses it.
 ///
 /// # Errors
 /// Its certificates cannot be used.
@@ -43,8 +43,8 @@ pub fn use_for(layout: &Layout) -> Result<()> {
     if layout.is_encrypted { network::encrypt(&layout.files()) } else { Ok(()) }
 }
 
-/// Returns the administrator's files of the local cluster in this folder, if it is encrypted and
-/// has a node at one of `addresses`.
+/// Returns the administrator's certificate files of the local cluster in the working directory, if
+/// it uses TLS and has a node at one of `addresses`.
 pub fn certificates_here(addresses: &[String]) -> Option<Files> {
     let root = Path::new(FOLDER);
     if !root.join("certs").exists() {

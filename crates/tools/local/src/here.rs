@@ -1,4 +1,5 @@
-//! The local cluster of the folder in which a command runs, used if no other one is named.
+//! Finds the local cluster in `.cluster/` of the working directory. Commands use it if no endpoints
+//! are given.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -7,14 +8,15 @@ use std::path::Path;
 
 use crate::{FOLDER, Layout};
 
-/// Returns the client addresses of the local cluster in this folder, whether it runs or not; none
-/// if there is no cluster.
+/// Returns the client addresses of the local cluster in the working directory, whether it runs or
+/// not; none if there is no cluster.
 pub fn endpoints_here() -> Vec<String> {
     endpoints_in(Path::new(FOLDER), rustix::process::geteuid().as_raw())
 }
 
-/// Does so for the cluster in `root`, which must belong to `user`, and its nodes to this machine:
-/// the folder may be shared, and files of other users there must not receive keys and tokens.
+/// Returns the client addresses of the cluster in `root`, provided that `user` owns `root`. Only
+/// loopback addresses count. The directory may be shared, and another user's files there must not
+/// redirect keys and tokens.
 fn endpoints_in(root: &Path, user: u32) -> Vec<String> {
     let is_own = fs::metadata(root).is_ok_and(|folder| folder.uid() == user);
     let layout = Layout::standard(root, 0).ok();

@@ -22,15 +22,16 @@ use serde::Deserialize;
 use crate::certificates::CLIENT_CERTIFICATES;
 use crate::process::Recorded;
 
-/// Maximum number of nodes that are looked for in a folder.
+/// Maximum number of nodes that are looked for in a directory.
 const NODES_MAX: u16 = 64;
-/// Highest port base that leaves room for the ports of all nodes.
+/// Highest port base for which the ports of all nodes are valid.
 const PORT_BASE_MAX: u16 = 65_500;
-/// Files in the folder of the certificates, and in that of a node.
+/// File names in the certificate directory, and in each node's subdirectory of it.
 const CERTIFICATES: &[&str] = &["client.crt", "client.key", "ca.key", "ca.crt"];
 const NODE_CERTIFICATES: &[&str] = &["node.crt", "node.key", "ca.crt"];
-/// Line in the configurations of clusters that commands find by their folder.
-const FOUND: &str = "# Commands beside the folder .cluster find it there without endpoints.";
+/// Marker line in the configurations of a cluster that commands may use without `--endpoints`.
+const DISCOVERY_MARKER: &str =
+    "# Commands beside the folder .cluster find it there without endpoints.";
 
 /// The listen addresses in a node's configuration.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -40,7 +41,7 @@ struct Listen {
     http: Option<String>,
 }
 
-/// The encryption in a node's configuration.
+/// The TLS section of a node's configuration.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Tls {
@@ -70,24 +71,24 @@ impl Config {
     }
 }
 
-/// A set of local nodes: a folder, an address and a port base.
+/// A set of local nodes: a directory, an address and a port base.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// Folder that contains `n1/`, `n2/`, …
+    /// Directory that contains `n1/`, `n2/`, …
     pub root: PathBuf,
     /// Loopback address on which all nodes listen.
     pub address: String,
     /// Node i serves clients on this port + i, peers on + 10 + i, HTTP on + 20 + i.
     pub port_base: u16,
-    /// Number of nodes, those to create included.
+    /// Number of nodes, including those still to be created.
     pub nodes: u16,
     /// The server binary.
     pub server: PathBuf,
-    /// Whether connections are encrypted.
+    /// Whether connections use TLS.
     pub is_encrypted: bool,
     /// Additional `--set` arguments for every node, besides the saved ones.
     pub settings: Vec<String>,
-    /// Whether the ranges of the keyspace `default` split, if the cluster is new.
+    /// Whether the ranges (shards) of the keyspace `default` split. It applies only at bootstrap.
     pub splits: Splits,
     /// Configurations of existing nodes; their addresses override address and port base.
     configured: BTreeMap<u16, Config>,
@@ -110,8 +111,8 @@ impl Layout {
         })
     }
 
-    /// Returns the numbers of the nodes that the folder already contains. One may be missing: a
-    /// removed node's folder is deleted.
+    /// Returns the numbers of the nodes that the directory already contains. One may be missing: a
+    /// removed node's directory is deleted.
     pub fn existing(root: &Path) -> Vec<u16> {
         let is_node = |i: &u16| {
             let folder = root.join(format!("n{i}"));
@@ -120,9 +121,9 @@ impl Layout {
         (1..=NODES_MAX).filter(is_node).collect()
     }
 
-    /// Reads from the configurations of existing nodes where they listen, and whether all of them
-    /// are encrypted: while some are, the others are reached without. The addresses of new nodes
-    /// follow from the first one's.
+    /// Reads the listen addresses from the configurations of existing nodes, and whether all of
+    /// them use TLS. While only some do, clients connect without TLS. The addresses of new nodes
+    /// follow from the first node's.
     pub fn read_addresses(&mut self) {
         for i in 1..=NODES_MAX {
             // A node whose configuration cannot be read will refuse to start and report the reason.
@@ -139,7 +140,7 @@ impl Layout {
         }
     }
 
-    /// Whether all existing nodes have certificates, by their configurations or by what was set.
+    /// Whether all existing nodes have certificates, by their configurations or `--set` arguments.
     pub fn all_have_certificates(&self) -> bool {
         let has = |(i, config): (&u16, &Config)| {
             !self.set_value(*i, "tls.dir").unwrap_or_else(|| config.tls.dir.clone()).is_empty()
@@ -165,47 +166,49 @@ impl Layout {
         Some(setting::unquoted(value).to_owned())
     }
 
-    /// Whether the folder contains a cluster that `holdfast local` created.
+    /// Whether the directory contains a cluster that `holdfast local` created.
     pub fn is_cluster(&self) -> bool {
         (1..=NODES_MAX).any(|i| self.config(i).is_file())
     }
 
-    /// Whether commands find the cluster by its folder. They do not find one that the first release
-    /// has created: without endpoints, they went to the usual ports there.
+    /// Whether commands may discover the cluster from its directory. That excludes a cluster that
+    /// the first release created, where commands without endpoints used the default ports.
     pub fn is_found(&self) -> bool {
         let text = |i| fs::read_to_string(self.config(i)).unwrap_or_default();
-        self.numbers().all(|i| text(i).contains(FOUND))
+        self.numbers().all(|i| text(i).contains(DISCOVERY_MARKER))
     }
 
-    /// Whether the folder of node `i` contains something other than a node.
+    /// Whether the directory of node `i` contains something other than a node.
     pub fn is_taken(&self, i: u16) -> bool {
         let folder = self.folder(i);
         let is_ours = self.config(i).is_file() || folder.join("data").is_dir();
         !is_ours && fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
     }
 
-    /// Deletes the nodes and nothing else; returns whether the folder is deleted, too.
+    /// Deletes the nodes and nothing else; returns whether the directory is deleted, too.
     pub fn delete(&self) -> io::Result<bool> {
         if (1..=NODES_MAX).any(|i| self.node_certificates(i).is_dir()) {
             self.delete_certificates()?;
         }
         for i in (1..=NODES_MAX).rev().filter(|i| self.config(*i).is_file()) {
-            absent_is_fine(fs::remove_dir_all(self.folder(i).join("data")))?;
+            ignore_not_found(fs::remove_dir_all(self.folder(i).join("data")))?;
             for file in self.node_files(i) {
-                absent_is_fine(fs::remove_file(file))?;
+                ignore_not_found(fs::remove_file(file))?;
             }
-            // The folder stays if it contains other files.
+            // The directory stays if it contains other files.
             let _ = fs::remove_dir(self.folder(i));
         }
         Ok(fs::remove_dir(&self.root).is_ok())
     }
 
-    /// Deletes the certificates of the nodes, their authority, and the administrator.
+    /// Deletes the certificates of the nodes, the CA and the administrator.
     fn delete_certificates(&self) -> io::Result<()> {
         let nodes = (1..=NODES_MAX).map(|i| (self.node_certificates(i), NODE_CERTIFICATES));
         for (folder, files) in nodes.chain([(self.certificates(), CERTIFICATES)]) {
-            files.iter().try_for_each(|file| absent_is_fine(fs::remove_file(folder.join(file))))?;
-            // The folder stays if it contains other files.
+            files
+                .iter()
+                .try_for_each(|file| ignore_not_found(fs::remove_file(folder.join(file))))?;
+            // The directory stays if it contains other files.
             let _ = fs::remove_dir(folder);
         }
         Ok(())
@@ -222,7 +225,7 @@ impl Layout {
         numbers.into_iter()
     }
 
-    /// Folder of node `i`.
+    /// Directory of node `i`.
     pub fn folder(&self, i: u16) -> PathBuf {
         self.root.join(format!("n{i}"))
     }
@@ -237,12 +240,12 @@ impl Layout {
         self.folder(i).join("holdfast.toml")
     }
 
-    /// Folder of the certificates, if the cluster is encrypted.
+    /// Directory of the certificates, if the cluster is encrypted.
     pub fn certificates(&self) -> PathBuf {
         self.root.join("certs")
     }
 
-    /// Folder of the certificate of node `i`.
+    /// Directory of the certificate of node `i`.
     pub fn node_certificates(&self, i: u16) -> PathBuf {
         self.certificates().join(format!("node{i}"))
     }
@@ -272,9 +275,9 @@ impl Layout {
         self.folder(i).join("settings")
     }
 
-    /// The problems of saved settings and process records that cannot be read, each with its file
-    /// and the remedy. Such a node would start without its settings, such as its certificates, or
-    /// count as stopped while it runs.
+    /// Returns a message for each unreadable settings file or pid file, with the remedy. Such a
+    /// node would start without its settings, such as its certificates, or count as stopped while
+    /// it runs.
     pub fn damage(&self) -> Vec<String> {
         let of_node = |i| [read_record(&self.settings_file(i)).err(), self.unknown_process(i)];
         Self::existing(&self.root).into_iter().flat_map(of_node).flatten().collect()
@@ -284,7 +287,7 @@ impl Layout {
     pub fn unknown_process(&self, i: u16) -> Option<String> {
         let path = self.pid_file(i);
         match read_record(&path) {
-            // A power failure can leave the record empty.
+            // A power failure can leave the pid file empty.
             Ok(record) if record.is_empty() || Recorded::parse(&record).is_some() => None,
             Ok(_) => {
                 let path = path.display();
@@ -343,18 +346,18 @@ impl Layout {
         Recorded::parse(&text).filter(|p| p.is_alive())
     }
 
-    /// Records the process of node `i`.
+    /// Writes the pid file of node `i`.
     pub fn record(&self, i: u16, process: Recorded) -> io::Result<()> {
         fs::write(self.pid_file(i), process.to_string())
     }
 
-    /// Deletes the record of node `i`'s process.
+    /// Deletes the pid file of node `i`.
     pub fn forget(&self, i: u16) {
         // It does not matter if the file is missing.
         let _ = fs::remove_file(self.pid_file(i));
     }
 
-    /// Creates the folder of node `i` and its configuration, unless that exists.
+    /// Creates the directory of node `i` and its configuration, unless that exists.
     pub fn prepare(&self, i: u16) -> io::Result<()> {
         let folder = self.folder(i);
         fs::create_dir_all(&folder)?;
@@ -381,7 +384,7 @@ impl Layout {
         };
         Ok(format!(
             "# Node {i} of a local cluster; every key is described in config/reference.toml.\n\
-             {FOUND}\n\
+             {DISCOVERY_MARKER}\n\
              [node]\ndata_dir = {:?}\n\n\
              [listen]\nclient = {:?}\npeer = {:?}\nhttp = {:?}\n\n\
              [cluster]\nseeds = [{}]\n{tls}",
@@ -404,7 +407,7 @@ fn read_record(path: &Path) -> Result<String, String> {
     }
 }
 
-fn absent_is_fine(done: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done,
@@ -516,7 +519,7 @@ mod tests {
     fn make_deletes_the_same_files_where_the_program_is_not_built() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::standard(dir.path(), 0).unwrap();
-        // Every file of a cluster is in every folder, even in those that belong to others.
+        // Every file of a cluster is in every directory, even in those that belong to others.
         let fill = || {
             let node_files = layout.node_files(1);
             let mut names = [CERTIFICATES, NODE_CERTIFICATES, &["data/file"]].concat();

@@ -1,4 +1,5 @@
-//! Starting, bootstrapping, restarting and stopping the nodes of a layout.
+//! Starts, bootstraps, restarts and stops the nodes of a local cluster, which a [`Layout`]
+//! describes.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -20,11 +21,12 @@ use crate::{ports, server};
 pub const STOP_LIMIT: Duration = Duration::from_secs(15);
 /// Time limit until every range has a leader and is fully replicated.
 const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
-/// Time limit of one answer of a node during the wait for health.
+/// Timeout of one status request while waiting for the nodes.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Variables that place one node. They cannot be meant for several, but are set, for example, in
-/// the container of a real node: these nodes would open its data, or call its cluster.
-const OF_ONE_NODE: &[&str] = &[
+/// Environment variables that configure a single node, and are hidden if several are started. They
+/// may be set, for example, in the container of a production node, and the local nodes would then
+/// open its data or contact its cluster.
+const SINGLE_NODE_VARIABLES: &[&str] = &[
     "HOLDFAST_NODE__DATA_DIR",
     "HOLDFAST_LISTEN__CLIENT",
     "HOLDFAST_LISTEN__PEER",
@@ -39,7 +41,7 @@ const OF_ONE_NODE: &[&str] = &[
 /// Checks that `nodes` can be started, before anything is written for them.
 ///
 /// # Errors
-/// A port is taken, and the text names its likely owner; or the server binary is missing.
+/// A port is in use (the message gives its likely owner), or the server binary is missing.
 pub fn check_launch(layout: &Layout, nodes: &[u16]) -> Result<()> {
     let problems: Vec<String> = nodes
         .iter()
@@ -55,7 +57,7 @@ pub fn check_launch(layout: &Layout, nodes: &[u16]) -> Result<()> {
 /// Starts every node that is down and returns their numbers. If a port is taken, it starts none.
 ///
 /// # Errors
-/// A port is taken; the text names its likely owner.
+/// A port is in use. The message gives its likely owner.
 pub fn launch_missing(layout: &Layout) -> Result<Vec<u16>> {
     let down: Vec<u16> = layout.numbers().filter(|i| layout.process(*i).is_none()).collect();
     check_launch(layout, &down)?;
@@ -66,8 +68,8 @@ pub fn launch_missing(layout: &Layout) -> Result<Vec<u16>> {
     Ok(down)
 }
 
-/// Writes all missing configurations before any node starts: from then on the number of
-/// nodes is that of the folders. Certificates come first, because configurations name them.
+/// Writes all missing configurations before any node starts, so that the node directories then
+/// determine the number of nodes. Certificates come first, because configurations refer to them.
 ///
 /// # Errors
 /// A file cannot be written.
@@ -90,7 +92,7 @@ pub fn launch(layout: &Layout, i: u16) -> Result<()> {
     for setting in layout.settings_of(i) {
         arguments.extend(["--set".to_owned(), setting]);
     }
-    let hidden = if layout.nodes > 1 { OF_ONE_NODE } else { &[] };
+    let hidden = if layout.nodes > 1 { SINGLE_NODE_VARIABLES } else { &[] };
     let process =
         spawn_detached(&layout.server, &arguments, hidden, &layout.log(i)).with_context(|| {
             format!("cannot start node {i}; see its log, {}", layout.log(i).display())
@@ -99,7 +101,7 @@ pub fn launch(layout: &Layout, i: u16) -> Result<()> {
     Ok(())
 }
 
-/// Stops node `i` and starts it with the settings of `layout`, which are saved once it answers.
+/// Stops node `i` and starts it with the settings of `layout`, which are saved once it responds.
 ///
 /// # Errors
 /// It does not start.
@@ -124,7 +126,10 @@ pub async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
             Ok(_) => return Ok(()),
             Err(error) => {
                 if layout.process(i).is_none() {
-                    bail!("node {i} has exited; the last lines of its log:\n{}", tail(layout, i));
+                    bail!(
+                        "node {i} has exited; the last lines of its log:\n{}",
+                        log_tail(layout, i)
+                    );
                 }
                 if Instant::now() >= end {
                     return Err(error.context(format!("node {i} is not responding")));
@@ -135,15 +140,15 @@ pub async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
     }
 }
 
-fn tail(layout: &Layout, i: u16) -> String {
+fn log_tail(layout: &Layout, i: u16) -> String {
     let text = fs::read(layout.log(i)).unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
     let lines: Vec<&str> = text.lines().collect();
     lines.get(lines.len().saturating_sub(8)..).unwrap_or_default().join("\n")
 }
 
-/// Founds the cluster if no node belongs to one, then waits until all nodes belong to it and it is
-/// healthy.
+/// Bootstraps the cluster if no node belongs to one, then waits until all nodes have joined and the
+/// cluster is healthy.
 ///
 /// # Errors
 /// The problems that remain after a minute.
@@ -151,12 +156,12 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
     for i in layout.numbers() {
         await_answer(layout, i).await?;
     }
-    let mut founded = false;
+    let mut is_bootstrapped = false;
     for i in layout.numbers() {
         let status = admin::status(&layout.client(i), ASK_TIMEOUT).await?;
-        founded |= status.state != "empty";
+        is_bootstrapped |= status.state != "empty";
     }
-    if !founded {
+    if !is_bootstrapped {
         let first = layout.numbers().next().unwrap_or(1);
         let mut client = admin::connect(&layout.client(first), HEALTHY_LIMIT).await?;
         let request = v1::InitRequest {
@@ -173,14 +178,14 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
     let end = Instant::now() + HEALTHY_LIMIT;
     loop {
         let mut problems = health(&endpoints, ASK_TIMEOUT).await.faults();
-        let outsider = outsider(layout).await;
-        if problems.is_empty() && matches!(outsider, Ok(None)) {
+        let unjoined_node = unjoined_node(layout).await;
+        if problems.is_empty() && matches!(unjoined_node, Ok(None)) {
             let Some(node) = joining(&endpoints).await else { return Ok(()) };
             problems.push(format!("node {node} is still joining"));
         }
         if Instant::now() >= end {
-            if let Ok(Some(i)) = outsider {
-                let log = tail(layout, i);
+            if let Ok(Some(i)) = unjoined_node {
+                let log = log_tail(layout, i);
                 bail!("node {i} has not joined after a minute; the last lines of its log:\n{log}");
             }
             let problems = problems.join("; ");
@@ -190,8 +195,8 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
     }
 }
 
-/// Returns a running node that belongs to no cluster. It joins that of the others by itself.
-async fn outsider(layout: &Layout) -> Result<Option<u16>> {
+/// Returns a running node that has not joined the cluster yet. It joins automatically.
+async fn unjoined_node(layout: &Layout) -> Result<Option<u16>> {
     for i in layout.numbers() {
         if admin::status(&layout.client(i), ASK_TIMEOUT).await?.state == "empty" {
             return Ok(Some(i));
@@ -200,8 +205,9 @@ async fn outsider(layout: &Layout) -> Result<Option<u16>> {
     Ok(None)
 }
 
-/// Returns the id of a node that may not hold replicas yet. All nodes are asked, since some may not
-/// have heard of it. Nodes of an earlier release do not know, and admit no others.
+/// Returns the id of a node that is still joining, and so may not hold replicas yet. All nodes are
+/// queried, since some may not know of it. Nodes of an earlier release neither report nor admit
+/// joining nodes.
 async fn joining(endpoints: &[String]) -> Option<u64> {
     for address in endpoints {
         let Ok(moves) = admin::moves(address, ASK_TIMEOUT).await else { continue };
@@ -212,10 +218,10 @@ async fn joining(endpoints: &[String]) -> Option<u64> {
     None
 }
 
-/// Encrypts a healthy cluster that is not encrypted, or serves other connections as well.
+/// Switches a healthy cluster to TLS only. It may use no TLS so far, or still accept plaintext.
 ///
-/// The nodes are restarted one by one, twice: in between they serve both kinds of connections, so
-/// that none is ever out of reach of the others. If this is interrupted, it can be repeated.
+/// This takes two rolling restarts. Between them, the nodes accept both TLS and plaintext, so that
+/// they can always reach each other. If this is interrupted, it can be repeated.
 ///
 /// # Errors
 /// A node does not start with its certificate, or the cluster does not become healthy again.
@@ -248,7 +254,7 @@ pub fn stop_all(layout: &Layout) {
     stop(layout, &layout.numbers().collect::<Vec<_>>());
 }
 
-/// Sends SIGKILL to all nodes of the layout at once; returns when they have ended.
+/// Sends SIGKILL to all nodes of the layout at once; returns when they have exited.
 pub fn kill_all(layout: &Layout) {
     let running: Vec<_> =
         layout.numbers().filter_map(|i| layout.process(i).map(|p| (i, p))).collect();

@@ -14,7 +14,6 @@ use rustix::process::{Pid, Signal};
 /// that reuses the id is not mistaken for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
-    /// Process id.
     pub pid: i32,
     start: u64,
 }
@@ -26,11 +25,11 @@ impl fmt::Display for Recorded {
 }
 
 fn stat_fields(pid: i32) -> Option<Vec<String>> {
-    fields_of(&folder_of(pid))
+    fields_of(&proc_directory(pid))
 }
 
-/// Returns the folder in which the kernel shows a process.
-fn folder_of(pid: i32) -> PathBuf {
+/// Returns the `/proc` directory of a process.
+fn proc_directory(pid: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}"))
 }
 
@@ -42,8 +41,8 @@ pub fn fields_of(folder: &Path) -> Option<Vec<String>> {
     Some(rest.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Whether the process in `folder` still has a running thread. It is shown as a zombie as soon as
-/// its first thread has ended, while others may go on, and hold its ports and files.
+/// Whether the process in `folder` still has a running thread. A process is shown as a zombie once
+/// its main thread has exited, while other threads may still run and hold its ports and files.
 pub fn has_living_thread(folder: &Path) -> bool {
     let Ok(threads) = fs::read_dir(folder.join("task")) else { return false };
     threads.flatten().any(|thread| {
@@ -52,7 +51,7 @@ pub fn has_living_thread(folder: &Path) -> bool {
     })
 }
 
-/// Returns the processor time (user and system) that the process has used, in seconds.
+/// Returns the CPU time (user and system) that the process has used, in seconds.
 pub fn cpu_seconds(pid: i32) -> Option<f64> {
     let fields = stat_fields(pid)?;
     let user: u64 = fields.get(11)?.parse().ok()?;
@@ -86,7 +85,7 @@ impl Recorded {
     /// Whether exactly this process is still running; a zombie is not.
     pub fn is_alive(self) -> bool {
         let start = stat_fields(self.pid).and_then(|fields| fields.get(19)?.parse().ok());
-        start == Some(self.start) && has_living_thread(&folder_of(self.pid))
+        start == Some(self.start) && has_living_thread(&proc_directory(self.pid))
     }
 
     /// Whether it is stopped by a signal.
@@ -105,7 +104,7 @@ impl Recorded {
         }
     }
 
-    /// Waits until the process has ended; returns `false` if it has not after `limit`.
+    /// Waits until the process has exited; returns `false` if it has not after `limit`.
     pub fn wait_gone(self, limit: Duration) -> bool {
         let end = Instant::now() + limit;
         while self.is_alive() {

@@ -1,4 +1,4 @@
-//! The check that the server's binary exists, and the way to get it.
+//! Checks that the server binary `holdfastd` exists, and suggests how to build or install it.
 
 use std::path::Path;
 
