@@ -1,4 +1,5 @@
-//! Requests for help or the version, which exit with success although no command has run.
+//! Detects arguments that clap mistakes for `-h` or `-V`. The program would otherwise print its
+//! help or version and exit with success, although no command has run.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,5 @@
-//! Exit codes and errors, on which scripts can rely.
+//! The exit codes of the command line, and the errors that lead to them, as text and as JSON.
+//! Scripts can rely on both.
 
 use holdfast_client::Error;
 use serde_json::{Value, json};
@@ -9,11 +10,11 @@ use crate::output::{self, Output};
 /// The result of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// 0: done.
+    /// 0: success.
     Done,
-    /// 1: the answer is no (missing key, failed condition).
+    /// 1: a negative result, such as a missing key or a failed condition.
     No,
-    /// 2: usage or refused input.
+    /// 2: a usage error or rejected input.
     Usage,
     /// 3: server or network error; nothing was changed.
     Failed,
@@ -62,8 +63,8 @@ impl From<&anyhow::Error> for Exit {
 }
 
 impl From<&Status> for Exit {
-    /// Judges the status of a request that changes nothing. A node that rejects the caller has not
-    /// failed. Only a typed status comes from a node: HTTP/2 uses these codes for its own errors.
+    /// Classifies the status of a read-only request. A node that rejects the credentials has not
+    /// failed. Only a status with details comes from a node: HTTP/2 errors map to these codes too.
     fn from(status: &Status) -> Self {
         let is_denied = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
         if is_denied && !status.details().is_empty() { Self::Usage } else { Self::Failed }
@@ -86,29 +87,28 @@ impl std::fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Returns an error that ends the program with `exit`. Its `name` is that of the SDK's error with
-/// the same meaning.
+/// Returns an error that makes the program exit with `exit`. Its `name` is that of the SDK's error
+/// with the same meaning.
 pub fn failure(name: &'static str, exit: Exit, text: impl Into<String>) -> anyhow::Error {
     anyhow::Error::new(Failure { name, exit, text: text.into() })
 }
 
-/// Returns the error of refused input or a refused request, which ends the program with exit code
-/// 2.
+/// Returns the error for rejected input or a rejected request (exit code 2).
 pub fn refused(text: impl Into<String>) -> anyhow::Error {
     failure("Invalid", Exit::Usage, text)
 }
 
-/// Returns the error of nodes that do not answer, or not well.
+/// Returns the error for nodes that are unreachable or cannot serve the request (exit code 3).
 pub fn unavailable(text: impl Into<String>) -> anyhow::Error {
     failure("Unavailable", Exit::Failed, text)
 }
 
-/// Returns the error of a state that was not reached within the time limit.
+/// Returns the error for a state that was not reached within the time limit (exit code 3).
 pub fn late(text: impl Into<String>) -> anyhow::Error {
     failure("Deadline", Exit::Failed, text)
 }
 
-/// Returns the error of a change that has begun, and did not end within the time limit.
+/// Returns the error for a change that has begun but not finished in time (exit code 4).
 pub fn unfinished(text: impl Into<String>) -> anyhow::Error {
     failure("Unknown", Exit::Unknown, text)
 }
@@ -129,14 +129,14 @@ pub fn code_name(code: Code) -> &'static str {
 }
 
 /// Returns the name of the SDK's error, as docs/reference/errors.md lists it.
-fn name_of_call(error: &Error) -> String {
+fn sdk_error_name(error: &Error) -> String {
     let variant = format!("{error:?}");
     variant.chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 /// Returns an error of the SDK as JSON.
 pub fn call_json(error: &Error) -> Value {
-    document(&name_of_call(error), &error.to_string(), error.is_unknown())
+    document(&sdk_error_name(error), &error.to_string(), error.is_unknown())
 }
 
 /// Reports the error that ends a command, and returns the exit code for it.
@@ -156,7 +156,7 @@ pub fn name(error: &anyhow::Error) -> String {
     if let Some(failure) = error.downcast_ref::<Failure>() {
         failure.name.to_owned()
     } else if let Some(error) = error.downcast_ref::<Error>() {
-        name_of_call(error)
+        sdk_error_name(error)
     } else {
         error.downcast_ref::<Status>().map_or("Failed", |s| code_name(s.code())).to_owned()
     }

@@ -1,7 +1,7 @@
-//! The terminal: what commands print, and the exit codes with which they end.
+//! Shared code of the command-line programs: what they print, and their exit codes.
 //!
-//! Owns: the forms of output, errors as scripts read them, tables, the way in which bytes are
-//! shown, and what both binaries share: file conventions, help, man pages and name lookups.
+//! Owns: output formats, machine-readable errors, tables, the escaping of bytes, and what both
+//! binaries share: file conventions, help, man pages and name lookups.
 //! Must never know: what a command does.
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard

@@ -1,6 +1,6 @@
-//! Man pages, generated from the grammar of a binary so that they cannot differ from `--help`.
+//! Man pages, generated from a binary's clap definition so that they cannot differ from `--help`.
 //!
-//! The output depends only on the grammar and on `SOURCE_DATE_EPOCH`, and is ASCII.
+//! The output depends only on that definition and on `SOURCE_DATE_EPOCH`, and is ASCII.
 #![allow(clippy::disallowed_methods)] // The pages are not data of a node.
 
 use std::ffi::OsStr;
@@ -90,7 +90,7 @@ pub fn write(dir: &Path, pages: &[Page]) -> Result<()> {
 
 /// Returns one line of text as roff that prints exactly this text.
 pub fn escaped(line: &str) -> String {
-    // At the start of a line, a period would begin a request.
+    // At the start of a line, a period would begin a roff command.
     let mut roff = String::from(if line.starts_with('.') { "\\&" } else { "" });
     for character in line.chars() {
         match character {

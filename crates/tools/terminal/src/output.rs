@@ -1,4 +1,5 @@
-//! Output: exact bytes on standard output, tables for people; a closed pipe is not an error.
+//! Writes the output of commands: exact bytes for programs, and tables and escaped text for
+//! terminals. A closed pipe is not an error.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -23,7 +24,7 @@ pub enum Output {
     Raw,
 }
 
-/// Writes `bytes` to standard output. If the reader has closed it, the program ends with success.
+/// Writes `bytes` to standard output. If the reader has closed it, the program exits with success.
 pub fn emit(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -35,7 +36,7 @@ pub fn emit(bytes: &[u8]) -> io::Result<()> {
 /// Writes whole lines of text or JSON to standard output. A file or a pipe gets the exact bytes; a
 /// terminal gets escapes for the characters that it would act on.
 pub fn emit_text(bytes: &[u8]) -> io::Result<()> {
-    if is_terminal() { emit(inert(bytes).as_bytes()) } else { emit(bytes) }
+    if is_terminal() { emit(terminal_safe(bytes).as_bytes()) } else { emit(bytes) }
 }
 
 /// Writes a line to standard output, like [`emit_text`].
@@ -43,8 +44,8 @@ pub fn line(text: &str) -> io::Result<()> {
     emit_text(format!("{text}\n").as_bytes())
 }
 
-/// Reports that the answer is no, or that something has failed: on standard error, because standard
-/// output has only results. Programs get the `document`, people the `text`.
+/// Reports a negative result or a failure on standard error, because standard output has only
+/// results. With JSON output it prints `document`, otherwise `text`.
 pub fn verdict(form: Output, document: &Value, text: &str) {
     match form {
         Output::Json => note(&document.to_string()),
@@ -52,14 +53,14 @@ pub fn verdict(form: Output, document: &Value, text: &str) {
     }
 }
 
-/// Writes a line to standard error, in one piece: others may write there too.
+/// Writes a line to standard error in a single write, because other processes may share it.
 pub fn note(text: &str) {
-    let text = if is_followed() { Cow::Owned(inert(text.as_bytes())) } else { text.into() };
+    let text = if is_followed() { Cow::Owned(terminal_safe(text.as_bytes())) } else { text.into() };
     // There is no other place to report a failure.
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
-/// Whether standard error is a terminal, so that its reader wants to hear of progress.
+/// Whether standard error is a terminal, so that progress is worth reporting.
 pub fn is_followed() -> bool {
     io::stderr().is_terminal()
 }
@@ -89,9 +90,9 @@ fn is_active(character: char) -> bool {
         )
 }
 
-/// Returns lines that are safe to show on a terminal. Active characters other than tabs and line
-/// ends become escapes of JSON, so that a JSON document keeps its value.
-fn inert(bytes: &[u8]) -> String {
+/// Returns lines that are safe to show on a terminal. Active characters (see [`is_active`]) other
+/// than tabs and line feeds become JSON escapes, so that a JSON document keeps its value.
+fn terminal_safe(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
@@ -142,20 +143,21 @@ pub fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns `text` as one word of a command that is to be typed: in quotes if a shell needs them.
+/// Returns `text` as one shell word, quoted if necessary, for a suggested command.
 pub fn word(text: impl std::fmt::Display) -> String {
     let text = text.to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+=,".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text,
-        false => format!("'{}'", text.replace('\'', "'\\''")),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', "'\\''"))
     }
 }
 
 /// Returns the bytes of a key given on the command line.
 ///
 /// # Errors
-/// It should be escaped, but [`escaped`] would not write it like this.
+/// `is_escaped` is set, and `text` has an invalid escape sequence.
 pub fn given(text: &str, is_escaped: bool) -> Result<Bytes> {
     if !is_escaped {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
@@ -211,7 +213,7 @@ impl Table {
     /// Adds a row. On a terminal, active characters are escaped before the columns are measured.
     pub fn row(&mut self, mut cells: Vec<String>) {
         if is_terminal() {
-            cells = cells.iter().map(|cell| inert(cell.as_bytes())).collect();
+            cells = cells.iter().map(|cell| terminal_safe(cell.as_bytes())).collect();
         }
         self.rows.push(cells);
     }
@@ -280,10 +282,10 @@ mod tests {
     #[test]
     fn json_for_a_terminal_keeps_its_value_without_active_characters() {
         let value = Value::from(('\0'..='\u{2100}').collect::<String>());
-        let shown = inert(value.to_string().as_bytes());
+        let shown = terminal_safe(value.to_string().as_bytes());
         assert!(!shown.contains(is_active));
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), value);
-        assert_eq!(inert(b"k\t\x1b[2J\xff\n"), "k\t\\u001b[2J\\xff\n");
+        assert_eq!(terminal_safe(b"k\t\x1b[2J\xff\n"), "k\t\\u001b[2J\\xff\n");
     }
 
     #[test]

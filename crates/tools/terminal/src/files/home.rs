@@ -12,7 +12,7 @@ pub fn config_directory() -> Option<PathBuf> {
     directory("XDG_CONFIG_HOME", ".config")
 }
 
-/// Returns the directory in which commands leave notes for later ones; `None` if the user has no
+/// Returns the directory in which commands save state for later runs; `None` if the user has no
 /// home directory.
 pub fn state_directory() -> Option<PathBuf> {
     directory("XDG_STATE_HOME", ".local/state")

@@ -15,7 +15,7 @@ const HEAD_BYTES: u64 = 256 << 10;
 /// The size of the largest file with settings, credentials or certificates.
 const SETTINGS_BYTES_MAX: u64 = 4 << 20;
 
-/// Whether an argument has used up standard input.
+/// Whether an argument has already consumed standard input.
 static IS_STDIN_USED: AtomicBool = AtomicBool::new(false);
 
 /// The decompressed content of a file, of which the beginning has been read.
@@ -26,7 +26,7 @@ pub struct Input {
     plain: Option<File>,
 }
 
-/// A decoder whose errors have a remedy.
+/// A gzip decoder that adds advice to its error messages.
 struct Gzip<R>(MultiGzDecoder<R>);
 
 /// Whether `path` is `-`.
@@ -34,7 +34,7 @@ pub fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == STREAM
 }
 
-/// Whether `path` is a regular file, and not a stream that only its first reader gets.
+/// Whether `path` is a regular file, and not a stream that can be read only once.
 pub fn can_be_read_again(path: &Path) -> bool {
     !is_stdin(path) && path.is_file()
 }
@@ -152,7 +152,7 @@ impl<R: Read> Read for Gzip<R> {
     }
 }
 
-/// Opens a file that is read to its end, so that a second `-` would seem to be empty.
+/// Opens a file that is read to its end. A second `-` is an error, because it would seem empty.
 fn open_once(path: &Path) -> io::Result<File> {
     if is_stdin(path) && IS_STDIN_USED.swap(true, Ordering::Relaxed) {
         return Err(io::Error::other("another argument has read standard input; give a path"));

@@ -1,4 +1,7 @@
 //! Files that a command writes: regular ones, pipes and standard output.
+//!
+//! A [`Target`] is a validated destination, and a [`Sink`] writes to it so that an interrupted
+//! command never leaves output that looks complete.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -18,7 +21,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub enum Target {
     /// A regular file, which gets mode 0600.
     File {
-        /// Its path.
         path: PathBuf,
         /// Whether it exists, and will be replaced.
         exists: bool,
