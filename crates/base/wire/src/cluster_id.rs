@@ -1,13 +1,13 @@
-//! The cluster that a request is meant for.
+//! The gRPC metadata that identifies the cluster for which a request is meant.
 //!
-//! A client dials the addresses that nodes advertise, and a node of another cluster may listen at
-//! one of them. So a client that knows its cluster names it in the metadata of every request. A
-//! node of another cluster refuses such a request before it looks at anything else, and names its
-//! own cluster in the metadata of the refusal.
+//! A client connects to the addresses that nodes advertise, and a node of another cluster may
+//! listen at one of them. So a client that knows its cluster id sends it with every request. A node
+//! of another cluster rejects such a request before any other check, and returns its own cluster id
+//! in the metadata of the error.
 //!
-//! Nodes of earlier releases ignore the metadata. A client therefore begins a connection with a
-//! request for the map that names [`NO_CLUSTER`]: every node either refuses it or returns its map,
-//! and both say which cluster it belongs to.
+//! Nodes of earlier releases ignore the metadata. A client therefore begins a connection by
+//! requesting the cluster map with the id [`NO_CLUSTER`]. Every node either rejects that or returns
+//! its map, and both responses contain its cluster id.
 
 use holdfast_model::ClusterId;
 use tonic::Status;
@@ -20,13 +20,13 @@ pub const NO_CLUSTER: ClusterId = ClusterId(0);
 /// Length of a value.
 const DIGITS: usize = 32;
 
-/// Returns the value that names `cluster`.
+/// Returns the metadata value for `cluster`.
 pub fn value(cluster: ClusterId) -> AsciiMetadataValue {
     let value = AsciiMetadataValue::try_from(cluster.to_string());
     value.unwrap_or_else(|_| unreachable!("hexadecimal digits are valid metadata"))
 }
 
-/// Returns the cluster that a value names; `None` if it is malformed.
+/// Parses a metadata value; `None` if it is malformed.
 pub fn parse(value: &[u8]) -> Option<ClusterId> {
     let digits: &[u8; DIGITS] = value.try_into().ok()?;
     let append =

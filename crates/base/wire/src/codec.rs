@@ -1,11 +1,12 @@
 //! The codec between messages and gRPC frames: prost, with typed errors and small buffers.
 //!
-//! tonic's own codec reports a message that does not decode as INTERNAL without a detail, and
-//! allocates 8 KiB twice per call before a byte has arrived. A client that sends garbage has to
-//! learn that it did, and the typical request here has 250 bytes.
+//! tonic's own codec reports a message that does not decode as INTERNAL without details, and
+//! allocates 8 KiB twice per request before a byte has arrived. Here a client that sends a
+//! malformed message gets an error that says so, and the typical request has only 250 bytes.
 //!
-//! An empty item takes two bytes of a frame and a hundred times as much once decoded. So servers
-//! count the fields of a request before they decode it.
+//! An empty list item takes two bytes of a frame and a hundred times as much once decoded. To bound
+//! memory, servers count the fields of a request before they decode it. A `Shape` says which fields
+//! of a message type are nested messages, whose fields count too.
 
 use std::marker::PhantomData;
 
@@ -20,14 +21,14 @@ use crate::v1::{ErrorCode, ErrorInfo};
 
 /// First allocation of an encode or decode buffer, bytes; it grows to what a message needs.
 const BUFFER_BYTES: usize = 1024;
-/// The same for the streams that other nodes send to this one. tonic begins another buffer unless a
-/// message has room twice, so with less than this, each frame with an entry would get one.
+/// The same for the streams from other nodes. tonic allocates a new buffer unless the current one
+/// can hold a message twice, so with a smaller size each frame with a log entry would allocate.
 const PEER_BUFFER_BYTES: usize = 2 * 1024;
-/// Number of encoded bytes after which a stream hands them over.
+/// Number of encoded bytes after which a stream yields them to the transport.
 const YIELD_BYTES: usize = 32 * 1024;
 /// Maximum number of fields of a request, counting those of nested messages and each item of a
-/// list. It is far above the limits on items, so that a request that exceeds one of those by
-/// mistake gets the error that names it.
+/// list. It is far above the API's limits on items, so that a request that exceeds one of those by
+/// mistake gets the more specific error.
 pub(crate) const REQUEST_FIELDS_MAX: usize = 64 * BATCH_OPERATIONS_MAX;
 /// The same for an etcd transaction, whose keyspace is not known yet: enough for a compare and two
 /// puts for each operation that a keyspace can allow.
@@ -45,8 +46,8 @@ where
     U: Message + Default,
 {
     check_fields(frame.chunk(), shape)?;
-    // This shares the buffer. The code of a message is compiled again for each type that it is
-    // decoded from, and what comes by other ways is in `Bytes`.
+    // This does not copy. prost's decoder is compiled once per buffer type, and other callers
+    // already decode from `Bytes`.
     let frame = frame.copy_to_bytes(frame.remaining());
     U::decode(frame).map_err(malformed)
 }
@@ -54,14 +55,14 @@ where
 fn check_fields(frame: &[u8], shape: Option<&'static Shape>) -> Result<(), Status> {
     let is_etcd_txn =
         shape.is_some_and(|shape| std::ptr::eq(shape, &raw const ETCDSERVERPB_TXNREQUEST));
-    let most = if is_etcd_txn { ETCD_TXN_FIELDS_MAX } else { REQUEST_FIELDS_MAX };
-    if !shape.is_some_and(|shape| shape.has_more_fields(frame, most)) {
+    let fields_max = if is_etcd_txn { ETCD_TXN_FIELDS_MAX } else { REQUEST_FIELDS_MAX };
+    if !shape.is_some_and(|shape| shape.has_more_fields(frame, fields_max)) {
         return Ok(());
     }
     Err(crate::status_of(ErrorInfo {
         code: ErrorCode::TooLarge.into(),
-        message: format!("request exceeds the limit of {most} fields"),
-        bound: most as u64,
+        message: format!("request exceeds the limit of {fields_max} fields"),
+        bound: fields_max as u64,
         ..ErrorInfo::default()
     }))
 }
@@ -76,8 +77,8 @@ fn malformed(error: DecodeError) -> Status {
 
 /// The codec of every service; encodes `T`, decodes `U`.
 ///
-/// A message that does not decode is answered with INVALID_ARGUMENT and
-/// [`ErrorCode::Malformed`]. In a client the same status means that the *answer* was malformed.
+/// A message that does not decode fails with INVALID_ARGUMENT and [`ErrorCode::Malformed`]. In a
+/// client, this status can also mean that the *response* was malformed.
 #[derive(Clone, Debug)]
 pub struct Codec<T, U> {
     types: PhantomData<(T, U)>,
@@ -91,7 +92,8 @@ impl<T, U> Codec<T, U> {
     /// Returns the codec of a server that any client may call, for requests of `shape`: one with
     /// too many fields is refused with [`ErrorCode::TooLarge`] before it is decoded.
     ///
-    /// Answers need no such limit, and some have more: the keys of a lease, the events of a watch.
+    /// Responses need no such limit, and some exceed it: the keys of a lease, the events of a
+    /// watch.
     pub(crate) fn of_requests(self, shape: &'static Shape) -> Self {
         Self { shape: Some(shape), ..self }
     }
@@ -215,9 +217,9 @@ mod tests {
         assert!(length > 500_000 && capacity < length + length / 8, "{length} of {capacity} bytes");
     }
 
-    fn is_too_large(status: &Status, most: usize) -> bool {
+    fn is_too_large(status: &Status, fields_max: usize) -> bool {
         let info = crate::error_info(status).unwrap();
-        (info.code(), info.bound) == (ErrorCode::TooLarge, most as u64)
+        (info.code(), info.bound) == (ErrorCode::TooLarge, fields_max as u64)
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Checked conversions between messages and `model`.
+//! Conversions between protobuf messages and the types of `holdfast_model`, such as the cluster map
+//! and its nodes, keyspaces and ranges. Conversions from messages validate the fields.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use holdfast_model::{
 
 use crate::v1;
 
-/// A message whose fields do not make sense; the sender is of another version or broken.
+/// A message with invalid fields. Its sender has another version, or a bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what}: {problem}")]
 pub struct WireError {
@@ -20,7 +21,7 @@ pub struct WireError {
     pub problem: String,
 }
 
-fn bad(what: &'static str, problem: impl Into<String>) -> WireError {
+fn malformed(what: &'static str, problem: impl Into<String>) -> WireError {
     WireError { what, problem: problem.into() }
 }
 
@@ -42,7 +43,7 @@ impl TryFrom<v1::Node> for NodeDescriptor {
 
     fn try_from(n: v1::Node) -> Result<Self, WireError> {
         if n.id == 0 {
-            return Err(bad("node", "id must not be 0"));
+            return Err(malformed("node", "id must not be 0"));
         }
         Ok(Self {
             id: NodeId(n.id),
@@ -79,7 +80,7 @@ impl TryFrom<v1::History> for History {
             Some(Kind::Revisions(n)) => Ok(Self::Revisions(n)),
             Some(Kind::Manual(true)) => Ok(Self::Manual),
             Some(Kind::Latest(false) | Kind::Manual(false)) | None => {
-                Err(bad("history", "no kind is set"))
+                Err(malformed("history", "no kind is set"))
             }
         }
     }
@@ -175,7 +176,7 @@ impl From<v1::KeyspaceLimits> for RequestLimits {
 }
 
 impl v1::KeyspaceLimits {
-    /// Returns the message with these limits for requests; `None` if it has no field then.
+    /// Returns the message with these request limits added; `None` if no field is set then.
     pub fn with_request_limits(self, limits: RequestLimits) -> Option<Self> {
         let RequestLimits { transaction_operations, deleted_keys, watches, .. } = limits;
         let all = Self { transaction_operations, deleted_keys, watches, ..self };
@@ -219,12 +220,12 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
 
     fn try_from(k: v1::Keyspace) -> Result<Self, WireError> {
         if k.name.is_empty() {
-            return Err(bad("keyspace", "name is missing"));
+            return Err(malformed("keyspace", "name is missing"));
         }
-        let history = k.history.ok_or_else(|| bad("keyspace", "history is missing"))?;
+        let history = k.history.ok_or_else(|| malformed("keyspace", "history is missing"))?;
         let (compaction, splits) = (k.compaction().into(), k.splits().into());
         let kind = v1::KeyspaceKind::try_from(k.kind);
-        let kind = kind.map_err(|_| bad("keyspace", "kind is unknown"))?.into();
+        let kind = kind.map_err(|_| malformed("keyspace", "kind is unknown"))?.into();
         Ok(Self {
             compaction,
             kind,
@@ -275,15 +276,16 @@ impl TryFrom<v1::Range> for RangeDescriptor {
     type Error = WireError;
 
     fn try_from(r: v1::Range) -> Result<Self, WireError> {
-        let span = Span::new(r.start, r.end)
-            .ok_or_else(|| bad("range", format!("span {:x}..{:x} is invalid", r.start, r.end)))?;
+        let span = Span::new(r.start, r.end).ok_or_else(|| {
+            malformed("range", format!("span {:x}..{:x} is invalid", r.start, r.end))
+        })?;
         let child = r.child.map(|child| Self::try_from(*child).map(Box::new)).transpose()?;
         if child.as_ref().is_some_and(|c| span.halves().is_none_or(|(_, upper)| upper != c.span)) {
-            return Err(bad("range", "its child must have the upper half of its span"));
+            return Err(malformed("range", "its child must have the upper half of its span"));
         }
         let replica = |c: v1::Replica| {
             if c.id == 0 || c.node_id == 0 {
-                return Err(bad("replica", "id must not be 0"));
+                return Err(malformed("replica", "id must not be 0"));
             }
             let role = if c.voter { ReplicaRole::Voter } else { ReplicaRole::Learner };
             Ok(ReplicaDescriptor { id: ReplicaId(c.id), node: NodeId(c.node_id), role })
@@ -329,7 +331,7 @@ impl TryFrom<v1::MapResponse> for ClusterMap {
 
     fn try_from(message: v1::MapResponse) -> Result<Self, WireError> {
         let cluster = ClusterId::from_bytes(&message.cluster_id)
-            .ok_or_else(|| bad("map", "cluster id must be 16 bytes"))?;
+            .ok_or_else(|| malformed("map", "cluster id must be 16 bytes"))?;
         let mut map = Self::new(cluster, Revision(message.revision));
         (map.has_users, map.is_partial) = (message.has_users, message.partial);
         map.recoveries = message.recoveries;

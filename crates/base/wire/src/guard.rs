@@ -1,5 +1,9 @@
 //! The text form of a guard, in which it passes between SDKs, REST and the command line.
 //!
+//! A guard makes a request conditional on a grant that must still hold: that of a lock, or of a
+//! slot in an election or semaphore. It has the grant's fencing token, its holder, and the name of
+//! the lock or the key of the slot:
+//!
 //! ```text
 //! lock.TOKEN.OWNER_HASH.NAME
 //! slot.TOKEN.LEASE_ID.KEY

@@ -26,7 +26,7 @@ pub use guard::InvalidGuard;
 
 /// Returns the descriptors of everything here, including stored messages and those between nodes.
 pub fn descriptors() -> Vec<u8> {
-    // Sets that follow each other are one set.
+    // Concatenated protobuf descriptor sets decode as one set.
     [v1::DESCRIPTORS, include_bytes!("generated/internal.bin"), etcd::DESCRIPTORS].concat()
 }
 
@@ -76,7 +76,7 @@ pub mod etcd {
     pub const DESCRIPTORS: &[u8] = include_bytes!("generated/etcd.bin");
 }
 
-/// Messages that are stored in range 0 and in a node's own files.
+/// Messages that are stored in the system range (range 0) and in a node's own files.
 pub mod system {
     /// Version 1.
     #[allow(clippy::all, clippy::disallowed_methods)]

@@ -1,4 +1,5 @@
-//! The names of the etcd API, by which its messages are translated from and to JSON.
+//! Reflection tables of the etcd API: its methods, messages and fields. They are used to translate
+//! its messages from and to JSON.
 
 /// A method of the API.
 pub struct Method {
@@ -12,11 +13,11 @@ pub struct Method {
     pub response: &'static Message,
     /// Whether a caller sends a stream of requests.
     pub takes_stream: bool,
-    /// Whether the answer is a stream of responses.
+    /// Whether the server returns a stream of responses.
     pub returns_stream: bool,
 }
 
-/// A type of messages.
+/// A protobuf message type.
 pub struct Message {
     /// The fields in the order in which they are declared, which is that of their numbers.
     pub fields: &'static [Field],
@@ -31,37 +32,37 @@ impl Message {
 
 /// A field of a message.
 pub struct Field {
-    /// Number by which the field is encoded.
+    /// The protobuf field number.
     pub number: u32,
     /// Name in the API.
     pub name: &'static str,
-    /// The other name that a JSON text may use.
+    /// The alternative name that JSON may use.
     pub json_name: &'static str,
     /// The type of the value, or of each item of a list.
     pub kind: Kind,
     /// Whether the field is a list.
     pub is_list: bool,
-    /// Name of the group of fields of which a message has at most one.
+    /// Name of the `oneof` that the field belongs to, if any.
     pub oneof: Option<&'static str>,
 }
 
-/// A type of values.
+/// The protobuf type of a field.
 pub enum Kind {
-    /// Yes or no.
+    /// `bool`.
     Bool,
-    /// A signed number.
+    /// `int64`.
     Int64,
-    /// A short number without a sign.
+    /// `uint32`.
     Uint32,
-    /// A long number without a sign.
+    /// `uint64`.
     Uint64,
-    /// A text.
+    /// `string`.
     Text,
-    /// Any bytes.
+    /// `bytes`.
     Bytes,
-    /// One of the values with these numbers and names.
+    /// An enum, with the numbers and names of its values.
     Enum(&'static [(i32, &'static str)]),
-    /// A message.
+    /// A nested message.
     Message(&'static Message),
 }
 

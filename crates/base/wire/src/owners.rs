@@ -1,13 +1,15 @@
 //! The identity of a tenant as the owner of keyspaces, and the keyspaces that a permission covers.
 //!
-//! Names are reused, and IDs do not survive an import. So an owner is a name together with a hash
-//! of the tenant's first CA. Version 0.3.0 stored no owners, but they follow from its records too.
+//! A tenant is a hosted etcd cluster with its own CA. Tenant names can be reused, and IDs do not
+//! survive an import. So an owner is identified by the name together with a hash of the tenant's
+//! first CA, as `NAME:HASH`. Version 0.3.0 stored no owners, but they can be derived from its
+//! records.
 
 use sha2::{Digest, Sha256};
 
 use crate::v1::{Keyspace, Permission, Tenant};
 
-/// The number of bytes of the hash that an owner has.
+/// Number of bytes of the CA's hash in an owner.
 const HASH_BYTES: usize = 16;
 
 impl Tenant {
@@ -16,15 +18,15 @@ impl Tenant {
         if self.owner.is_empty() { self.owner_by_ca() } else { self.owner.clone() }
     }
 
-    /// Returns the owner that a new tenant with this name and CA is.
+    /// Returns the owner that a new tenant with this name and CA would get.
     pub fn owner_by_ca(&self) -> String {
         let hash = Sha256::digest(self.cas().first().map_or("", String::as_str));
         let digits = hash.iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}"));
         [self.name.clone(), ":".into()].into_iter().chain(digits).collect()
     }
 
-    /// Whether both are records of one tenant. That includes one that was added to another cluster
-    /// after the rotation of its first CA, and so is another owner there.
+    /// Whether both records describe the same tenant. That includes a tenant that was added to
+    /// another cluster after its first CA was rotated, and so has a different owner there.
     pub fn is_same(&self, other: &Self) -> bool {
         let cas = other.cas();
         self.as_owner() == other.as_owner()

@@ -1,4 +1,4 @@
-//! `Debug` for messages that contain passwords, keys or tokens, without them.
+//! `Debug` implementations that omit the passwords, keys and tokens of messages.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Counting the fields of a message before it is decoded.
+//! Counts the fields of an encoded protobuf message, so that a server can reject a request that
+//! would take too much memory once decoded.
 
 use bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -6,7 +7,8 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 /// Maximum depth of nested messages: prost decodes no deeper.
 const DEPTH_MAX: usize = 100;
 
-/// The fields of a message that are messages themselves, by their numbers.
+/// The nesting structure of a message type: the numbers of its fields that are messages, each with
+/// its own shape.
 #[derive(Debug)]
 pub struct Shape(&'static [(u32, &'static Self)]);
 
@@ -20,10 +22,11 @@ mod shapes {
 pub(crate) use shapes::*;
 
 impl Shape {
-    /// Whether a message of this shape has more than `most` fields, including those of nested
-    /// messages. In a malformed one, the fields before the fault count: decoding gets no further.
-    pub(crate) fn has_more_fields(&self, message: &[u8], most: usize) -> bool {
-        let mut left = most;
+    /// Whether a message of this shape has more than `fields_max` fields, including those of nested
+    /// messages. In a malformed message, only fields before the error count, as decoding stops
+    /// there.
+    pub(crate) fn has_more_fields(&self, message: &[u8], fields_max: usize) -> bool {
+        let mut left = fields_max;
         self.count(message, &mut left, 0).is_none()
     }
 

@@ -1,9 +1,9 @@
-//! Calls with one request and one response, served by the same code whatever their messages are.
+//! Serves unary gRPC methods (one request, one response) with code that all message types share.
 //!
-//! tonic is generic over both messages: it would be compiled again for each of some ninety methods,
-//! which was half of the machine code of `grpc`. It also treats each message as a stream, which
-//! costs a short call more than its messages do. So it reads only requests that are long or do not
-//! arrive in one piece, and sees them through pointers.
+//! tonic's server is generic over both messages, so it would be compiled again for each of about
+//! ninety methods. That was half of the machine code of the `grpc` crate. It also treats each
+//! message as a stream, which costs a short request more than decoding and encoding do. So tonic
+//! reads only requests that are long or do not arrive in one piece, and their types are erased.
 
 mod request;
 mod response;
@@ -46,7 +46,7 @@ pub(crate) struct Settings {
     pub(crate) max_encoding_message_size: Option<usize>,
 }
 
-/// Serves a call of the method `M`.
+/// Serves a request to the method `M`.
 pub(crate) fn serve<M, T, B>(
     service: Arc<T>,
     settings: Settings,
@@ -61,11 +61,11 @@ where
     serve_any(service, decode::<M, T>, settings, request)
 }
 
-/// Serves a call of the method whose requests are decoded by `decode`.
-#[inline(never)] // It would be there once for each method.
+/// Serves a request to the method whose messages `decode` decodes.
+#[inline(never)] // Inlining would duplicate it for each method.
 fn serve_any<T, B>(
     service: Arc<T>,
-    decode: request::Decode<Box<dyn Asked<T>>>,
+    decode: request::Decode<Box<dyn ErasedCall<T>>>,
     settings: Settings,
     request: http::Request<B>,
 ) -> BoxFuture<http::Response<Body>, Infallible>
@@ -79,21 +79,21 @@ where
     let mut metadata = MetadataMap::from_headers(head.headers);
     let extensions = head.extensions;
     Box::pin(async move {
-        let asked = match request::read(body, &mut metadata, decode, &settings).await {
-            Ok(asked) => asked,
+        let call = match request::read(body, &mut metadata, decode, &settings).await {
+            Ok(call) => call,
             Err(status) => return Ok(status.into_http()),
         };
         let request = Request::from_parts(metadata, extensions, ());
-        let answer = asked.answer(&service, request, settings.max_encoding_message_size).await;
-        Ok(answer.map_or_else(Status::into_http, response::into_http))
+        let result = call.invoke(&service, request, settings.max_encoding_message_size).await;
+        Ok(result.map_or_else(Status::into_http, response::into_http))
     })
 }
 
-/// A call whose request is decoded.
-trait Asked<T>: Send {
+/// A decoded request with its method, whose types are erased.
+trait ErasedCall<T>: Send {
     /// Calls the method, and encodes its response unless that is longer than `bytes_max`. `request`
     /// is the request without its message.
-    fn answer(
+    fn invoke(
         self: Box<Self>,
         service: &T,
         request: Request<()>,
@@ -101,19 +101,19 @@ trait Asked<T>: Send {
     ) -> Answer<'_, Vec<u8>>;
 }
 
-/// A call of the method `M`.
+/// A decoded request to the method `M`.
 struct Call<M: Method<T>, T>(M::Request);
 
-impl<M: Method<T>, T: Send + Sync + 'static> Asked<T> for Call<M, T> {
-    fn answer(
+impl<M: Method<T>, T: Send + Sync + 'static> ErasedCall<T> for Call<M, T> {
+    fn invoke(
         self: Box<Self>,
         service: &T,
         request: Request<()>,
         bytes_max: Option<usize>,
     ) -> Answer<'_, Vec<u8>> {
-        let answer = M::call(service, request.map(|()| self.0));
+        let future = M::call(service, request.map(|()| self.0));
         Box::pin(async move {
-            let (metadata, message, extensions) = answer.await?.into_parts();
+            let (metadata, message, extensions) = future.await?.into_parts();
             let mut encoded = response::prefixed(message.encoded_len(), bytes_max)?;
             message.encode_raw(&mut encoded);
             Ok(Response::from_parts(metadata, encoded, extensions))
@@ -121,7 +121,10 @@ impl<M: Method<T>, T: Send + Sync + 'static> Asked<T> for Call<M, T> {
     }
 }
 
-fn decode<M, T>(message: Bytes, shape: Option<&'static Shape>) -> Result<Box<dyn Asked<T>>, Status>
+fn decode<M, T>(
+    message: Bytes,
+    shape: Option<&'static Shape>,
+) -> Result<Box<dyn ErasedCall<T>>, Status>
 where
     M: Method<T>,
     T: Send + Sync + 'static,

@@ -1,5 +1,7 @@
-//! The request of a call. A short one that arrives in one piece is decoded at once; tonic reads all
-//! others from their beginning, and decides what is wrong with them.
+//! Reads the request of a unary gRPC method.
+//!
+//! A short message that arrives in one HTTP/2 frame is decoded directly. For any other body, the
+//! frames are put back, and tonic reads it from the beginning and reports what is wrong with it.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -19,7 +21,7 @@ use crate::codec;
 use crate::shape::Shape;
 use crate::v1::{ErrorCode, ErrorInfo};
 
-/// Maximum length of a message that is decoded at once: a frame of HTTP/2.
+/// Maximum length of a message that is decoded directly: the default size of an HTTP/2 frame.
 const SHORT_BYTES_MAX: usize = 16 * 1_024;
 
 /// The header that names the compression of the messages.
@@ -45,7 +47,8 @@ where
     refuse_compression(metadata.as_ref())?;
     let mut first = body.next().await;
     // A copy, since the frame would keep the buffer of the connection in memory.
-    let copy = whole(&first, settings.max_decoding_message_size).map(Bytes::copy_from_slice);
+    let copy =
+        single_message(&first, settings.max_decoding_message_size).map(Bytes::copy_from_slice);
     if let Some(copy) = copy {
         let request = decode(copy.slice(PREFIX_BYTES..), settings.shape)?;
         first = Some(Ok(Frame::data(copy)));
@@ -53,15 +56,15 @@ where
         body.ahead.push_front(Some(second));
     }
     body.ahead.push_front(first);
-    let decoder = Messages { decode, shape: settings.shape };
-    // In a box, because most calls need none of it.
+    let decoder = MessageDecoder { decode, shape: settings.shape };
+    // Boxed, so that the future stays small for the requests that take the fast path.
     Box::pin(read_stream(body, metadata, decoder, settings.max_decoding_message_size)).await
 }
 
 async fn read_stream<B, R>(
     body: Frames<B>,
     metadata: &mut MetadataMap,
-    decoder: Messages<R>,
+    decoder: MessageDecoder<R>,
     bytes_max: Option<usize>,
 ) -> Result<R, Status>
 where
@@ -103,7 +106,7 @@ fn refuse_compression(headers: &HeaderMap) -> Result<(), Status> {
 }
 
 /// Returns the bytes of a frame that consists of exactly one message, short and not compressed.
-fn whole(frame: &Next, bytes_max: Option<usize>) -> Option<&[u8]> {
+fn single_message(frame: &Next, bytes_max: Option<usize>) -> Option<&[u8]> {
     let data = frame.as_ref()?.as_ref().ok()?.data_ref()?;
     let ([flag, length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()?;
     let is_whole = *flag == 0 && u32::from_be_bytes(*length) as usize == message.len();
@@ -144,12 +147,12 @@ impl<B: Body<Error: Into<StdError>>> Body for Frames<B> {
 }
 
 /// Decodes the messages that tonic finds.
-struct Messages<R> {
+struct MessageDecoder<R> {
     decode: Decode<R>,
     shape: Option<&'static Shape>,
 }
 
-impl<R> Decoder for Messages<R> {
+impl<R> Decoder for MessageDecoder<R> {
     type Item = R;
     type Error = Status;
 

@@ -1,4 +1,4 @@
-//! The response of a call that has succeeded: one message, then its status.
+//! The HTTP response of a successful unary gRPC method: one message, then trailers with status OK.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,7 +12,7 @@ use tonic::{Response, Status};
 
 use super::PREFIX_BYTES;
 
-/// Returns the prefix of a message of `bytes` bytes, in a buffer with room for just that message.
+/// Returns the gRPC prefix of a message of `bytes` bytes, in a buffer sized for that message.
 pub(super) fn prefixed(bytes: usize, bytes_max: Option<usize>) -> Result<Vec<u8>, Status> {
     let limit = bytes_max.map_or(u32::MAX, |max| u32::try_from(max).unwrap_or(u32::MAX));
     let Some(length) = u32::try_from(bytes).ok().filter(|length| *length <= limit) else {
@@ -28,7 +28,7 @@ pub(super) fn prefixed(bytes: usize, bytes_max: Option<usize>) -> Result<Vec<u8>
 /// Converts a response whose message is encoded, with its prefix.
 pub(super) fn into_http(response: Response<Vec<u8>>) -> http::Response<Body> {
     let (metadata, message, extensions) = response.into_parts();
-    let mut response = http::Response::new(Body::new(Unsent::Message(message.into())));
+    let mut response = http::Response::new(Body::new(ResponseBody::Message(message.into())));
     *response.version_mut() = Version::HTTP_2;
     *response.extensions_mut() = extensions;
     *response.headers_mut() = metadata.into_headers();
@@ -36,14 +36,14 @@ pub(super) fn into_http(response: Response<Vec<u8>>) -> http::Response<Body> {
     response
 }
 
-/// The next part of a response.
-enum Unsent {
+/// A response body, as the part that it sends next.
+enum ResponseBody {
     Message(Bytes),
     Status,
     Nothing,
 }
 
-impl http_body::Body for Unsent {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
