@@ -21,7 +21,7 @@ mod unary;
 
 pub use codec::{Codec, ProtobufDecoder, ProtobufEncoder};
 pub use convert::WireError;
-pub use error::{ErrorInfoExt, error_info, status_of, status_with};
+pub use error::{ErrorInfoExt, SUSPENDED_KEY, error_info, status_of, status_with};
 pub use guard::InvalidGuard;
 
 /// Returns the descriptors of everything here, including stored messages and those between nodes.

@@ -190,7 +190,12 @@ pub fn error_of(error: &ApiError) -> Status {
         ErrorCode::Unauthenticated => EtcdError::InvalidAuthToken,
         ErrorCode::NotLeader | ErrorCode::NoQuorum | ErrorCode::NotHere => EtcdError::NoLeader,
         // After a migration back to etcd, the address that the client has dialed may lead there.
-        ErrorCode::NotReady if info.suspended => return Reconnect::after(own()),
+        ErrorCode::NotReady if info.suspended => {
+            let mut status = own();
+            let mark = tonic::metadata::MetadataValue::from_static("true");
+            status.metadata_mut().insert(holdfast_wire::SUSPENDED_KEY, mark);
+            return Reconnect::after(status);
+        }
         ErrorCode::NotReady => EtcdError::Stopped,
         ErrorCode::Deadline => EtcdError::Timeout,
         // The caller cannot know whether it was executed; nor could a client of etcd.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
+use holdfast_runtime::Backoff;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ impl Cloud {
         attempt: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, StoreError> {
         let limit = ATTEMPT_TIME + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut failing_since = None;
         let mut may_renew = true;
         loop {
@@ -83,8 +84,7 @@ impl Cloud {
                 Failure::Missing => return Err(StoreError::Missing { object }),
                 Failure::Full => return Err(StoreError::Full { object }),
                 _ if failure.is_temporary() && failing_for < self.patience() => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    backoff.sleep().await;
                     continue;
                 }
                 _ if failure.is_temporary() => {

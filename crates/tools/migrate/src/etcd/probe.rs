@@ -108,5 +108,7 @@ async fn identify(address: &Address, cluster_id: u64, monitor: Option<&Monitor>)
 
 /// etcd has no keyspaces, so only Holdfast sends this error.
 fn is_of_suspended_keyspace(status: &Status) -> bool {
-    status.message().contains("keyspace") && status.message().contains("suspended")
+    // Nodes before version 0.4.0 send only this text.
+    status.metadata().contains_key(holdfast_wire::SUSPENDED_KEY)
+        || status.message().contains("keyspace") && status.message().contains("suspended")
 }
