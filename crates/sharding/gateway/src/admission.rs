@@ -1,7 +1,8 @@
-//! Admission of requests to a keyspace, which precedes all other work on them.
+//! The first check of every request: whether its keyspace exists, and the caller may use it.
 //!
-//! Two questions may need another node: whether a keyspace or range exists that this node's map
-//! lacks, and whether the caller is one of the users that an etcd keyspace has itself.
+//! Two cases need another node. If this node's cluster map lacks a keyspace or range, the map may
+//! be lagging, so range 0, which stores it, is consulted. And an etcd keyspace can have its own
+//! users, whom only its replicas know.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::topology::{Locator, Topology};
 use crate::types::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
 use crate::validation::keyspace_name;
 
-/// Minimum time in which replicas may tell whether they know a caller, however soon it gives up.
-const CALLER_ASKED_MIN: Duration = Duration::from_millis(500);
+/// Minimum time limit for checking a caller at a replica, however short the request's deadline is.
+const CALLER_CHECK_MIN: Duration = Duration::from_millis(500);
 /// Time to wait for the leader before any replica may decide who can change a keyspace.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 
@@ -43,8 +44,8 @@ impl Admission {
         Self { topology, authorizer, router, cluster }
     }
 
-    /// Admits a call on `keyspace`. If this node's copy of the map does not contain the keyspace,
-    /// range 0 is asked first, so that no call is refused because the copy lags.
+    /// Admits a request to `keyspace`. If this node's copy of the map lacks the keyspace, range 0
+    /// is consulted first, so that no request is rejected because the copy lags.
     pub(crate) async fn enter(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         self.topology.local.admit()?;
         // Checked before any message repeats the name.
@@ -78,8 +79,8 @@ impl Admission {
         })
     }
 
-    /// Checks that a range that the caller names is part of `keyspace`, which it has entered. If
-    /// this node's copy of the map says otherwise, range 0 is asked first, since the copy may lag.
+    /// Checks that a range in a request is part of `keyspace`, to which the caller was admitted. If
+    /// this node's copy of the map disagrees, range 0 is consulted first, since the copy may lag.
     ///
     /// # Errors
     /// The error that `unknown` makes of the message. It is the same for a range of another
@@ -112,9 +113,8 @@ impl Admission {
         })
     }
 
-    /// Admits a caller that may do nothing in a keyspace of etcd's kind by the rules of the
-    /// cluster, if it is one of the users that the keyspace has itself. Any later refusal would
-    /// reveal that the keyspace exists.
+    /// Admits a caller that the cluster's rules deny all access to an etcd keyspace, if it is one
+    /// of the keyspace's own users. Any later rejection would reveal that the keyspace exists.
     fn enter_as_own_user<'a>(
         &'a self,
         call: &'a Call,
@@ -126,12 +126,16 @@ impl Admission {
             if self.authorizer.has_user(who, keyspace) {
                 return Ok(());
             }
-            let place = self.topology.etcd_range(keyspace)?;
-            // This node's replica may not know yet that the user was added. The limits of the call
-            // do not count: they could end the question only for a keyspace that exists.
-            let deadline = call.deadline.max(Deadline::after(CALLER_ASKED_MIN));
+            let locator = self.topology.etcd_range(keyspace)?;
+            // The local replica may not know yet that the user was added. The request's own limits
+            // are ignored: they could fail this check only for a keyspace that exists, and so
+            // reveal it.
+            let deadline = call.deadline.max(Deadline::after(CALLER_CHECK_MIN));
             let call = &Call { identity: who.clone(), deadline, direct: false };
-            self.router.read(call, place, &ReadSpec::default(), &Query::Role(role)).await.map(drop)
+            self.router
+                .read(call, locator, &ReadSpec::default(), &Query::Role(role))
+                .await
+                .map(drop)
         })
     }
 
@@ -143,14 +147,14 @@ impl Admission {
         role: RequiredRole,
     ) -> Result<(), ApiError> {
         self.enter(call, keyspace).await?;
-        let place = self.topology.etcd_range(keyspace)?;
-        // The state of the asked node decides, as in etcd.
+        let locator = self.topology.etcd_range(keyspace)?;
+        // The state of the node that received the request decides, as in etcd.
         let spec = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
-        self.router.read_monotonic(call, place, &spec, &Query::Role(role)).await.map(|_| ())
+        self.router.read_monotonic(call, locator, &spec, &Query::Role(role)).await.map(|_| ())
     }
 
-    /// Like [`Self::require`], but the leader decides if it can be reached: the asked node may
-    /// not know yet that authentication was enabled.
+    /// Like [`Self::require`], but the leader decides if it can be reached: this node may not know
+    /// yet that authentication was enabled.
     pub(crate) async fn require_now(
         &self,
         call: &Call,
@@ -158,13 +162,13 @@ impl Admission {
         role: RequiredRole,
     ) -> Result<(), ApiError> {
         self.enter(call, keyspace).await?;
-        let place = self.topology.etcd_range(keyspace)?;
+        let locator = self.topology.etcd_range(keyspace)?;
         let spec = ReadSpec::default();
         let deadline = call.deadline.min(Deadline::after(LEADER_WAIT));
         let soon = Call { deadline, ..call.clone() };
-        match self.router.read(&soon, place, &spec, &Query::Role(role)).await {
+        match self.router.read(&soon, locator, &spec, &Query::Role(role)).await {
             Err(error) if error.is_late() || error.is_elsewhere() => {
-                // Behind a pointer, since few calls come this far.
+                // Boxed, since few requests get this far.
                 Box::pin(self.require(call, keyspace, role)).await
             }
             read => read.map(|_| ()),

@@ -1,9 +1,9 @@
-//! Records of calls in the audit log, made by the node that was asked.
+//! Writes the audit records of requests, on the node that received them.
 //!
-//! A call is described before it begins, since it consumes its request. Its records follow at its
-//! end, or when its caller has gone; those of a stream follow with its first item.
+//! A request is described before it runs, because running consumes it. Its records are written when
+//! it completes, or when its caller disconnects. Those of a stream are written with its first item.
 //!
-//! Callers that are refused learn it only after that, see [`Authorizer::refuse`].
+//! A rejected caller gets its error only after that; see [`Authorizer::refuse`].
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -29,23 +29,23 @@ pub(crate) struct Auditor {
     clock: Arc<dyn Clock>,
 }
 
-/// A call that is about to begin.
+/// A request that is about to run.
 pub(crate) struct Begun<'a> {
     authorizer: &'a Authorizer,
     /// The earliest time at which its caller may learn that it is refused; `None` = any.
     refused_from: Option<Deadline>,
-    /// `None` if the call can have no record.
+    /// `None` if the request can have no record.
     noted: Option<Noted<'a>>,
 }
 
-/// A call that may have to be recorded.
+/// A request that may have to be recorded.
 struct Noted<'a> {
     auditor: &'a Auditor,
     audit: &'a Audit,
     call: &'a Call,
     audited: AuditedCall,
     request: RequestId,
-    /// The caller, if it was identified before the call, which may change the users.
+    /// The caller, if it was identified before the request, which may change the users.
     who: Option<Who>,
     /// Bytes that the log keeps free for the records.
     promised: usize,
@@ -61,8 +61,8 @@ impl Auditor {
         Self { audit: parts.audit.clone(), authorizer, topology, clock: parts.clock.clone() }
     }
 
-    /// Describes a call on a keyspace, or on the cluster as a whole. Returns `None` if it can have
-    /// no record; if no call has one, this only looks at an option.
+    /// Describes a request to a keyspace, or to the cluster as a whole. Returns `None` if it can
+    /// have no record. With auditing disabled, this only checks an `Option`.
     #[inline]
     pub(crate) fn audited(
         &self,
@@ -74,7 +74,7 @@ impl Auditor {
         if call.identity.is_system() { None } else { audit.audited(keyspace, describe) }
     }
 
-    /// Prepares the records of a call on a keyspace, for [`Recorded::recorded`].
+    /// Prepares the records of a request to a keyspace, for [`Recorded::recorded`].
     #[inline]
     pub(crate) fn note<'a>(
         &'a self,
@@ -145,7 +145,7 @@ impl Auditor {
         })
     }
 
-    /// Adds the records of `audited` to a call that took no time.
+    /// Writes the records of `audited` for a request that completed immediately.
     pub(crate) fn record<T>(
         &self,
         call: &Call,
@@ -211,11 +211,11 @@ impl Auditor {
 }
 
 impl Noted<'_> {
-    /// Prepares the log for the records if the call is recorded however it ends.
+    /// Prepares the log for the records, if the request is recorded whatever its outcome is.
     ///
     /// # Errors
-    /// [`ApiError::Overloaded`]: the log has no room, and the settings do not allow the call
-    /// without its records.
+    /// [`ApiError::Overloaded`]: the log is full, and the settings do not allow the request without
+    /// its records.
     fn begin(&mut self) -> Result<(), ApiError> {
         if self.audited.is_recorded() {
             self.promised = self.audit.promise(&self.audited)?;
@@ -225,14 +225,14 @@ impl Noted<'_> {
         Ok(())
     }
 
-    /// Records the call, if it has to be.
+    /// Records the request, if the settings require that.
     fn end(&mut self, ended: &Ended<'_>) {
         self.is_under_way = false;
         if let (Ended::LoggedIn, Steps::Whole(_, _, name)) = (ended, &self.audited.steps) {
             self.who = Some(Who { name: name.clone(), proven: "password", ..self.caller() });
         }
         let (this, mut records) = (&*self, None::<Records>);
-        // Reads come last: a call with too many steps could hide its changes behind them.
+        // Reads come last: a request with too many steps could hide its changes behind them.
         for is_read in [false, true] {
             this.audited.steps.each(ended, &mut |step, verdict| {
                 let is_recorded = verdict.is_refused || this.audited.level.records(step.class);
@@ -276,11 +276,11 @@ impl Drop for Noted<'_> {
     }
 }
 
-/// A call that may have to be recorded, as a future.
+/// The future of a request that may have to be recorded.
 pub(crate) trait Recorded<'a, T> {
-    /// Puts the call in a box, with its records if it can have any. `tell` reads its end from its
-    /// answer. A caller that is refused waits afterwards.
-    fn recorded(self, begun: Begun<'a>, tell: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
+    /// Boxes the request, with its records if it can have any. `outcome_of` derives the outcome
+    /// from the response. A rejected caller is delayed afterwards.
+    fn recorded(self, begun: Begun<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
 }
 
 impl<'a, T, F> Recorded<'a, T> for F
@@ -289,37 +289,37 @@ where
     F: Future<Output = Result<T, ApiError>> + Send + 'a,
 {
     #[inline]
-    fn recorded(self, begun: Begun<'a>, tell: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
+    fn recorded(self, begun: Begun<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
         let Begun { authorizer, refused_from, noted } = begun;
         match noted {
             None => authorizer.delay_refusal(self, refused_from),
-            // In a box of its own: the future around it would have room for it twice.
-            Some(noted) => noted.around(self.boxed(), refused_from, tell),
+            // Boxed separately, or the enclosing future would store it twice.
+            Some(noted) => noted.around(self.boxed(), refused_from, outcome_of),
         }
     }
 }
 
 impl<'a> Noted<'a> {
-    /// Adds the records to `call`. This knows only the type of its answer, so that it is not
+    /// Adds the records to `call`. This is generic only over the response type, so that it is not
     /// compiled for each method.
     fn around<T: Send + 'a>(
         mut self,
         call: Reply<'a, T>,
         refused_from: Option<Deadline>,
-        tell: fn(&T) -> Ended<'_>,
+        outcome_of: fn(&T) -> Ended<'_>,
     ) -> Reply<'a, T> {
         let auditor = self.auditor;
         let recorded = async move {
             self.begin()?;
             let result = call.await;
-            self.end(&result.as_ref().map_or_else(Ended::Failed, tell));
+            self.end(&result.as_ref().map_or_else(Ended::Failed, outcome_of));
             result
         };
         auditor.authorizer.delay_refusal(recorded, refused_from)
     }
 }
 
-/// The end of a call that is done, without a revision.
+/// The outcome of a successful request without a revision.
 pub(crate) fn done<T>(_: &T) -> Ended<'_> {
     Ended::Done { revision: 0, has_changed: true }
 }
@@ -329,12 +329,12 @@ pub(crate) fn logged_in<T>(_: &T) -> Ended<'_> {
     Ended::LoggedIn
 }
 
-/// The end of a call that is done, at the revision of its answer.
+/// The outcome of a successful request, at the revision of its response.
 pub(crate) fn done_at<T>(answer: &Answer<T>) -> Ended<'_> {
     done_if(answer, true)
 }
 
-/// The end of a call that may have changed nothing.
+/// The outcome of a request that may have changed nothing.
 pub(crate) fn done_if<T>(answer: &Answer<T>, has_changed: bool) -> Ended<'_> {
     Ended::Done { revision: answer.header.revision.0, has_changed }
 }

@@ -1,4 +1,8 @@
-//! Checks of the messages of backups, and their conversion to and from the types of `kv`.
+//! Validates the messages of backups and imports, and converts them to and from the types of `kv`.
+//!
+//! A backup reads a range in *pages*, and each page's *cursor* tells where the next one begins. A
+//! *mark* is a revision whose data a range retains for a backup. A *salvage* is a backup of one
+//! node's replica, taken without a quorum.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -30,7 +30,7 @@ pub fn guard_from(guard: v1::Guard) -> Result<Compare, ApiError> {
     }
 }
 
-/// Converts the header of an answer.
+/// Converts the header of a response.
 pub fn header(header: &Header) -> v1::Header {
     v1::Header {
         cluster_id: cluster_id(header.cluster),
@@ -44,14 +44,14 @@ pub fn header(header: &Header) -> v1::Header {
     }
 }
 
-/// Returns the bytes of a cluster's id. All answers of a thread share them.
+/// Returns the bytes of a cluster's id. All responses of a thread share them.
 fn cluster_id(cluster: ClusterId) -> Bytes {
     thread_local! {
         static LAST: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
     }
     let id = cluster.to_bytes();
     LAST.with_borrow_mut(|last| {
-        // A node has none until it is founded, and a simulation has many nodes in a thread.
+        // A node has none before bootstrap, and a simulation has many nodes in a thread.
         if *last != id[..] {
             *last = Bytes::from_owner(id);
         }
@@ -97,7 +97,7 @@ pub(crate) fn entry_from(message: v1::Entry) -> kv::Entry {
     }
 }
 
-/// Converts the staleness of an answer.
+/// Converts the staleness of a response.
 pub fn staleness(staleness: Staleness) -> v1::Staleness {
     let bound_ms = millis(staleness.bound);
     v1::Staleness { bound_ms, clock_based: staleness.clock_based }
@@ -148,8 +148,8 @@ pub fn event(event: kv::Event) -> v1::WatchEvent {
 /// reactor run only between the parts.
 pub const BULK_PART_BYTES: usize = 64 << 10;
 
-/// Converts `events` in parts that have one event or at most `bytes_max`, each when it is asked
-/// for. Also returns whether another part follows. There is at least one.
+/// Lazily converts `events` in parts that have one event or at most `bytes_max`. Also returns
+/// whether another part follows. There is at least one.
 pub fn event_parts(
     events: impl Iterator<Item = kv::Event>,
     bytes_max: usize,
@@ -186,7 +186,7 @@ pub(crate) fn event_from(message: v1::WatchEvent) -> Option<kv::Event> {
     })
 }
 
-/// An item's status in the answer of a batch.
+/// An item's status in the response to a batch.
 pub fn item_status(error: Option<&ApiError>) -> v1::ItemStatus {
     match error {
         None => v1::ItemStatus::default(),

@@ -1,8 +1,11 @@
-//! Reads that may wait for the disk: how they share threads, and when they are given up.
+//! The thread pools for reads that may block on the disk.
 //!
-//! Each kind of read has its own threads, so that no kind blocks the others. A read ends when its
-//! request does, whether that was answered, was cancelled or ran out of time. A tenant gets at
-//! most half of the threads for walks.
+//! Each kind of read has its own threads, so that no kind blocks the others. A *lookup* reads
+//! single records, and a *walk* iterates over keys. A *tenant* (an etcd keyspace with its own CA)
+//! gets at most half of the threads for walks. A read stops when its request completes, is canceled
+//! or times out.
+//!
+//! Pools are sized by the number of *reactors*, the threads that run replicas and connections.
 
 use std::io;
 use std::time::Duration;
@@ -14,7 +17,7 @@ use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Pri
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::errors::ApiError;
-use crate::turns::Turns;
+use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
@@ -32,12 +35,12 @@ pub const READS_MAX: usize = 4_096;
 /// Time that a caller should wait after it was refused because of [`READS_MAX`].
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Effort of a read.
+/// The kind of a read, which selects its thread pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effort {
     /// Looks up single records.
     Lookup,
-    /// Walks over keys until its answer is full.
+    /// Iterates over keys until its response is full.
     Walk,
     /// Reads everything a range holds.
     Everything,
@@ -52,7 +55,7 @@ pub struct DiskReader {
     walks: Pool,
     everything: Pool,
     backups: Pool,
-    tenants: Turns<String>,
+    tenants: KeyedSemaphore<String>,
     walks_per_tenant: usize,
 }
 
@@ -69,7 +72,7 @@ impl DiskReader {
             walks: workers.pool("scans", threads(WALK_THREADS_PER_REACTOR), READS_MAX)?,
             everything: workers.pool("counts", 1, READS_MAX)?,
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
-            tenants: Turns::default(),
+            tenants: KeyedSemaphore::default(),
             walks_per_tenant: threads(WALK_THREADS_PER_REACTOR) / 2,
         })
     }
@@ -82,7 +85,7 @@ impl DiskReader {
             walks: pool.clone(),
             everything: pool.clone(),
             backups: pool,
-            tenants: Turns::default(),
+            tenants: KeyedSemaphore::default(),
             walks_per_tenant: 1,
         }
     }
@@ -96,16 +99,16 @@ impl DiskReader {
     ///
     /// # Errors
     /// [`ApiError::Deadline`].
-    pub(crate) async fn walk_turn(
+    pub(crate) async fn walk_permit(
         &self,
         tenant: String,
         deadline: Deadline,
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
-        let turn = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
+        let permit = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
         let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
         let _wait = stages::wait(Stage::Admission);
         // The semaphore is never closed.
-        Ok(deadline.limit(turn).await.map_err(late)?.ok())
+        Ok(deadline.limit(permit).await.map_err(late)?.ok())
     }
 
     /// Serves [`crate::api::Gateway::in_background`].
@@ -130,7 +133,8 @@ impl DiskReader {
 
     /// Runs `job` on `reader` in a thread that may wait for the disk, until `deadline` at most.
     ///
-    /// In a box, because most calls are answered from memory and would carry the room for this.
+    /// The future is boxed, because most reads are served from memory and would otherwise grow by
+    /// it.
     ///
     /// # Errors
     /// [`ApiError::Deadline`], [`ApiError::Overloaded`], [`ApiError::Defect`] if `job` panicked,

@@ -26,8 +26,8 @@ pub trait ForwardHandler: Send + Sync + 'static {
 
 /// Sends operations to other nodes; implemented by the transport.
 pub trait ForwardSender: Send + Sync + 'static {
-    /// Sends `request` to `to` and waits for the answer, at most `timeout` and only until the node
-    /// falls silent.
+    /// Sends `request` to `to` and waits for the response, for at most `timeout` and only until the
+    /// node becomes unreachable.
     ///
     /// The transport fills in `cluster_id` and `from_node`.
     fn forward(
@@ -37,25 +37,26 @@ pub trait ForwardSender: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<ForwardResponse, ForwardError>>;
 
-    /// Opens a watch at `to`. The stream ends when the connection does, or the node falls silent.
+    /// Opens a watch at `to`. The stream ends if the connection closes or the node becomes
+    /// unreachable.
     fn watch(
         &self,
         to: NodeId,
         request: ForwardWatchRequest,
     ) -> BoxFuture<'static, Result<BoxStream<'static, ForwardWatchResponse>, ForwardError>>;
 
-    /// Whether `to` answers now.
+    /// Whether `to` is responding now.
     fn is_connected(&self, _to: NodeId) -> bool {
         true
     }
 
-    /// Whether `to` answers, or has ceased to only a moment ago.
+    /// Whether `to` is responding, or stopped only a moment ago.
     fn reaches(&self, _to: NodeId) -> bool {
         true
     }
 }
 
-/// The reason why a forwarded operation has no answer.
+/// The reason why a forwarded operation got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// It never left this node: safe to send elsewhere.

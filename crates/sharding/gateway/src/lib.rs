@@ -1,14 +1,18 @@
-//! Routing of calls of any protocol, from a key to the replica that answers.
+//! The gateway: routes a request of any protocol from its key to a replica that can serve it.
 //!
-//! Owns: the calls that the adapter of every protocol makes ([`api`]), and their way to a replica
-//! of this node or of another ([`api::Gateway`]). It re-exports the parts of [`holdfast_access`]
-//! that adapters need, so that they need no other crate for a call.
-//! Must never know: sockets, disks, founding, placement.
+//! Keys are hashed onto a ring, which is divided into *ranges*. Each range is one Raft group. The
+//! *cluster map* lists the ranges and their replicas. A range's *epoch* increases when it splits.
+//! An *adapter* translates one client protocol (gRPC, REST or etcd) into gateway requests.
+//!
+//! Owns: the requests that every adapter makes ([`api`]), and their path to a replica on this node
+//! or another ([`api::Gateway`]). It re-exports the parts of [`holdfast_access`] that adapters
+//! need, so that they need no other crate for a request.
+//! Must never know: sockets, disks, bootstrapping, placement.
 //! Invariants:
-//! * Limits and permissions are checked before a call is routed or anything is proposed.
-//! * A mutation is sent a second time only after an answer that proves that it was not appended.
-//! * The cluster map only says where to ask: nothing is refused because this node's copy lags.
-//! * A request about more than single keys is served only at the epoch that it was planned for.
+//! * Limits and permissions are checked before a request is routed or anything is proposed.
+//! * A mutation is resent only after a response that proves that it was not appended.
+//! * The cluster map is only a routing hint: nothing is rejected because this node's copy lags.
+//! * A request for more than single keys is served only at the epoch that it was planned for.
 //!
 //! Modules, from the top down. Each uses only those that are listed after it.
 //! * `api`: everything that adapters import.
@@ -21,7 +25,7 @@
 //! * `router`: choosing a replica, forwarding to other nodes, retries.
 //! * `local`: an operation on a replica of this node, with rate limits and hot keys.
 //! * `auditing`, `meter`, `timing`: the audit records, counters and latency of requests.
-//! * `permissions`: who a caller is, and what it may do.
+//! * `permissions`: authentication and authorization.
 //! * `backup_messages`, `validation`: checks of requests against the limits.
 //! * `topology`: lookups in the cluster map and among the replicas of this node.
 //! * `parts`, `forward`: the interfaces to the node and to its transport.
@@ -32,7 +36,7 @@
 //! * `map`, `map_feed`, `routes`: this node's copy of the cluster map, the stream of its changes,
 //!   and the map with the splits that are not published yet.
 //! * `disk`, `memory`, `watch_budget`, `tenant_jobs`: limits on disk reads, memory and long jobs.
-//! * `turns`: one semaphore for each keyspace, so that none takes all of such a resource.
+//! * `keyed_semaphore`: one semaphore for each keyspace, so that none exhausts such a resource.
 
 mod admin;
 mod admission;
@@ -46,6 +50,7 @@ mod disk;
 mod etcd;
 mod forward;
 mod gateway;
+mod keyed_semaphore;
 mod keys;
 mod local;
 mod map;
@@ -66,7 +71,6 @@ mod timing;
 mod token;
 mod topology;
 mod transactions;
-mod turns;
 mod types;
 mod validation;
 mod watch;

@@ -1,7 +1,7 @@
-//! The node's copy of the cluster map.
+//! The node's copy of the *cluster map*, which lists all nodes, keyspaces, ranges and replicas.
 //!
-//! Readers load a pointer; one task of `cluster` keeps the copy current from range 0. The map is
-//! only a hint: a range's own newer configuration always takes precedence.
+//! Range 0 stores the map, and one task of `cluster` keeps this copy current. Readers only load a
+//! pointer. The map is a hint: a range's own newer configuration always takes precedence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,7 +54,7 @@ impl MapCache {
     }
 
     /// The revision of the newest map. Cost: one plain load, much less than [`MapCache::peek`], so
-    /// that calls can check cheaply whether they need the map at all.
+    /// that requests can check cheaply whether they need the map at all.
     pub fn revision(&self) -> Revision {
         Revision(self.revision.load(Ordering::Acquire))
     }

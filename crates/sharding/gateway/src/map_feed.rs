@@ -1,4 +1,4 @@
-//! The updates for clients that follow the cluster map.
+//! Streams changes of the cluster map (the list of nodes, keyspaces and ranges) to clients.
 //!
 //! Each new map is compared with the previous one once, and the changed ranges are logged. A
 //! difference for a client then costs only what it contains. Any other change, such as a node that
@@ -48,7 +48,7 @@ impl Log {
         Self { map, version: 1, urgent: 1, base: 1, changed: VecDeque::new() }
     }
 
-    /// Continues with `new`, and returns whether it shows news. Cost: a look at all ranges.
+    /// Records `new`, and returns whether more than its revision has changed. Cost: O(ranges).
     pub(crate) fn record(&mut self, new: &Arc<ClusterMap>) -> bool {
         let old = std::mem::replace(&mut self.map, Arc::clone(new));
         let next = self.version + 1;

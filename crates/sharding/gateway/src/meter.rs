@@ -1,4 +1,4 @@
-//! Attributes requests to their keyspaces, and measures those on keys.
+//! Per-keyspace metrics: attributes requests to their keyspaces, and measures reads and writes.
 
 use std::borrow::Borrow;
 use std::pin::Pin;
@@ -160,7 +160,7 @@ pub(crate) trait Measured: Future + Sized {
 impl<F: Future> Measured for F {}
 
 pin_project_lite::pin_project! {
-    /// The future of [`Measured::measured`]. An async block would have room for the request twice.
+    /// The future of [`Measured::measured`]. An async block would store the request twice.
     pub(crate) struct Measuring<'a, F> {
         #[pin]
         request: F,

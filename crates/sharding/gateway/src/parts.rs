@@ -1,4 +1,5 @@
-//! The services of the node from which a gateway is built.
+//! The dependencies that a node injects into its gateway: its replicas, transport, clock and
+//! limits.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -27,8 +28,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// This node; id 0 before it belongs to a cluster.
     fn node(&self) -> NodeId;
 
-    /// This node's replica of `range`, if it hosts one. Every call needs it, so it must be a lookup
-    /// in memory.
+    /// This node's replica of `range`, if it hosts one. Every request needs it, so it must be a
+    /// lookup in memory.
     fn replica(&self, range: RangeId) -> Option<Replica>;
 
     /// Returns the newest point of the replicas of `range` that have left this node: callers may
@@ -93,7 +94,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         100
     }
 
-    /// Whether this node is about to hand the leadership of `range` to one with more disk space.
+    /// Whether this node is about to transfer the leadership of `range` to one with more disk
+    /// space.
     fn is_leaving_for_room(&self, _range: RangeId) -> bool {
         false
     }
@@ -103,7 +105,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
-    /// The error that lists the full disks for which this node's replica of `range` refuses growth.
+    /// The error that lists the full disks for which the replica of `range` rejects writes that add
+    /// data.
     fn full_disks(&self, _range: RangeId) -> ApiError {
         ApiError::DisksFull { bytes: vec![self.node()], inodes: Vec::new() }
     }
@@ -113,8 +116,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         None
     }
 
-    /// Whether `range` takes growth again, which a replica of this node has just refused because of
-    /// a quota.
+    /// Whether `range` accepts writes that add data again, after a local replica has just rejected
+    /// one because of a quota.
     fn has_room_again(&self, _range: RangeId) -> bool {
         false
     }
@@ -129,26 +132,24 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
 /// The parts of a [`Gateway`](crate::api::Gateway).
 #[derive(Clone)]
 pub struct GatewayParts {
-    /// The node it belongs to.
     pub local: Arc<dyn LocalNode>,
-    /// The node's copy of the cluster map.
     pub map: Arc<MapCache>,
     /// Forwards operations to other nodes.
     pub forward: Arc<dyn ForwardSender>,
-    /// Founding, keyspaces, leadership, users.
+    /// Administers the cluster: bootstrap, keyspaces, leadership, users.
     pub admin: Arc<dyn ClusterAdmin>,
     /// The node's copy of the cluster's users, with what they may do.
     pub roles: Arc<Roles>,
-    /// Counts calls.
+    /// Counts requests for metrics.
     pub observer: Arc<dyn Observer>,
-    /// Records calls; `None` if no call is to be recorded.
+    /// The audit log; `None` if no request is to be recorded.
     pub audit: Option<Arc<Audit>>,
     /// Limits of requests; validated.
     pub limits: Limits,
     /// Settings for the users of keyspaces.
     pub users: Settings,
     /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
-    /// applies separately to the large answers that are on their way to clients.
+    /// applies separately to the large responses that are being sent to clients.
     pub arriving_bytes_max: usize,
     /// The memory for open watches.
     pub watch_budget: WatchBudget,
@@ -160,7 +161,7 @@ pub struct GatewayParts {
     pub password_pool: Pool,
     /// Runs the work on transactions that outlives requests. It must stop only after the replicas.
     pub tasks: Tasks,
-    /// The clock, for durations of calls and ages of tokens.
+    /// The clock, for latencies and the ages of tokens.
     pub clock: Arc<dyn Clock>,
     /// Randomness, for lease ids, owners of locks and jitter.
     pub entropy: Arc<dyn Entropy>,

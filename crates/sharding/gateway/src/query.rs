@@ -1,4 +1,8 @@
-//! The reads that a replica serves, and the results of reads and commands, on any node.
+//! The types that the router and the replicas exchange: a read ([`Query`]), its requirements
+//! ([`ReadSpec`]) and its result, and the result of a command ([`Proposed`]).
+//!
+//! A *point* is a revision with a time of its range. An *epoch* counts the splits of a range. A
+//! *claim* is the lock that a transaction across ranges holds on a key.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -16,7 +20,7 @@ pub(crate) use holdfast_wire::peer::v1::{
 };
 
 use crate::disk::Effort;
-use crate::memory::Room;
+use crate::memory::ResponseBudget;
 use crate::types::{
     ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
 };
@@ -24,12 +28,12 @@ use crate::types::{
 /// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
 pub(crate) type ItemResult = Result<kv::Outcome, ApiError>;
 
-/// Time that a caller should wait for room in a full table.
+/// Time that a caller should wait before it retries when a table is full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 /// Keys of a lease that are read together.
 pub(crate) const LEASE_KEYS_TOGETHER: usize = 1_000;
 
-/// The result of a command that was carried out.
+/// The result of a command that was executed.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposed {
     pub header: Header,
@@ -39,14 +43,14 @@ pub(crate) struct Proposed {
 
 impl Proposed {
     /// Returns the error if every item belongs to another range. If only some do, because the range
-    /// was split under a batch, others may have been carried out and must not be repeated.
+    /// split during a batch, others may have been executed and must not be repeated.
     pub fn elsewhere(&self) -> Option<&ApiError> {
         let is_elsewhere = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_elsewhere);
         let error = self.items.first().and_then(|item| item.as_ref().err());
         error.filter(|_| self.items.iter().all(is_elsewhere))
     }
 
-    /// Whether nothing was carried out because users changed after the command was authorized.
+    /// Whether nothing was executed because users changed after the command was authorized.
     pub fn is_outdated(&self) -> bool {
         let outdated = Err(ApiError::Auth(kv::AuthRefusal::AuthOldRevision));
         !self.items.is_empty() && self.items.iter().all(|item| *item == outdated)
@@ -74,10 +78,10 @@ pub(crate) struct ReadSpec {
     /// The point to read at instead of the newest. With a clock of 0 it is an older revision that a
     /// user named, at which expired keys are not hidden.
     pub at: Option<Point>,
-    /// Bytes that lookups of many keys may still add to their common answer.
-    pub room: Room,
-    /// Whether this is a part of a call that the keyspace's rate has admitted. It is charged, but
-    /// not refused: the call would have to begin again, and would cost as much each time.
+    /// Bytes that lookups of many keys may still add to their shared response.
+    pub room: ResponseBudget,
+    /// Whether this belongs to a request that has passed the keyspace's rate limit. It is charged,
+    /// but not rejected: the request would have to restart, and would cost as much each time.
     pub is_admitted: bool,
     /// Whether this is a part of a read of several ranges, which waits only for the claims that it
     /// finds first.
@@ -136,7 +140,7 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// Effort of the read if memory does not hold the answer.
+    /// The kind of disk read that is needed if the result is not in memory.
     pub fn effort(&self) -> Effort {
         match self {
             Self::Scan(_)
@@ -151,7 +155,7 @@ impl Query {
         }
     }
 
-    /// Whether a suspended range answers it: operators still count, alter and drop its keyspace.
+    /// Whether a suspended range serves it: operators still count, alter and drop its keyspace.
     pub fn ignores_suspension(&self) -> bool {
         matches!(self, Self::Role(_) | Self::Size(_))
     }
@@ -174,7 +178,7 @@ pub(crate) struct UnchangedQuery {
     pub keys: kv::KeySet,
 }
 
-/// The answer of a replica.
+/// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
     Get(Option<kv::Entry>),
@@ -187,7 +191,7 @@ pub(crate) enum Reply {
     Locks(Vec<(Bytes, kv::LockState)>),
     Versions(kv::Versions),
     Size(kv::SizePage),
-    /// A refusal, of any query, becomes an error before the answer leaves the replica's node.
+    /// A rejection, of any query, becomes an error before the reply leaves the replica's node.
     Etcd(Result<kv::EtcdOutcome, kv::Refusal>),
     /// The caller has the role.
     Role,
@@ -205,24 +209,24 @@ pub(crate) struct Page {
     pub next_is_long: bool,
 }
 
-/// An answered read.
+/// The response to a read.
 #[derive(Clone, Debug)]
-pub(crate) struct ReadAnswer {
+pub(crate) struct ReadResponse {
     pub header: Header,
-    /// The current time of the range, milliseconds; 0 if a node of an earlier release answered.
+    /// The current time of the range in milliseconds; 0 from a node of an earlier release.
     pub now_ms: u64,
     pub staleness: Option<Staleness>,
     pub reply: Reply,
 }
 
-impl ReadAnswer {
-    /// The point the answer was formed at.
+impl ReadResponse {
+    /// The point that was read.
     pub fn point(&self) -> Point {
         Point { revision: self.header.revision, clock_ms: self.header.clock_ms }
     }
 }
 
-/// Turns a refusal into an error; other outcomes stay as they are.
+/// Converts a rejection by the state machine into an error. Other outcomes stay as they are.
 pub(crate) fn sorted(outcome: kv::Outcome) -> ItemResult {
     match outcome {
         kv::Outcome::Refused(refusal) => Err(refused(&refusal)),
@@ -270,7 +274,7 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
 }
 
 /// The header of a change, with the revision that it made if the outcome has one. Nodes of an
-/// earlier release answer with the revision of the whole batch.
+/// earlier release respond with the revision of the whole batch.
 pub(crate) fn with_revision(header: Header, outcome: &kv::Outcome) -> Header {
     let revision = match outcome {
         kv::Outcome::Applied(mutation) => mutation.revision,
@@ -282,7 +286,7 @@ pub(crate) fn with_revision(header: Header, outcome: &kv::Outcome) -> Header {
     Header { revision, ..header }
 }
 
-/// Extracts the outcome of a lock operation from an answer.
+/// Extracts the outcome of a lock operation from a response.
 pub(crate) fn lock_outcome(
     (header, outcome): (Header, kv::Outcome),
 ) -> Result<(Header, kv::LockOutcome), ApiError> {

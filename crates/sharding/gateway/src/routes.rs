@@ -1,11 +1,13 @@
-//! The map by which requests are routed: the published one, plus the splits that this node has seen
-//! and range 0 has not published yet.
+//! The *routes*: the published cluster map, plus the splits that this node has seen and that range
+//! 0, which stores the map, has not published yet.
 //!
-//! A replica reveals a split by its epoch, and the published map names the child as a hint. So the
-//! upper half stays reachable while range 0 is unavailable.
+//! In a split, the *parent* keeps the lower half and a new *child* range takes the upper half. The
+//! map lists the child as soon as the split is planned. When a replica of the parent reports a
+//! higher *epoch* (split counter), the split has happened, and the routes switch to the child. So
+//! the upper half stays reachable while range 0 is unavailable.
 //!
 //! Invariants:
-//! * Only an epoch that a replica has reported changes the routes, never the claim of a client.
+//! * Only an epoch that a replica has reported changes the routes, never one that a client sends.
 //! * The routes are never passed on as a copy of the map.
 //! * Unless a split is in flight, they are the published map itself.
 
@@ -21,7 +23,7 @@ use holdfast_runtime::Deadline;
 
 /// Time after its publication in which clients may not know a child yet.
 const CHILD_IS_NEW: Duration = Duration::from_secs(2);
-/// Time after its publication in which a child may get writes that were numbered for its parent.
+/// Time after its publication in which a child may get writes with its parent's sequence numbers.
 const CHILD_IS_RECENT: Duration = REQUEST_DEADLINE_MAX;
 /// Time after its publication in which such writes may still be retried.
 const RETRIES_END: Duration = CHILD_IS_RECENT.saturating_add(REQUEST_DEADLINE_MAX);

@@ -1,37 +1,43 @@
-//! Bounds on the work of one tenant that no rate limit counts, and that takes what a node shares.
+//! Limits the concurrent long-running jobs of each *tenant* (an etcd keyspace with its own CA).
+//!
+//! No rate limit counts these jobs, and they use resources that the whole node shares.
 
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::errors::ApiError;
-use crate::turns::Turns;
+use crate::keyed_semaphore::KeyedSemaphore;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The place of a job until this is dropped; `None` if its caller is no tenant's client.
-type Place = Result<Option<OwnedSemaphorePermit>, ApiError>;
+/// The permit of an admitted job; `None` if its caller is not a tenant's client.
+type JobPermit = Result<Option<OwnedSemaphorePermit>, ApiError>;
 
 /// The jobs in progress on this node, by tenant.
 #[derive(Default)]
 pub(crate) struct TenantJobs {
-    scans: Turns<String, 2>,
-    map_streams: Turns<String, 256>,
+    scans: KeyedSemaphore<String, 2>,
+    map_streams: KeyedSemaphore<String, 256>,
 }
 
 impl TenantJobs {
     /// Admits a job that reads all keys.
-    pub(crate) fn scan(&self, tenant: Option<&str>) -> Place {
+    pub(crate) fn scan(&self, tenant: Option<&str>) -> JobPermit {
         admit(&self.scans, tenant, "hashes or key counts")
     }
 
     /// Admits a stream of the cluster map.
-    pub(crate) fn map_stream(&self, tenant: Option<&str>) -> Place {
+    pub(crate) fn map_stream(&self, tenant: Option<&str>) -> JobPermit {
         admit(&self.map_streams, tenant, "streams of the cluster map")
     }
 }
 
-fn admit<const N: usize>(jobs: &Turns<String, N>, tenant: Option<&str>, kind: &str) -> Place {
+fn admit<const N: usize>(
+    jobs: &KeyedSemaphore<String, N>,
+    tenant: Option<&str>,
+    kind: &str,
+) -> JobPermit {
     let Some(tenant) = tenant else { return Ok(None) };
     jobs.try_take(tenant.to_owned()).map(Some).ok_or_else(|| ApiError::Overloaded {
         what: format!("this node is already serving {N} {kind} to the tenant"),

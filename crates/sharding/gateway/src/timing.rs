@@ -53,7 +53,7 @@ impl RequestTimer {
         self.clock.monotonic()
     }
 
-    /// Reports a finished call to metrics.
+    /// Reports a finished request to metrics.
     pub(crate) fn finished(
         &self,
         operation: Operation,

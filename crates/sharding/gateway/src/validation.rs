@@ -15,8 +15,8 @@ pub(crate) struct Validator {
     pub limits: Limits,
     /// The rules of single operations, derived from the limits once.
     rules: kv::Limits,
-    /// The same for etcd's transactions. Their number of operations depends on the keyspace, and
-    /// is checked by the etcd API of the node that the client has asked.
+    /// The same for etcd's transactions. Their number of operations depends on the keyspace, and is
+    /// checked by the etcd API of the node that received the request.
     etcd_rules: kv::Limits,
 }
 

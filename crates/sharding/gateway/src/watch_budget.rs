@@ -1,7 +1,7 @@
 //! The limits on a node's open watches: their memory, and their number in each keyspace.
 //!
-//! Memory covers the state that a watch holds while it is idle, and the logs of shared feeds. Other
-//! events that wait for delivery have their own bounds.
+//! The memory budget covers the state of an idle watch, and the logs of recent events that equal
+//! watches share. Other events that wait for delivery have their own bounds.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,7 +14,7 @@ use holdfast_model::{ClusterMap, KeyspaceId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::errors::ApiError;
-use crate::turns::Turns;
+use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Time after which a client may request a refused watch again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -27,14 +27,14 @@ pub struct WatchBudget {
     used_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
     open: OpenWatches,
-    bulk_senders: Arc<Turns<String, BULK_SENDERS_MAX>>,
+    bulk_senders: Arc<KeyedSemaphore<String, BULK_SENDERS_MAX>>,
 }
 
 /// The number of clients' watches by keyspace. A lock, since they open and close on all threads.
 type OpenWatches = Arc<Mutex<BTreeMap<KeyspaceId, u64>>>;
 
 /// Counts a watch for its keyspace until this is dropped.
-pub(crate) struct WatchPlace {
+pub(crate) struct WatchSlot {
     open: OpenWatches,
     keyspace: KeyspaceId,
 }
@@ -70,7 +70,7 @@ impl WatchBudget {
     }
 
     /// Serves [`crate::api::Gateway::bulk_watch_turn`].
-    pub(crate) async fn bulk_turn(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn bulk_permit(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
         self.bulk_senders.take(keyspace.to_owned()).await
     }
 
@@ -78,7 +78,7 @@ impl WatchBudget {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`] if the keyspace has reached its limit.
-    pub(crate) fn admit(&self, map: &ClusterMap, name: &str) -> Result<WatchPlace, ApiError> {
+    pub(crate) fn admit(&self, map: &ClusterMap, name: &str) -> Result<WatchSlot, ApiError> {
         let known = map.keyspace(name).map_err(|_| ApiError::UnknownKeyspace(name.into()))?;
         let mut open = self.open.lock();
         let count = open.entry(known.id).or_default();
@@ -91,7 +91,7 @@ impl WatchBudget {
             return Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER });
         }
         *count += 1;
-        Ok(WatchPlace { open: self.open.clone(), keyspace: known.id })
+        Ok(WatchSlot { open: self.open.clone(), keyspace: known.id })
     }
 
     /// Charges `bytes` for a watch that is being opened.
@@ -120,7 +120,7 @@ impl WatchBudget {
     }
 }
 
-impl Drop for WatchPlace {
+impl Drop for WatchSlot {
     fn drop(&mut self) {
         if let Entry::Occupied(mut count) = self.open.lock().entry(self.keyspace) {
             *count.get_mut() -= 1;
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn watches_of_a_bulk_deletion_wait_only_for_those_of_their_keyspace() {
         let budget = WatchBudget::new(100);
-        let turn = |keyspace| budget.clone().bulk_turn(keyspace).now_or_never();
+        let turn = |keyspace| budget.clone().bulk_permit(keyspace).now_or_never();
         let mut sending: Vec<_> = (0..70).filter_map(|_| turn("busy")).collect();
         assert_eq!(sending.len(), BULK_SENDERS_MAX);
         assert!(turn("other").is_some() && turn("busy").is_none());

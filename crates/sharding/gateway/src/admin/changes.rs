@@ -1,4 +1,8 @@
-//! The checks that precede a change of the cluster, a node, a range or a keyspace.
+//! Authorizes an administrative change of the cluster, a node, a range or a keyspace.
+//!
+//! Range 0 stores the cluster's metadata. An etcd keyspace can have its own users. A *tenant* is an
+//! etcd keyspace with its own CA, and is recorded as the keyspace's *owner*. A *suspended* keyspace
+//! rejects all clients, for example during a restore.
 
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 
@@ -127,9 +131,10 @@ impl AdminService {
     /// Allows changes to a whole keyspace to its administrators by the rules of the cluster, and to
     /// those among the users that an etcd keyspace has itself. Without users, every caller is one.
     ///
-    /// The leader knows the users of a keyspace. If there is no leader, any replica is asked, so
+    /// The leader knows the users of a keyspace. If there is no leader, any replica decides, so
     /// that a keyspace without a quorum can still be dropped. The users of a suspended keyspace
-    /// keep out no administrator of the cluster, or a restore would lock itself out with them.
+    /// never exclude an administrator of the cluster, or a restore would lock itself out by
+    /// importing them.
     async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
         match self.authorizer.permit(&call.identity, access) {

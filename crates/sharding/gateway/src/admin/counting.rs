@@ -1,7 +1,7 @@
-//! Counts of the keys of a keyspace on demand, over all its ranges and from any node.
+//! Counts the keys of a keyspace on demand, over all its ranges and from any node.
 //!
-//! Each range is read in parts, linearizably and at the revision of its first part. Nothing is kept
-//! between counts, so writes pay nothing for them.
+//! Each range is read in pages, called *parts* here, linearizably and at the revision of its first
+//! part. Nothing is kept between counts, so they add no cost to writes.
 //!
 //! Invariants:
 //! * Callers get only totals. The keys at which parts begin never leave the nodes, so any user who
@@ -54,7 +54,7 @@ pub(crate) struct KeyCounter {
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     /// One permit for each of [`COUNTS_MAX`].
-    pub places: Arc<Semaphore>,
+    pub permits: Arc<Semaphore>,
 }
 
 /// The reads of one count.
@@ -66,7 +66,7 @@ struct Count {
     part_timeout: Duration,
 }
 
-/// The place at which the count of a range continues.
+/// The key and read point at which the count of a range continues.
 #[derive(Clone)]
 struct Cursor {
     range: Part,
@@ -95,12 +95,13 @@ impl KeyCounter {
             let tenant =
                 ranges.first().and_then(|part| counter.authorizer.tenant_of(part.range, &who));
             let of_tenant = counter.jobs.scan(tenant.as_deref())?;
-            let place = counter.places.clone().try_acquire_owned();
-            let place = place.map_err(|_| ApiError::Overloaded {
+            let permit = counter.permits.clone().try_acquire_owned();
+            let permit = permit.map_err(|_| ApiError::Overloaded {
                 what: format!("this node is already serving {COUNTS_MAX} key counts"),
                 retry_after: RETRY_AFTER,
             })?;
-            let totals = run_in_task(until_error(count.clone().totals(ranges)), (place, of_tenant));
+            let totals =
+                run_in_task(until_error(count.clone().totals(ranges)), (permit, of_tenant));
             let allowed =
                 totals.map(move |totals| counter.allow(&who, &count.keyspace).and(totals));
             Ok::<_, ApiError>(until_error(allowed))
@@ -116,15 +117,15 @@ impl KeyCounter {
     }
 }
 
-/// Drives `totals` in a task that holds `place`, and streams the newest of them. Dropping the
+/// Drives `totals` in a task that holds `permit`, and streams the newest of them. Dropping the
 /// stream ends the task.
 fn run_in_task(
     totals: impl Stream<Item = Totals> + Send + 'static,
-    place: impl Send + 'static,
+    permit: impl Send + 'static,
 ) -> impl Stream<Item = Totals> {
     let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
     spawn(contain(Box::pin(async move {
-        let _taken_until_the_end = place;
+        let _held_until_the_end = permit;
         let counted = totals.for_each(|totals| {
             sender.send_modify(|known| *known = totals);
             ready(())
@@ -139,8 +140,8 @@ fn run_in_task(
 }
 
 impl Count {
-    /// Returns the call for one step. The node reads in its own name: the caller needs no right to
-    /// the keys, and a count must not use up the keyspace's rate.
+    /// Returns the context for one read. It has the cluster's own identity: the caller needs no
+    /// permission for the keys, and a count must not use up the keyspace's rate limit.
     fn call(&self) -> Call {
         let deadline = Deadline::after(self.part_timeout);
         Call { identity: Identity::system(), deadline, direct: false }
@@ -199,13 +200,13 @@ impl Count {
     /// Reads one part, and returns it with the point at which it was read.
     async fn part(&self, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
         let call = self.call();
-        let place = Locator::Part { keyspace: &self.keyspace, part: cursor.range };
+        let locator = Locator::Part { keyspace: &self.keyspace, part: cursor.range };
         let query = Query::Size(cursor.start);
         let spec = ReadSpec { at: cursor.at, ..ReadSpec::default() };
-        let mut served = self.router.read(&call, place, &spec, &query).await;
+        let mut served = self.router.read(&call, locator, &spec, &query).await;
         if matches!(served, Err(ApiError::Compacted { .. })) {
             // A short history would let no count finish. Each key is still counted at most once.
-            served = self.router.read(&call, place, &ReadSpec::default(), &query).await;
+            served = self.router.read(&call, locator, &ReadSpec::default(), &query).await;
         }
         let served = served.map_err(|error| of_later_release("counting keys", error))?;
         let at = served.point();

@@ -1,4 +1,8 @@
-//! Checks the requests about consistent cuts, their marks, and backup schedules.
+//! Validates and authorizes the requests that coordinate backups, and passes them to `cluster`.
+//!
+//! A *cut* is a read point for each range, which together form a consistent state. A *mark* makes a
+//! range retain the data of that revision for a backup. A *schedule* describes recurring backups,
+//! and the process that takes them, its *runner*, *claims* it for a limited time.
 
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::millis;
@@ -22,8 +26,8 @@ const REPORT_BYTES_MAX: usize = 1_024;
 const RUNNER_ID_BYTES: usize = 16;
 /// Longest time for which a runner holds its claim: ten minutes.
 const HOLD_MS_MAX: u64 = 10 * 60 * 1_000;
-/// Most by which the cut of a success can be ahead of this node's clock: one hour. A later one
-/// would hide late backups.
+/// Maximum time by which the cut of a successful backup may be ahead of this node's clock: one
+/// hour. A later one would hide overdue backups.
 const CUT_AHEAD_MS_MAX: u64 = 3_600 * 1_000;
 
 impl AdminService {
@@ -176,9 +180,10 @@ fn line(what: &str, bytes_max: usize, text: &str) -> Result<(), ApiError> {
 }
 
 fn at_most_ms(what: &str, limit: u64, given: u64) -> Result<(), ApiError> {
-    match given <= limit {
-        true => Ok(()),
-        false => Err(ApiError::TooLarge { what: what.to_owned(), limit, given }),
+    if given <= limit {
+        Ok(())
+    } else {
+        Err(ApiError::TooLarge { what: what.to_owned(), limit, given })
     }
 }
 

@@ -1,4 +1,7 @@
-//! The state of the cluster, limited to the keyspaces that the caller may know of.
+//! Read-only administrative requests: the cluster map, node status, moves, hot keys and hashes.
+//!
+//! Each response is filtered to the keyspaces that the caller may know of. The *cluster map* lists
+//! all nodes, keyspaces and ranges, and range 0 stores it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,8 +55,8 @@ impl AdminService {
         call: &Call,
         with_differences: bool,
     ) -> Items<MapUpdate> {
-        let place = match self.jobs.map_stream(call.identity.tenant()) {
-            Ok(place) => place,
+        let job_permit = match self.jobs.map_stream(call.identity.tenant()) {
+            Ok(job_permit) => job_permit,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
         let sources = (self.topology.map.feed(with_differences), self.authorizer.roles.changes());
@@ -71,7 +74,7 @@ impl AdminService {
         let who = call.identity.clone();
         let mut is_partial = false;
         let maps = updates.map(move |MapUpdate { mut map, is_difference }| {
-            let _taken_until_the_end = &place;
+            let _held_until_the_end = &job_permit;
             if is_difference {
                 // A partial map also hides the ranges of keyspaces that are still being created.
                 Arc::make_mut(&mut map).is_partial = is_partial;
@@ -81,7 +84,8 @@ impl AdminService {
             Ok(MapUpdate { map, is_difference })
         });
         let maps = without_repetitions(maps);
-        // If this node is cut off from range 0, the stream must not go on with an old map forever.
+        // If this node is cut off from range 0, the stream must not continue with an old map
+        // forever.
         let Some(replica) = self.topology.voter(RangeId(0)) else {
             return until_error(maps).boxed();
         };
@@ -159,12 +163,12 @@ impl AdminService {
         request: v1::HotKeysRequest,
     ) -> Result<v1::HotKeysResponse, ApiError> {
         self.topology.local.admit()?;
-        self.administer_look(call, "hot_keys")?;
+        self.allow_admin_read(call, "hot_keys")?;
         Ok(self.hot_keys_for(call, request.history))
     }
 
     /// Returns the hot keys of this node, except those of keyspaces with users that the caller does
-    /// not administer, and with `with_history` the calls of the last hour.
+    /// not administer. `with_history` adds the request counts of the last hour.
     fn hot_keys_for(&self, call: &Call, with_history: bool) -> v1::HotKeysResponse {
         let v1::HotKeysResponse { mut keys, ranges, minutes, .. } =
             self.hot_keys.report(with_history);
@@ -209,9 +213,10 @@ impl AdminService {
             return Err(ApiError::NotHere(text));
         };
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let place = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
+        let job_permit =
+            self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
         let hash = move |reader: &holdfast_kv::Reader| {
-            let _taken_until_the_end = &place;
+            let _held_until_the_end = &job_permit;
             let before = reader.point().index;
             let hash = reader.state_hash()?;
             Ok((reader.point().index == before).then_some((before.0, hash)))

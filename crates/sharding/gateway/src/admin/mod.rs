@@ -1,4 +1,5 @@
-//! Requests about the cluster: checks permissions, names and numbers, then calls `cluster`.
+//! The administrative service: authorizes and validates requests about the cluster, and then passes
+//! them to the `cluster` crate.
 
 mod changes;
 mod counting;
@@ -43,8 +44,8 @@ pub(crate) struct AdminService {
 }
 
 impl AdminService {
-    /// Allows a look at what only administrators may see. Refusals are recorded.
-    fn administer_look(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
+    /// Authorizes a read of data that only administrators may see. Rejections are audited.
+    fn allow_admin_read(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
         self.auditor.record_refusal(call, method, self.authorizer.administer(call))
     }
 }

@@ -1,4 +1,5 @@
-//! The checks of a tenant against the rest of the cluster: its version, nodes and keyspaces.
+//! Checks a *tenant*, an etcd keyspace with its own CA, against the cluster's version, nodes and
+//! keyspaces.
 
 use holdfast_model::KeyspaceKind;
 use holdfast_wire::v1::{PutTenant, Tenant};

@@ -1,4 +1,6 @@
-//! Users of the cluster: exchanging passwords for tokens; changes, export and import of users.
+//! Manages the users and roles of the cluster: login, changes, export and import.
+//!
+//! Range 0, the system range, stores them. The *rules of the cluster* are this node's copy.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -37,7 +39,8 @@ impl AdminService {
         Ok(LoginResponse { token, expires_in_ms })
     }
 
-    /// Returns a new token for an administrator whose recovery has replaced the key of its own.
+    /// Returns a new token for an administrator whose recovery has replaced the key of its old
+    /// token.
     pub(crate) fn replace_token(&self, call: &Call) -> Option<LoginResponse> {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
@@ -103,7 +106,7 @@ impl AdminService {
     pub(crate) fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
         async move {
             self.topology.local.admit()?;
-            self.administer_look(call, "list_users")?;
+            self.allow_admin_read(call, "list_users")?;
             let record = self.cluster.users(call).await?;
             self.auditor.record_refusal(
                 call,
@@ -227,8 +230,8 @@ impl AdminService {
     }
 }
 
-/// Returns the steps of a change, for its record. The prefix of a permission reveals keys, which
-/// the settings may hide.
+/// Returns the steps of a change, for its audit record. The prefix of a permission reveals keys,
+/// which the settings may hide.
 pub(crate) fn steps_of(change: Option<&Change>) -> Steps {
     let (method, target) = described(change);
     let permission = match change {

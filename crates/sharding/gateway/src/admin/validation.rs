@@ -1,4 +1,4 @@
-//! The rules for the fields of administrative requests.
+//! Validates the fields of administrative requests.
 
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, Span, limits};
 use holdfast_wire::v1;
@@ -8,8 +8,8 @@ use crate::roles::ExportedUsers;
 use crate::types::ApiError;
 use crate::validation::keyspace_name;
 
-/// Maximum number of nodes a cluster is founded with.
-const FOUNDING_NODES_MAX: usize = 64;
+/// Maximum number of nodes that a cluster is bootstrapped with.
+const BOOTSTRAP_NODES_MAX: usize = 64;
 /// Maximum number of nodes in one change of the leader preferences.
 pub(crate) const PREFERENCE_NODES_MAX: usize = 256;
 /// Maximum number of nodes that one recovery declares lost.
@@ -24,7 +24,7 @@ const ABOVE_MAX: u64 = 1 << 52;
 
 /// Checks a request to bootstrap a cluster.
 pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
-    at_most("number of initial nodes", FOUNDING_NODES_MAX, request.peer_addresses.len())?;
+    at_most("number of initial nodes", BOOTSTRAP_NODES_MAX, request.peer_addresses.len())?;
     splits_of(request.splits)?;
     replication_factor(request.replication_factor)
 }
@@ -236,7 +236,7 @@ fn replication_factor(factor: u32) -> Result<(), ApiError> {
     at_most("replication factor", REPLICATION_FACTOR_MAX as usize, factor as usize)
 }
 
-/// Refuses a change to no replicas, which a creation takes for the cluster's default.
+/// Rejects a change to 0 replicas. When a keyspace is created, 0 means the cluster's default.
 fn check_factor(factor: u32) -> Result<(), ApiError> {
     match factor {
         0 => Err(ApiError::Invalid("replication factor must be at least 1, got 0".into())),

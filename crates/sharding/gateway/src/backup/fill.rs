@@ -1,4 +1,11 @@
-//! The commands that suspend, fill, advance and resume a range, and the floor of its revisions.
+//! The commands with which a restore, a migration or a recovery *fills* a range with data.
+//!
+//! 1. `Suspend` makes the range reject clients.
+//! 2. `Import` adds data. Its *cursor* records how far the import has got.
+//! 3. `Advance` raises the revision to a *floor*, above every revision that clients may have seen.
+//! 4. `Resume` admits clients again.
+//!
+//! An etcd keyspace is also *marked* as suspended in the cluster map, so that backups omit it.
 
 use std::time::Duration;
 
@@ -45,9 +52,9 @@ impl BackupService {
             Fill::Advance { above } => self.advance(call, range, above).await?.into(),
             Fill::Resume => Resume { order: 0 }.into(),
         };
-        let place = Locator::Id(range);
+        let locator = Locator::Id(range);
         let (mut header, outcome) =
-            self.router.execute_operation(call, place, None, operation).await?;
+            self.router.execute_operation(call, locator, None, operation).await?;
         let kv::Outcome::Filled {
             suspended,
             cursor,
@@ -159,11 +166,11 @@ impl BackupService {
         if !call.identity.is_system() {
             return Err(ApiError::PermissionDenied);
         }
-        let place = Locator::Id(range);
-        if self.topology.resolve(place).is_err() {
+        let locator = Locator::Id(range);
+        if self.topology.resolve(locator).is_err() {
             self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
         }
-        let (header, value) = self.router.execute_operation(call, place, None, operation).await?;
+        let (header, value) = self.router.execute_operation(call, locator, None, operation).await?;
         Ok(Answer { header, value })
     }
 

@@ -1,6 +1,7 @@
-//! Backups: reading the pages of a span, and the commands that suspend and fill a range.
+//! The backup service: reads the data of a range in pages, and imports data into a range.
 //!
-//! Requests name keyspaces and ranges by ID, because a replacement changes names.
+//! Requests identify keyspaces and ranges by ID, because a restore can give the name of a keyspace
+//! to another one. Range 0, the system range, stores the cluster's metadata, and is excluded.
 
 mod etcd_auth;
 mod fill;
@@ -16,7 +17,7 @@ use tokio::sync::Semaphore;
 use crate::admission::Admission;
 use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, PageQuery};
-use crate::memory::AnswerMemory;
+use crate::memory::ResponseMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
@@ -31,7 +32,7 @@ pub(crate) struct BackupService {
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
-    pub memory: Arc<AnswerMemory>,
+    pub memory: Arc<ResponseMemory>,
     pub cluster: Arc<dyn ClusterAdmin>,
     pub clock: Arc<dyn Clock>,
     /// One permit for each of [`PAGES_MAX`].
@@ -66,7 +67,7 @@ impl BackupService {
         Ok(BackupPage { page, held })
     }
 
-    /// Returns the name of a keyspace. Range 0 is asked if this node's map lacks it.
+    /// Returns the name of a keyspace. Range 0 is consulted if this node's map lacks it.
     async fn keyspace(&self, call: &Call, id: KeyspaceId) -> Result<String, ApiError> {
         if let Some(name) = self.topology.keyspace_with_id(id) {
             return Ok(name);

@@ -1,4 +1,8 @@
-//! Leases: choosing their ids, and granting, renewing, revoking and reading them.
+//! Grants, renews, revokes and reads leases. A *lease* is a renewable TTL that several keys share.
+//!
+//! The upper 32 bits of a lease ID are a *position* on the hash ring, which determines its range.
+//! They are taken from the key in the request, so that the lease and that key are in the same
+//! range.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -46,8 +50,9 @@ impl CoordinationService {
             };
             let owner = Bytes::copy_from_slice(owner.as_bytes());
             let operation = GrantCommand { id: id.0, ttl_ms: request.ttl_ms, owner };
-            let place = Locator::Position { keyspace: &request.keyspace, position: id.position() };
-            match self.router.execute_operation(call, place, request.session, operation).await {
+            let locator =
+                Locator::Position { keyspace: &request.keyspace, position: id.position() };
+            match self.router.execute_operation(call, locator, request.session, operation).await {
                 Ok((header, kv::Outcome::Lease(value))) => return Ok(Answer { header, value }),
                 Ok((_, other)) => return Err(ApiError::unexpected("lease", &other)),
                 Err(ApiError::AlreadyExists(_))
@@ -79,9 +84,9 @@ impl CoordinationService {
             0 => self.draw_lease(self.position_without_key(request), Some(session), 0),
             _ => request.id,
         };
-        let place = Locator::Position { keyspace, position: at };
+        let locator = Locator::Position { keyspace, position: at };
         let grant = GrantCommand::new(id.0, request.ttl_ms).into();
-        match self.router.recall(call, place, session, grant).await? {
+        match self.router.recall(call, locator, session, grant).await? {
             Some((header, kv::Outcome::Lease(value))) => Ok(Some(Answer { header, value })),
             Some((_, other)) => Err(ApiError::unexpected("lease", &other)),
             None => Ok(None),
@@ -154,9 +159,9 @@ impl CoordinationService {
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let positions = || ids.iter().map(|id| id.position());
         let (low, high) = (positions().min().unwrap_or(0), positions().max().unwrap_or(0));
-        let place = Locator::Together { keyspace, low, high, is_planned: false };
+        let locator = Locator::Together { keyspace, low, high, is_planned: false };
         let renew = Renew { leases: ids.iter().map(|id| id.0).collect() };
-        match self.router.execute_operation(call, place, None, renew).await? {
+        match self.router.execute_operation(call, locator, None, renew).await? {
             (header, kv::Outcome::Renewed(renewals)) if renewals.len() == ids.len() => {
                 let remaining = |renewal: kv::Renewal| LeaseRemaining {
                     id: renewal.id,
@@ -184,14 +189,18 @@ impl CoordinationService {
     ) -> Result<Answer<kv::LeaseOutcome>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
-        let place = Locator::Position { keyspace, position: id.position() };
-        match self.router.execute_operation(call, place, session, LeaseRevoke { id: id.0 }).await? {
+        let locator = Locator::Position { keyspace, position: id.position() };
+        match self
+            .router
+            .execute_operation(call, locator, session, LeaseRevoke { id: id.0 })
+            .await?
+        {
             (header, kv::Outcome::Lease(value)) => Ok(Answer { header, value }),
             (_, other) => Err(ApiError::unexpected("revoke", &other)),
         }
     }
 
-    pub(crate) async fn lease_look(
+    pub(crate) async fn lease_get(
         &self,
         call: &Call,
         keyspace: &str,
@@ -200,13 +209,13 @@ impl CoordinationService {
     ) -> Result<Answer<Option<LeaseState>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
-        let place = Locator::Position { keyspace, position: id.position() };
+        let locator = Locator::Position { keyspace, position: id.position() };
         let query = Query::Lease { id, keys };
         let mut spec = ReadSpec::default();
         let mut room = None::<AnswerRoom>;
-        // Read twice at most: with room, any number of keys can stay.
+        // Reads at most twice: any number of keys fits into the memory reservation.
         loop {
-            let served = self.router.read(call, place, &spec, &query).await?;
+            let served = self.router.read(call, locator, &spec, &query).await?;
             let mut value = match served.reply {
                 Reply::Lease(value) => value,
                 other => return Err(ApiError::unexpected("lease", &other)),
@@ -223,7 +232,7 @@ impl CoordinationService {
                 return Ok(Answer { header: served.header, value });
             }
             drop(value);
-            room = Some(Box::pin(self.memory.read_room(keyspace, call.deadline)).await?);
+            room = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
             spec.is_admitted = true;
         }
     }
@@ -238,9 +247,9 @@ impl CoordinationService {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         limits::at_most("number of leases to list", ceiling::LEASES_LISTED_MAX, limit)?;
-        let place = self.topology.only_range(keyspace)?;
+        let locator = self.topology.only_range(keyspace)?;
         let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
-        let served = self.router.read(call, place, &ReadSpec::default(), &query).await?;
+        let served = self.router.read(call, locator, &ReadSpec::default(), &query).await?;
         match served.reply {
             Reply::Leases(value) => Ok(Answer { header: served.header, value }),
             other => Err(ApiError::unexpected("lease listing", &other)),
@@ -266,7 +275,7 @@ mod tests {
         let elsewhere = Elsewhere { lease_keys, ..Elsewhere::default() };
         let gateway = gateway_beside(Arc::new(elsewhere), 1);
         let call = call();
-        let look = || gateway.services.coordination.lease_look(&call, "", LeaseId(1), true);
+        let look = || gateway.services.coordination.lease_get(&call, "", LeaseId(1), true);
         let first = look().await.unwrap();
         let mut second = pin!(look());
         assert!(timeout(Duration::from_millis(200), &mut second).await.is_err());

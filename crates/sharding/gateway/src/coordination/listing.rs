@@ -1,8 +1,8 @@
-//! Lists of leases and locks over all ranges of a keyspace, merged in order.
+//! Lists the leases and locks of a keyspace, merged in order over all its ranges.
 //!
-//! Every range holds its own leases and locks, so each is asked for the next ones of a list. If a
-//! range may have more than it returned, the list ends with its last one: the rest is left for the
-//! next part.
+//! Every range holds its own leases and locks, and returns its next ones up to a limit. If a range
+//! may have more than it returned, the merged page ends with its last one, so that nothing is
+//! skipped. The rest is left for the next request.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,16 +15,16 @@ use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
 use crate::query::{
-    LeasesQuery, LocksQuery, Query, ReadAnswer, Reply, of_later_release, query_limit,
+    LeasesQuery, LocksQuery, Query, ReadResponse, Reply, of_later_release, query_limit,
 };
 use crate::router::fan_out;
 use crate::types::{
     Answer, ApiError, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
 };
 
-/// Minimum number of locks that each range is asked for.
+/// Minimum number of locks that are requested from each range.
 const PART_LOCKS_MIN: usize = 16;
-/// Ranges that are asked for their leases at the same time.
+/// Number of ranges whose leases are read concurrently.
 const RANGES_AT_ONCE: usize = 16;
 
 impl CoordinationService {
@@ -85,7 +85,7 @@ impl CoordinationService {
             let reads =
                 ranges.iter().map(|range| self.router.read_in(call, keyspace, *range, &query));
             let served: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
-            for ReadAnswer { header, reply, .. } in served?.into_iter().flatten() {
+            for ReadResponse { header, reply, .. } in served?.into_iter().flatten() {
                 let Reply::Leases(part) = reply else {
                     return Err(ApiError::unexpected("leases", &reply));
                 };
@@ -108,8 +108,8 @@ impl CoordinationService {
     }
 }
 
-fn locks_of(served: ReadAnswer) -> Result<Vec<ListedLock>, ApiError> {
-    let ReadAnswer { header, reply, .. } = served;
+fn locks_of(served: ReadResponse) -> Result<Vec<ListedLock>, ApiError> {
+    let ReadResponse { header, reply, .. } = served;
     let Reply::Locks(locks) = reply else { return Err(ApiError::unexpected("locks", &reply)) };
     let listed = |(name, state): (Bytes, holdfast_kv::LockState)| {
         let ttl_ms = state.expires_at_ms.saturating_sub(header.clock_ms);
@@ -118,9 +118,9 @@ fn locks_of(served: ReadAnswer) -> Result<Vec<ListedLock>, ApiError> {
     Ok(locks.into_iter().map(listed).collect())
 }
 
-/// Merges what each range returned when it was asked for `part` locks.
+/// Merges the responses of all ranges to a request for `part` locks each.
 fn merged(parts: Vec<Vec<ListedLock>>, part: usize, limit: usize) -> ListedLocks {
-    // A range that has returned all it was asked for may have more behind its last one.
+    // A range that has reached the limit may have more locks after its last one.
     let full = parts.iter().filter(|locks| locks.len() >= part);
     let known_to = full.filter_map(|locks| locks.last()).map(|lock| lock.name.clone()).min();
     let mut locks: Vec<ListedLock> = parts.into_iter().flatten().collect();

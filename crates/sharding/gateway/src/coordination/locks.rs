@@ -1,4 +1,7 @@
-//! Locks, whose stored owners have a mark of their user; see [`crate::lock_owners`].
+//! Acquires, renews, releases and reads locks. A lock is in the range that its name hashes to.
+//!
+//! The *owner* identifies the client that holds a lock. It is stored with a *mark* of the user who
+//! acquired the lock; see [`crate::lock_owners`].
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -24,7 +27,11 @@ use crate::types::{
 const MARKS_VERSION: u32 = 5;
 
 impl CoordinationService {
-    fn place_of_lock<'a>(&self, call: &Call, lock: &'a LockName) -> Result<Locator<'a>, ApiError> {
+    fn locator_of_lock<'a>(
+        &self,
+        call: &Call,
+        lock: &'a LockName,
+    ) -> Result<Locator<'a>, ApiError> {
         lock_name(&lock.name)?;
         self.authorizer.allow(call, Verb::Lock, &lock.keyspace, Keys::One(&lock.name))?;
         Ok(Locator::Position { keyspace: &lock.keyspace, position: position(&lock.name) })
@@ -38,7 +45,7 @@ impl CoordinationService {
         let step = Call { deadline: step_of(call.deadline), ..call.clone() };
         self.admission.enter(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
-        let place = self.place_of_lock(call, &request.lock)?;
+        let locator = self.locator_of_lock(call, &request.lock)?;
         self.topology
             .refuse_in_etcd(&request.lock.keyspace, "native locks; use leases and keys instead")?;
         let user = call.identity.name();
@@ -52,9 +59,9 @@ impl CoordinationService {
         };
         let (header, lock) = if request.wait {
             stages::waits_by_design();
-            self.router.acquire_waiting(call, place, operation).await?
+            self.router.acquire_waiting(call, locator, operation).await?
         } else {
-            lock_outcome(self.router.execute_operation(call, place, None, operation).await?)?
+            lock_outcome(self.router.execute_operation(call, locator, None, operation).await?)?
         };
         let token = match lock.standing {
             kv::LockStanding::Held { token } => token.0,
@@ -70,12 +77,12 @@ impl CoordinationService {
         request: LockKeepAlive,
     ) -> Result<Answer<u64>, ApiError> {
         self.admission.enter(call, &request.lock.keyspace).await?;
-        let place = self.place_of_lock(call, &request.lock)?;
+        let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
         let owner = request.lock.owner.clone();
         let operation = KeepCommand { name, owner, token: request.token };
         let (header, lock) =
-            lock_outcome(self.router.execute_operation(call, place, None, operation).await?)?;
+            lock_outcome(self.router.execute_operation(call, locator, None, operation).await?)?;
         let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
         match lock.standing {
             kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
@@ -89,17 +96,17 @@ impl CoordinationService {
         request: LockRelease,
     ) -> Result<Answer<bool>, ApiError> {
         self.admission.enter(call, &request.lock.keyspace).await?;
-        let place = self.place_of_lock(call, &request.lock)?;
+        let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
         let owner = request.lock.owner.clone();
         let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
-        let (header, lock) = match self.router.execute_operation(call, place, None, operation).await
-        {
-            Err(ApiError::LockNotHeld) => {
-                return Ok(Answer { header: self.topology.plain_header(), value: false });
-            }
-            released => lock_outcome(released?)?,
-        };
+        let (header, lock) =
+            match self.router.execute_operation(call, locator, None, operation).await {
+                Err(ApiError::LockNotHeld) => {
+                    return Ok(Answer { header: self.topology.plain_header(), value: false });
+                }
+                released => lock_outcome(released?)?,
+            };
         Ok(Answer { header, value: lock.changed })
     }
 
@@ -113,9 +120,9 @@ impl CoordinationService {
         self.admission.enter(call, keyspace).await?;
         lock_name(&name)?;
         self.authorizer.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
-        let place = Locator::Position { keyspace, position: position(&name) };
-        let spec = self.topology.spec(place, &read, None);
-        let served = self.router.read(call, place, &spec, &Query::Lock(name.clone())).await?;
+        let locator = Locator::Position { keyspace, position: position(&name) };
+        let spec = self.topology.spec(locator, &read, None);
+        let served = self.router.read(call, locator, &spec, &Query::Lock(name.clone())).await?;
         match served.reply {
             Reply::Lock(state) => {
                 let value = shown(&name, state, call.identity.name());

@@ -1,4 +1,4 @@
-//! Sessions, leases and locks.
+//! The coordination service: sessions (which deduplicate retried writes), leases and locks.
 
 mod leases;
 mod listing;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use holdfast_env::Entropy;
 
 use crate::admission::Admission;
-use crate::memory::AnswerMemory;
+use crate::memory::ResponseMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::Topology;
@@ -23,6 +23,6 @@ pub(crate) struct CoordinationService {
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     pub validator: Arc<Validator>,
-    pub memory: Arc<AnswerMemory>,
+    pub memory: Arc<ResponseMemory>,
     pub entropy: Arc<dyn Entropy>,
 }

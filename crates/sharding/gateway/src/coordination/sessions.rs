@@ -1,4 +1,4 @@
-//! Sessions: finding their range, and opening, keeping and closing them.
+//! Opens, renews and closes *sessions*: the state with which a range recognizes a retried write.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;
@@ -25,12 +25,12 @@ impl CoordinationService {
             }
             found => found?,
         }
-        let place = Locator::Range { keyspace: &keyspace, range };
+        let locator = Locator::Range { keyspace: &keyspace, range };
         idle_time(match operation {
             kv::Operation::SessionOpen(open) => {
                 self.router.open_session(call, &keyspace, range, open).await?
             }
-            other => self.router.execute_operation(call, place, None, other).await?,
+            other => self.router.execute_operation(call, locator, None, other).await?,
         })
     }
 
@@ -46,11 +46,15 @@ impl CoordinationService {
         if let SessionSubject::Key(key) = &subject {
             self.validator.limits.key(key)?;
         }
-        // The command does not name the subject, so only its epoch tells that the range owns it.
+        // The command does not contain the subject, so only its epoch proves that the range owns
+        // it.
         let at = subject.position();
-        let place = Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };
+        let locator =
+            Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };
         let client = client.to_bytes().to_vec().into();
-        idle_time(self.router.execute_operation(call, place, None, SessionOpen::new(client)).await?)
+        idle_time(
+            self.router.execute_operation(call, locator, None, SessionOpen::new(client)).await?,
+        )
     }
 }
 

@@ -1,4 +1,4 @@
-//! Logins of etcd's clients, as users of a keyspace or of the cluster.
+//! Logs in etcd clients, as users of a keyspace or of the cluster.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::EtcdService;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::types::{Answer, ApiError, Call, Password, RequiredRole};
 
-/// Longest time for a question that is asked only because others take as long.
-const VAIN_QUESTION_MAX: Duration = Duration::from_millis(500);
+/// Time limit of a dummy request, which is sent only so that all logins take equally long.
+const DUMMY_REQUEST_MAX: Duration = Duration::from_millis(500);
 
 impl EtcdService {
     /// Serves [`crate::api::Gateway::authenticate`].
@@ -27,32 +27,33 @@ impl EtcdService {
             self.admission.enter(call, keyspace).await?;
         } else if !self.topology.is_etcd(keyspace) {
             match self.admission.enter(call, keyspace).await {
-                // To strangers, all names are those of keyspaces without users of their own. Such a
-                // keyspace is asked first, so that takes its time for any name.
+                // To unauthorized callers, every name must look like a keyspace without its own
+                // users. Such a keyspace is queried first, so every name gets that latency.
                 Err(error) if error.is_about_caller() => {
-                    if let Ok(place) = self.topology.etcd_range(ETCD_KEYSPACE) {
-                        // Without a leader it does not answer, and the login needs the rest.
-                        let time = VAIN_QUESTION_MAX.min(call.deadline.remaining() / 2);
+                    if let Ok(locator) = self.topology.etcd_range(ETCD_KEYSPACE) {
+                        // Without a leader it does not respond, and the login needs the rest.
+                        let time = DUMMY_REQUEST_MAX.min(call.deadline.remaining() / 2);
                         let soon = Call { deadline: Deadline::after(time), ..call.clone() };
                         let query = Query::Role(RequiredRole::User);
-                        let _ = self.router.read(&soon, place, &ReadSpec::default(), &query).await;
+                        let _ =
+                            self.router.read(&soon, locator, &ReadSpec::default(), &query).await;
                     }
                     return self.authenticate_in_cluster(call, &name, &password).await;
                 }
                 entered => entered?,
             }
         }
-        let place = self.topology.etcd_range(keyspace)?;
+        let locator = self.topology.etcd_range(keyspace)?;
         let address = call.identity.address();
         let query = Query::Authenticate { name: name.clone(), password: password.clone(), address };
-        let served = match self.router.read(call, place, &ReadSpec::default(), &query).await {
+        let served = match self.router.read(call, locator, &ReadSpec::default(), &query).await {
             // A keyspace without users of its own is open to those of the cluster.
             Err(ApiError::Auth(kv::AuthRefusal::AuthNotEnabled))
                 if self.authorizer.roles.are_enabled() && call.identity.tenant().is_none() =>
             {
                 return self.authenticate_in_cluster(call, &name, &password).await;
             }
-            // Without an answer in time, it is not known whether the keyspace has a leader.
+            // Without a response in time, it is not known whether the keyspace has a leader.
             Err(error) if error.is_elsewhere() && call.deadline.has_passed() => {
                 return Err(ApiError::Deadline(error.to_string()));
             }

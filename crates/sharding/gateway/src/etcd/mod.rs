@@ -1,4 +1,6 @@
-//! Keyspaces of etcd's kind: reads with etcd's semantics, and the state of such a keyspace.
+//! The requests that only *etcd keyspaces* have: reads with etcd's semantics, status and hashes.
+//!
+//! An etcd keyspace has exactly one range, so that one revision orders all its changes.
 
 mod login;
 
@@ -23,7 +25,7 @@ use crate::validation::{Validator, check_options};
 /// Interval at which a request checks whether its defragmentation has finished.
 const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
-/// Serves the requests that only keyspaces of etcd's kind have.
+/// Serves the requests that only etcd keyspaces have.
 pub(crate) struct EtcdService {
     pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
@@ -45,10 +47,10 @@ impl EtcdService {
         let EtcdRead { keyspace, txn, read } = request;
         check_options(&read)?;
         self.authorizer.allow_etcd(call, &keyspace, &txn)?;
-        let place = self.topology.etcd_range(&keyspace)?;
-        let spec = self.topology.spec(place, &read, None);
+        let locator = self.topology.etcd_range(&keyspace)?;
+        let spec = self.topology.spec(locator, &read, None);
         self.validator.validate(&call.identity, &kv::Command::single(txn.clone()))?;
-        let served = self.router.read_monotonic(call, place, &spec, &Query::Etcd(txn)).await?;
+        let served = self.router.read_monotonic(call, locator, &spec, &Query::Etcd(txn)).await?;
         match served.reply {
             Reply::Etcd(Ok(value)) => Ok(Answer { header: served.header, value }),
             other => Err(ApiError::unexpected("etcd", &other)),
@@ -97,9 +99,9 @@ impl EtcdService {
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let place = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
+        let permit = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
         let hash = move |reader: &kv::Reader| {
-            let _taken_until_the_end = &place;
+            let _held_until_the_end = &permit;
             reader.history_hash(revision)
         };
         let value =

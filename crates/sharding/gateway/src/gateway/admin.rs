@@ -1,4 +1,4 @@
-//! The gateway's requests about the cluster and its users.
+//! The methods of [`Gateway`] that inspect and change the cluster and its users.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ impl Gateway {
         self.services.admin.map(call)
     }
 
-    /// The map with every change that was acknowledged before the call. Fails like
+    /// The map with every change that was acknowledged before the request. Fails like
     /// [`Gateway::map`], and like a linearizable read of range 0.
     pub fn current_map<'a>(&'a self, call: &'a Call) -> Reply<'a, Arc<ClusterMap>> {
         Box::pin(self.services.admin.current_map(call))
@@ -82,7 +82,7 @@ impl Gateway {
         self.services.admin.status(call)
     }
 
-    /// Returns the status of `node`, which is asked over the peer port; 0 stands for this node.
+    /// Fetches the status of `node` over the peer port; 0 stands for this node.
     pub async fn status_of(
         &self,
         call: &Call,
@@ -91,7 +91,7 @@ impl Gateway {
         self.services.admin.status_of(call, node).await
     }
 
-    /// The state of this node, for adapters that answer from it.
+    /// The state of this node, for adapters that build their responses from it.
     pub fn known_status(&self) -> v1::StatusResponse {
         self.services.admin.known_status()
     }
@@ -101,7 +101,7 @@ impl Gateway {
         self.services.admin.moves(call)
     }
 
-    /// Returns the keys with the most calls that this node has served during the last seconds,
+    /// Returns the keys with the most requests that this node has served during the last seconds,
     /// except those of keyspaces with users that the caller does not administer.
     pub fn hot_keys(
         &self,

@@ -1,4 +1,5 @@
-//! The gateway as the API's service of backups.
+//! The methods of [`Gateway`] for backup and restore: reading a range in pages, and *filling* a
+//! range, which suspends it, imports data and resumes it.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};

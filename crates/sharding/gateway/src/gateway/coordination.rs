@@ -1,4 +1,6 @@
-//! The gateway as the API's services of sessions, leases and locks.
+//! The methods of [`Gateway`] for sessions (which deduplicate retried writes), leases and locks.
+//!
+//! Most of them describe the request for the audit log, and pass it to [`crate::coordination`].
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -111,7 +113,7 @@ impl types::Lease for Gateway {
         keys: bool,
     ) -> Reply<'a, Answer<Option<LeaseState>>> {
         let noted = self.note_lease(call, (Class::Read, "get_lease"), keyspace, id);
-        self.services.coordination.lease_look(call, keyspace, id, keys).recorded(noted, done_at)
+        self.services.coordination.lease_get(call, keyspace, id, keys).recorded(noted, done_at)
     }
 
     fn leases<'a>(
@@ -249,7 +251,7 @@ impl Gateway {
         results
     }
 
-    /// Returns the owner to name in calls for a secret that no caller may see in a lock's state.
+    /// Returns the owner to use in requests for a secret that no caller may see in a lock's state.
     pub fn hidden_owner(&self, secret: Bytes) -> Bytes {
         self.services.coordination.hidden_owner(secret)
     }

@@ -1,4 +1,7 @@
-//! The gateway's requests about consistent cuts, their marks, and backup schedules.
+//! The methods of [`Gateway`] that coordinate backups.
+//!
+//! A *cut* is a read point for each range, which together form a consistent state. A *mark* makes a
+//! range retain the data of that revision. A *schedule* describes recurring backups.
 
 use holdfast_wire::v1;
 

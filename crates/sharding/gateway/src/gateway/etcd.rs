@@ -1,4 +1,5 @@
-//! The gateway's requests about keyspaces of etcd's kind and their users.
+//! The methods of [`Gateway`] for *etcd keyspaces*, which have one range, follow etcd's semantics,
+//! and can have their own users.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -26,8 +27,8 @@ impl Gateway {
     }
 
     /// Returns the state of a keyspace of one range, from memory. For a keyspace that this node
-    /// does not know, the state is empty and assumes a leader: a call will find out. Without a
-    /// replica here, it goes by those that can be reached.
+    /// does not know, the state is empty and assumes a leader: a request will find out. Without a
+    /// local replica, the state is inferred from the reachable ones.
     pub fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
         self.services.etcd.keyspace_status(keyspace)
     }
@@ -54,8 +55,8 @@ impl Gateway {
         self.services.etcd.keyspace_availability(keyspace)
     }
 
-    /// Returns the hash of all keys of a keyspace of etcd's kind at `revision` (0 = the newest) in
-    /// this node's own replica, to compare replicas. Reads all of them.
+    /// Returns the hash of all keys of an etcd keyspace at `revision` (0 = the newest) in this
+    /// node's own replica, to compare replicas. Reads all of them.
     ///
     /// # Errors
     /// [`ApiError::NotHere`] if this node hosts no replica; [`ApiError::Compacted`],
@@ -101,7 +102,7 @@ impl Gateway {
     }
 
     /// Checks that the caller has `role` in an etcd keyspace; without authentication, every caller
-    /// has. For calls about the whole keyspace that need nothing else from a replica.
+    /// has. For requests about the whole keyspace that need nothing else from a replica.
     ///
     /// # Errors
     /// [`ApiError::Auth`], [`ApiError::Unauthenticated`].
@@ -111,7 +112,7 @@ impl Gateway {
         keyspace: &'a str,
         role: RequiredRole,
     ) -> Reply<'a, ()> {
-        // Other calls follow if the caller has the role, so only refusals are recorded.
+        // Other requests follow if the caller has the role, so only rejections are recorded.
         let steps = || {
             let role = match role {
                 RequiredRole::User => "user",

@@ -1,4 +1,6 @@
-//! The gateway as the API's service of keys and values.
+//! The methods of [`Gateway`] for keys and values: reads, writes, scans and watches.
+//!
+//! Most of them describe the request for the audit log, and pass it to a service.
 
 use std::collections::BTreeMap;
 
@@ -196,12 +198,13 @@ impl Gateway {
         others.filter_map(|of| Some(map.lookup(&of.name, position(key)).ok()?.id)).collect()
     }
 
-    /// Returns the current time of the range that has answered with `header`, milliseconds: the
-    /// clock of the header stands still while nothing is written. For the remaining time to live of
-    /// what was read.
+    /// Returns the current time in milliseconds of the range that responded with `header`, to
+    /// compute the remaining TTL of what was read. The header's own clock stands still while
+    /// nothing is written.
     ///
-    /// `told_ms` is what the range has told; 0 if it is on a node of an earlier release. Wall time
-    /// then stands in for it if it is not hosted here, although it may be ahead by an outage.
+    /// `told_ms` is the time that the range has reported; 0 if it is on a node of an earlier
+    /// release. If the range is not hosted here, wall time is then used, although it may be ahead
+    /// by the length of an outage.
     pub fn range_time_ms(&self, header: &Header, told_ms: u64) -> u64 {
         if told_ms > 0 {
             return told_ms.max(header.clock_ms);

@@ -1,7 +1,8 @@
-//! The root of the crate: it builds the other types and offers their work as one API.
+//! [`Gateway`], the entry point of the crate: it builds all services and offers them as one API.
 //!
-//! A method here describes its request for the audit log and hands it to a service. Outside of
-//! tests, no other module uses a [`Gateway`].
+//! Its users are the *adapters*, which each translate one client protocol. A method here describes
+//! its request for the audit log and passes it to a service. Outside of tests, no other module uses
+//! a [`Gateway`].
 
 mod admin;
 mod backup;
@@ -47,7 +48,7 @@ use crate::forward::ForwardHandler;
 use crate::keys::KvService;
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
-use crate::memory::{AnswerHeld, AnswerMemory, AnswerRoom, NoRoom};
+use crate::memory::{AnswerHeld, AnswerRoom, NoRoom, ResponseMemory};
 use crate::meter::Meter;
 use crate::origin::name_of;
 use crate::parts::GatewayParts;
@@ -78,7 +79,7 @@ pub(crate) struct Shared {
     pub auditor: Arc<Auditor>,
     validator: Arc<Validator>,
     disk: Arc<DiskReader>,
-    memory: Arc<AnswerMemory>,
+    memory: Arc<ResponseMemory>,
     timer: Arc<RequestTimer>,
     meter: Arc<Meter>,
     pub hot_keys: Arc<HotKeyCounter>,
@@ -87,9 +88,9 @@ pub(crate) struct Shared {
     conflicts: Arc<ConflictQueue>,
     blocked: BlockedParts,
     sharing: Arc<Sharing>,
-    /// The places of the counts of keys that are in progress.
+    /// One permit for each count of keys in progress.
     counts: Arc<Semaphore>,
-    /// The places of the pages of backups that are being read.
+    /// One permit for each backup page that is being read.
     pages: Arc<Semaphore>,
     jobs: Arc<TenantJobs>,
 }
@@ -192,17 +193,17 @@ impl Gateway {
         &*self.shared.parts.entropy
     }
 
-    /// The observer of finished calls.
+    /// The observer of finished requests.
     pub fn observer(&self) -> &Arc<dyn Observer> {
         &self.shared.parts.observer
     }
 
-    /// This node's copy of the map, for adapters that answer from it.
+    /// This node's copy of the map, for adapters that build their responses from it.
     pub fn known_map(&self) -> Arc<ClusterMap> {
         self.shared.parts.map.load()
     }
 
-    /// The header of an answer that does not come from a single range.
+    /// The header of a response that does not come from a single range.
     pub fn plain_header(&self) -> Header {
         self.shared.topology.plain_header()
     }
@@ -217,7 +218,7 @@ impl Gateway {
         self.shared.timer.arrival(name, trace_id_in(headers))
     }
 
-    /// Reports a finished call to metrics.
+    /// Reports a finished request to metrics.
     pub fn finished(
         &self,
         operation: Operation,
@@ -228,8 +229,8 @@ impl Gateway {
         self.shared.timer.finished(operation, level, error, started);
     }
 
-    /// Identifies a caller by the token or API key that it has `shown`, the value of a header, or
-    /// else by the certificate of its connection. Adapters ask once for each call.
+    /// Identifies a caller by the token or API key in `shown`, the value of a header, or else by
+    /// the certificate of its connection. Adapters call this once for each request.
     pub fn caller(&self, ends: Option<&ConnectionInfo>, shown: Option<&[u8]>) -> Identity {
         let caller = ends.map_or(Identity::ANONYMOUS, Identity::of_connection);
         match shown {
@@ -238,12 +239,12 @@ impl Gateway {
         }
     }
 
-    /// Refuses a caller who is a user neither of the cluster nor of `keyspace`, as its call would.
-    /// Adapters check this before they read the body of a request. `describe` returns what is known
-    /// of the request by then, for the audit log.
+    /// Rejects a caller who is a user neither of the cluster nor of `keyspace`, as its request
+    /// would. Adapters check this before they read the body of a request. `describe` returns what
+    /// is known of the request by then, for the audit log.
     ///
     /// # Errors
-    /// The refusal, or [`ApiError::NotReady`] if this node cannot tell.
+    /// The rejection, or [`ApiError::NotReady`] if this node cannot decide.
     pub async fn authenticate_early(
         &self,
         call: &Call,
@@ -290,11 +291,11 @@ impl Gateway {
             || self.shared.authorizer.has_user(&call.identity, keyspace)
     }
 
-    /// Waits for room for an answer of up to [`holdfast_model::limits::ANSWER_BYTES_MAX`] bytes,
-    /// or of as many as the node has room for.
+    /// Waits to reserve memory for a response of up to [`holdfast_model::limits::ANSWER_BYTES_MAX`]
+    /// bytes, or for as many as the node allows.
     ///
     /// # Errors
-    /// [`ApiError::Deadline`] if other answers have not been sent by then.
+    /// [`ApiError::Deadline`] if other responses have not been sent by then.
     pub fn answer_room(
         &self,
         keyspace: &str,
@@ -303,13 +304,13 @@ impl Gateway {
         self.shared.memory.answer_room(keyspace, deadline)
     }
 
-    /// Waits until a watch of `keyspace` may take room for sending a bulk deletion. Few do so at a
-    /// time, which leaves room for other keyspaces. Keep the result until it has been sent.
+    /// Waits until a watch of `keyspace` may reserve memory for sending a bulk deletion. Few do so
+    /// at a time, which leaves memory for other keyspaces. Keep the result until it has been sent.
     pub async fn bulk_watch_turn(&self, keyspace: &str) -> impl Send + use<> {
-        self.shared.parts.watch_budget.bulk_turn(keyspace).await
+        self.shared.parts.watch_budget.bulk_permit(keyspace).await
     }
 
-    /// Waits for room for `bytes` of an answer, and holds it until the answer has been sent.
+    /// Waits to reserve `bytes` for a response. Keep the result until the response has been sent.
     ///
     /// # Errors
     /// As [`Gateway::answer_room`].
@@ -322,21 +323,22 @@ impl Gateway {
         self.shared.memory.hold_answer(keyspace, bytes, deadline)
     }
 
-    /// As [`Gateway::hold_answer`], but without waiting, and only if half of all room stays free.
+    /// As [`Gateway::hold_answer`], but without waiting, and only if half of the pool stays free.
     pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
         self.shared.memory.hold_spare(keyspace, bytes)
     }
 
-    /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.
+    /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
+    /// small.
     ///
     /// # Errors
-    /// [`NoRoom`]: drop the answer, wait for room, and read it again.
+    /// [`NoRoom`]: drop the response, wait for a reservation, and read again.
     pub fn hold_read(&self, keyspace: &str, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
         self.shared.memory.hold_read(keyspace, bytes)
     }
 
-    /// Takes room for an answer of `bytes` to a write, or none if others take it: the outcome of a
-    /// write must be returned. `None` if it is small.
+    /// Reserves `bytes` for the response to a write, or nothing if the pool is exhausted: the
+    /// outcome of a write must be returned. `None` if the response is small.
     pub fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
         self.shared.memory.hold_written(keyspace, bytes)
     }
@@ -380,11 +382,11 @@ impl ForwardHandler for Gateway {
     }
 
     fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse> {
-        let answers = serve_forwarded(&self.services.watches, request).boxed();
+        let responses = serve_forwarded(&self.services.watches, request).boxed();
         // The origin opens another watch when this one has ended.
-        stream::unfold(answers, |mut answers| async move {
-            let answer = contain(answers.next()).await.ok()??;
-            Some((answer, answers))
+        stream::unfold(responses, |mut responses| async move {
+            let response = contain(responses.next()).await.ok()??;
+            Some((response, responses))
         })
         .boxed()
     }
@@ -398,7 +400,7 @@ impl Shared {
         Self {
             auditor: Arc::new(Auditor::new(&parts, topology.clone(), authorizer.clone())),
             validator: Arc::new(Validator::new(parts.limits.clone())),
-            memory: Arc::new(AnswerMemory::new(parts.arriving_bytes_max, parts.roles.tenants())),
+            memory: Arc::new(ResponseMemory::new(parts.arriving_bytes_max, parts.roles.tenants())),
             timer: Arc::new(RequestTimer::new(&parts)),
             meter: Arc::new(Meter::new(&parts, authorizer.clone())),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
@@ -437,7 +439,7 @@ impl Shared {
             router: router.clone(),
             topology: self.topology.clone(),
             authorizer: self.authorizer.clone(),
-            places: self.counts.clone(),
+            permits: self.counts.clone(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The gateway as the source of metrics and probes, and the rules on who may read them.
+//! The methods of [`Gateway`] that supply metrics and health probes, and check who may read them.
 
 use std::collections::BTreeMap;
 

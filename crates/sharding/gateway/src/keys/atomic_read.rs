@@ -1,7 +1,11 @@
-//! Transactions of several ranges that only read, as a [snapshot](super::snapshot) in two rounds.
+//! Runs read-only transactions across ranges without two-phase commit.
 //!
-//! They take no log entry and no claim. One that meets repeated changes, or the limit on the size
-//! of results, is left to the two-phase commit, so the state machine alone applies that limit.
+//! Round 1 reads every range. Round 2 checks that none of the keys has changed since, so that all
+//! values existed at one moment; see [`super::snapshot`]. This needs no log entry and no lock.
+//!
+//! A transaction that meets repeated changes, or the limit on the size of results, falls back to
+//! two-phase commit. So only the state machine applies that limit. The *home* is the range of the
+//! first key.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! The error for a key that cannot be attached to a live lease because of its position.
+//! Explains why a key cannot be attached to a live lease: the two are too far apart on the ring.
 //!
-//! The key's range cannot tell such a lease from one that has expired. So the gateway looks the
-//! lease up after the write was refused.
+//! Keys and leases both have positions on the hash ring, and a key can only use a lease near it.
+//! The key's range cannot distinguish a distant lease from an expired one. So the gateway looks the
+//! lease up after the write was rejected, and improves the error.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -104,9 +105,9 @@ impl KvService {
         let deadline = Deadline::after(LOOKUP_MAX.min(call.deadline.remaining() / 2));
         let own = &Call { identity: Identity::system(), deadline, direct: false };
         let if_live = |id: LeaseId| async move {
-            let place = Locator::Position { keyspace, position: id.position() };
+            let locator = Locator::Position { keyspace, position: id.position() };
             let query = Query::Lease { id, keys: false };
-            let served = self.router.read(own, place, &ReadSpec::default(), &query).await.ok()?;
+            let served = self.router.read(own, locator, &ReadSpec::default(), &query).await.ok()?;
             let Reply::Lease(Some(lease)) = served.reply else { return None };
             (lease.expires_at_ms > served.header.clock_ms).then_some(id)
         };

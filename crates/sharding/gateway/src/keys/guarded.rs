@@ -1,4 +1,7 @@
-//! Guarded writes of one key, which run as transactions whose first compare is the guard.
+//! Guarded writes of one key. A *guard* is the condition that the client still holds a lock.
+//!
+//! The lock and the key may be in different ranges. So the write runs as a transaction whose first
+//! compare is the guard, and its result is converted back into that of a plain write.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, CompareTarget, Condition, Get, Put, Txn, TxnOperation};

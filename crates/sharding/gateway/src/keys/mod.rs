@@ -1,4 +1,5 @@
-//! Requests about keys and values: checked, split by range, and handed to the router.
+//! The key-value service: validates and authorizes reads, writes, scans and transactions, divides
+//! them by range, and passes them to the router.
 
 mod atomic_read;
 mod distant_leases;
@@ -13,7 +14,7 @@ mod write;
 use std::sync::Arc;
 
 use crate::admission::Admission;
-use crate::memory::AnswerMemory;
+use crate::memory::ResponseMemory;
 use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::router::Router;
@@ -33,7 +34,7 @@ pub(crate) struct KvService {
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     pub validator: Arc<Validator>,
-    pub memory: Arc<AnswerMemory>,
+    pub memory: Arc<ResponseMemory>,
     pub timer: Arc<RequestTimer>,
     pub cluster: Arc<dyn ClusterAdmin>,
     pub observer: Arc<dyn Observer>,

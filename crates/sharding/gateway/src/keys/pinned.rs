@@ -1,7 +1,8 @@
-//! Writes whose condition refers to a revision of one particular range.
+//! Conditional writes whose revision is valid only in one particular range.
 //!
-//! Revisions start again when a keyspace is dropped and created again. Range ids never do. The
-//! child of a split continues the revisions of its parent, so conditions carry over to it.
+//! Revisions start again when a keyspace is dropped and recreated, so an old revision could match
+//! by accident. Range IDs are never reused, so the client also sends the range. A range that a
+//! split has created continues the revisions of its parent, so conditions carry over to it.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -51,14 +52,14 @@ impl KvService {
         range: RangeId,
     ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
         self.validator.limits.key(key)?;
-        let place = Locator::Position { keyspace, position: position(key) };
+        let locator = Locator::Position { keyspace, position: position(key) };
         let continues = |now: RangeId| self.topology.continues(now, range);
         // This node's map may lag, so only a read proves that the key is in another range.
-        if self.topology.resolve(place).is_ok_and(|target| continues(target.range)) {
+        if self.topology.resolve(locator).is_ok_and(|target| continues(target.range)) {
             return Ok(None);
         }
         let query = Query::Get(key.clone());
-        let read = self.router.read(call, place, &ReadSpec::default(), &query).await?;
+        let read = self.router.read(call, locator, &ReadSpec::default(), &query).await?;
         let current = match read.reply {
             _ if continues(read.header.range) => return Ok(None),
             Reply::Get(entry) => entry,

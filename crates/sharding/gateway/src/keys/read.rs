@@ -1,4 +1,7 @@
-//! Reads of keys, one or many.
+//! Serves `get`, `batch_get` and the history of a key.
+//!
+//! A large response must reserve memory from the node's budget. If none is free, the result is
+//! dropped, and the request waits for a reservation and reads again.
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
@@ -8,9 +11,9 @@ use holdfast_model::{Revision, position};
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{AnswerRoom, Room};
+use crate::memory::{AnswerRoom, ResponseBudget};
 use crate::query::{
-    Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
+    Query, ReadResponse, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
 };
 use crate::topology::Locator;
 use crate::types::{
@@ -30,17 +33,18 @@ impl KvService {
         check_options(&request.read)?;
         self.authorizer.allow(call, Verb::Read, &request.keyspace, Keys::One(&request.key))?;
         let position = position(&request.key);
-        let place = Locator::Position { keyspace: &request.keyspace, position };
-        let mut spec = self.topology.spec(place, &request.read, at_revision(request.revision));
+        let locator = Locator::Position { keyspace: &request.keyspace, position };
+        let mut spec = self.topology.spec(locator, &request.read, at_revision(request.revision));
         let query = Query::Get(request.key);
         let is_monotonic =
             spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
         let mut room = None::<AnswerRoom>;
-        // Read twice at most: with room, any value can stay.
+        // Reads at most twice: any value fits into the reservation.
         loop {
-            let served = match is_monotonic {
-                true => self.router.read_monotonic(call, place, &spec, &query).await?,
-                false => self.router.read(call, place, &spec, &query).await?,
+            let served = if is_monotonic {
+                self.router.read_monotonic(call, locator, &spec, &query).await?
+            } else {
+                self.router.read(call, locator, &spec, &query).await?
             };
             let (header, now_ms) = (served.header, served.now_ms);
             let staleness = served.staleness;
@@ -61,7 +65,8 @@ impl KvService {
             }
             drop(entry);
             // In a box, because this is rare.
-            room = Some(Box::pin(self.memory.read_room(&request.keyspace, call.deadline)).await?);
+            room =
+                Some(Box::pin(self.memory.reserve_read(&request.keyspace, call.deadline)).await?);
             spec.is_admitted = true;
         }
     }
@@ -92,11 +97,12 @@ impl KvService {
         }
         self.topology.known_keyspace(keyspace)?;
         let mut reserved = None::<AnswerRoom>;
-        // Read twice at most: nothing is refused once there is room for the largest answer.
+        // Reads at most twice: the reservation is large enough for any response.
         loop {
-            let room = match reserved.is_some() || call.identity.is_system() {
-                true => Room::default(),
-                false => self.memory.batch_room(&request.keyspace),
+            let room = if reserved.is_some() || call.identity.is_system() {
+                ResponseBudget::default()
+            } else {
+                self.memory.batch_budget(&request.keyspace)
             };
             let mut value = self.read_ranges(call, &request, &positions, &room).await;
             if !room.is_refused() {
@@ -111,7 +117,7 @@ impl KvService {
             }
             // It holds nothing while it waits, or two batches could wait for each other.
             drop(value);
-            reserved = Some(self.memory.read_room(&request.keyspace, call.deadline).await?);
+            reserved = Some(self.memory.reserve_read(&request.keyspace, call.deadline).await?);
             request.read.is_admitted = true;
         }
     }
@@ -122,28 +128,28 @@ impl KvService {
         call: &Call,
         request: &BatchGet,
         positions: &[u64],
-        room: &Room,
+        room: &ResponseBudget,
     ) -> Vec<ItemFound> {
         let BatchGet { keyspace, keys, read } = request;
         let level = self.topology.level_of(Locator::Position { keyspace, position: 0 }, read);
         let one = |members: Vec<usize>| {
             let points = || members.iter().map(|index| positions[*index]);
             let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
-            let place = Locator::Together { keyspace, low, high, is_planned: false };
-            let spec = self.topology.spec_at_level(place, read, level, None);
+            let locator = Locator::Together { keyspace, low, high, is_planned: false };
+            let spec = self.topology.spec_at_level(locator, read, level, None);
             let is_one_of_many = members.len() < keys.len();
             let spec = ReadSpec { room: room.clone(), is_one_of_many, ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
-                let result = self.router.read(call, place, &spec, &query).await;
+                let result = self.router.read(call, locator, &spec, &query).await;
                 let is_parted = result.as_ref().is_err_and(ApiError::is_split)
-                    && self.topology.resolve(place).is_err_and(|error| error.is_split());
+                    && self.topology.resolve(locator).is_err_and(|error| error.is_split());
                 (members, result, is_parted)
             }
         };
         let mut results: Vec<_> = (0..keys.len()).map(|_| None).collect();
         let mut open: Vec<usize> = (0..keys.len()).collect();
-        // Only keys that a split has parted are read again, so each round has narrower groups.
+        // Only groups that a split has divided are read again, so each round has narrower groups.
         while !open.is_empty() {
             let groups = self.topology.group(keyspace, positions, &std::mem::take(&mut open));
             for (members, result, is_parted) in join_all(groups.into_values().map(one)).await {
@@ -172,10 +178,10 @@ impl KvService {
         at_most("number of versions to list", VERSIONS_LISTED_MAX, limit)?;
         check_options(&read)?;
         self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
-        let place = Locator::Position { keyspace: &keyspace, position: position(&key) };
-        let spec = self.topology.spec(place, &read, None);
+        let locator = Locator::Position { keyspace: &keyspace, position: position(&key) };
+        let spec = self.topology.spec(locator, &read, None);
         let query = Query::Versions(VersionsQuery { key, limit: query_limit(limit) });
-        let served = self.router.read(call, place, &spec, &query).await;
+        let served = self.router.read(call, locator, &spec, &query).await;
         let served =
             served.map_err(|error| of_later_release("reading the history of a key", error))?;
         match served.reply {
@@ -194,8 +200,8 @@ fn at_revision(revision: Revision) -> Option<Point> {
     (revision.0 != 0).then_some(Point { revision, clock_ms: 0 })
 }
 
-/// Splits the answer of a range into one result per key.
-fn found_of(result: Result<ReadAnswer, ApiError>, count: usize) -> Vec<ItemFound> {
+/// Splits the response of a range into one result per key.
+fn found_of(result: Result<ReadResponse, ApiError>, count: usize) -> Vec<ItemFound> {
     let served = match result {
         Ok(served) => served,
         Err(error) => return vec![Err(error); count],

@@ -1,8 +1,12 @@
-//! Scans: their requests, pages and tokens.
+//! Serves scans as streams of pages, each with a token from which the client can resume.
 //!
-//! A scan shows each range as it was at one moment, however long the client takes, and a snapshot
-//! scan shows all at the same moment. The token of a page carries the read points; a resumed scan
-//! continues at them, until their history is compacted.
+//! A scan shows each range at one *read point* (a revision and a time), however long the client
+//! takes. In a *snapshot scan*, the points of all ranges also belong to the same moment. A *cursor*
+//! is the state of the scan in one range, and [`crate::merge`] merges the cursors in key order.
+//!
+//! The token of a page holds the last key and the read points. For example, if a page ends at `m`
+//! and range 1 was read at revision 40, any node can continue after `m` at revision 40, until that
+//! history is compacted.
 
 use std::sync::Arc;
 
@@ -283,7 +287,7 @@ mod tests {
     use holdfast_model::{Span, position};
 
     use super::*;
-    use crate::merge::PART_BYTES_MIN;
+    use crate::merge::CHUNK_BYTES_MIN;
     use crate::testing::{Elsewhere, call, gateway_beside};
 
     /// Returns 30 folders with 20 keys each.
@@ -343,7 +347,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn long_values_in_folders_are_not_sent_for_a_listing() {
-        let entries = stored(&Bytes::from(vec![0; 2 * PART_BYTES_MIN]));
+        let entries = stored(&Bytes::from(vec![0; 2 * CHUNK_BYTES_MIN]));
         let elsewhere = Arc::new(Elsewhere { entries, ..Elsewhere::default() });
         assert_eq!(list(&elsewhere).await, (30, 1));
         assert_eq!(elsewhere.value_bytes.load(Relaxed), 0);

@@ -1,11 +1,12 @@
-//! Snapshots: read points of several ranges that show one moment.
+//! Finds *read points* (a revision and a time for each range) that together show one moment.
 //!
-//! Round 1 reads every range and pins its point. Round 2 begins when round 1 is complete, and asks
-//! every range linearizably whether the keys have changed since. If none has, the points show the
-//! moment between the rounds. A transaction that was decided before that moment has either finished
-//! in a range, or has a claim there for which round 2 waits.
+//! Round 1 reads every range and pins its point. Round 2 begins when round 1 is complete, and
+//! checks linearizably in every range whether the keys have changed since. If none has, the points
+//! show the moment between the rounds. A transaction that committed before that moment has either
+//! finished in a range, or holds a *claim* (a lock) there, for which round 2 waits.
 //!
-//! A scan whose keys keep changing takes the points of a cut instead.
+//! A scan whose keys keep changing uses a *cut* instead: consistent points that the cluster obtains
+//! by briefly holding back the commands of all ranges.
 
 use holdfast_access::Interval;
 use holdfast_env::{defect, sometimes};

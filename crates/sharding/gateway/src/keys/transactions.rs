@@ -1,4 +1,7 @@
-//! Transactions at the node that was asked: the choice between one range and several.
+//! Chooses how a transaction runs, on the node that received it.
+//!
+//! If one range holds all its keys, it is a single Raft command. Otherwise a read-only transaction
+//! first tries a lock-free read, and everything else uses two-phase commit.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::Txn;
@@ -9,7 +12,7 @@ use crate::transactions::{Extent, TRANSACTIONS_VERSION, check_flat};
 use crate::types::{Answer, ApiError, Call, SessionTag};
 
 impl KvService {
-    /// Runs a transaction that the caller is permitted.
+    /// Runs a transaction that has been authorized.
     pub(super) async fn transact(
         &self,
         call: &Call,
@@ -27,9 +30,9 @@ impl KvService {
             return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
         }
         let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
-        let place = extent.together(keyspace);
-        let is_apart = || self.topology.resolve(place).is_err_and(|error| error.is_split());
-        match self.router.execute_operation(call, place, session, txn.clone()).await {
+        let locator = extent.together(keyspace);
+        let is_apart = || self.topology.resolve(locator).is_err_and(|error| error.is_split());
+        match self.router.execute_operation(call, locator, session, txn.clone()).await {
             Err(error) if error.is_split() && is_apart() => {
                 Box::pin(self.transact_across(call, keyspace, txn, extent.home, session)).await
             }

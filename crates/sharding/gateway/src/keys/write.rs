@@ -1,4 +1,6 @@
-//! Mutations: one, by prefix, and in batches.
+//! Serves single writes, deletions by prefix, and batches of writes.
+//!
+//! The last two send a command to each range that is involved, and are not atomic across ranges.
 
 use std::time::Duration;
 
@@ -13,10 +15,10 @@ use holdfast_runtime::{Deadline, few_at_once};
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{Room, too_large};
+use crate::memory::{ResponseBudget, too_large};
 use crate::permissions::key_of;
 use crate::query::{
-    ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit, with_revision,
+    ItemResult, Query, ReadResponse, ReadSpec, Reply, ScanQuery, query_limit, with_revision,
 };
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
@@ -25,13 +27,14 @@ use crate::types::{
     ReadLevel, Write,
 };
 
-/// Maximum number of rounds of a batch, besides those in which a split has refused only some items.
+/// Maximum number of rounds of a batch, besides those in which a split has rejected only some
+/// items.
 const BATCH_ROUNDS_MAX: usize = 3;
-/// Ranges that write a part of a batch at the same time if they may return entries: each of them
-/// may return as much as the whole answer can hold.
+/// Maximum number of ranges that a batch writes concurrently if they may return entries. Each of
+/// them may return enough to fill the whole response.
 const RETURNING_RANGES_MAX: usize = 8;
-/// If the first and the last range hold fewer keys with a prefix than this, the others are asked at
-/// the same time.
+/// If the first and the last range hold fewer keys with a prefix than this, all others delete
+/// concurrently.
 const FEW_KEYS: usize = 1_000;
 /// Maximum number of bytes of these keys that are read to find that out.
 const FEW_KEYS_BYTES: u64 = 1 << 20;
@@ -49,7 +52,7 @@ impl KvService {
         let Write { keyspace, operation, session } = request;
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
         self.topology.fits_kind(&keyspace, &operation)?;
-        let place = match &operation {
+        let locator = match &operation {
             // In a box, so that the state of a put stays small.
             kv::Operation::Txn(txn) => {
                 return Box::pin(self.transact(call, &keyspace, txn, session)).await;
@@ -61,7 +64,7 @@ impl KvService {
             other => Locator::Position { keyspace: &keyspace, position: position(key_of(other)?) },
         };
         let command = self.validator.single(call, session, operation)?;
-        let (header, value) = self.router.execute(call, place, command).await?.single()?;
+        let (header, value) = self.router.execute(call, locator, command).await?.single()?;
         Ok(Answer { header, value })
     }
 
@@ -86,21 +89,22 @@ impl KvService {
         let delete = kv::Operation::from(delete);
         let one = |range: &Part| self.router.execute_in(call, &keyspace, *range, session, &delete);
         let Some((first, rest)) = ranges.split_first() else { return self.sum_up(0, Vec::new()) };
-        let mut answers = one(first).await;
-        // The first range may be empty because this call continues an earlier one.
-        let has_few = removed(&answers) < FEW_KEYS as u64
+        let mut responses = one(first).await;
+        // The first range may be empty because this request continues an earlier one.
+        let has_few = removed(&responses) < FEW_KEYS as u64
             && match rest.last() {
                 Some(last) => self.has_few_keys(call, &keyspace, *last, &interval).await,
                 None => true,
             };
         if has_few {
             let deletions: Vec<_> = rest.iter().map(one).collect();
-            answers.extend(fan_out(deletions).await.into_iter().flatten());
-            return self.sum_up(0, answers);
+            responses.extend(fan_out(deletions).await.into_iter().flatten());
+            return self.sum_up(0, responses);
         }
         let mut next = 0;
-        if removed(&answers) < FEW_KEYS as u64 {
-            // Earlier calls have emptied the ranges in this order, and the last one is not empty.
+        if removed(&responses) < FEW_KEYS as u64 {
+            // Earlier requests have emptied the ranges in this order, and the last one is not
+            // empty.
             let mut end = rest.len().saturating_sub(1);
             while next < end {
                 let middle = next.midpoint(end);
@@ -110,24 +114,24 @@ impl KvService {
                 }
             }
         }
-        // A range that answered an earlier attempt gives that answer again, and it counts.
+        // A range that served an earlier attempt repeats its response, which counts in the total.
         let deletions: Vec<_> = rest[..next].iter().map(one).collect();
-        answers.extend(fan_out(deletions).await.into_iter().flatten());
-        // Keys are spread by hash, so the other ranges hold about as many. Asked all at once, they
+        responses.extend(fan_out(deletions).await.into_iter().flatten());
+        // Keys are spread by hash, so the other ranges hold about as many. Deleting in all at once
         // would keep the whole keyspace busy until the last of them is done.
         for range in &rest[next..] {
-            if removed(&answers) >= RANGE_DELETE_KEYS_MAX as u64
-                || answers.iter().any(Result::is_err)
+            if removed(&responses) >= RANGE_DELETE_KEYS_MAX as u64
+                || responses.iter().any(Result::is_err)
             {
                 break;
             }
-            answers.extend(one(range).await);
+            responses.extend(one(range).await);
             next += 1;
         }
-        self.sum_up(rest.len() - next, answers)
+        self.sum_up(rest.len() - next, responses)
     }
 
-    /// Whether a range has only few keys of an interval; also true if it does not answer soon.
+    /// Whether a range has only few keys of an interval; also true if it does not respond soon.
     async fn has_few_keys(
         &self,
         call: &Call,
@@ -149,22 +153,22 @@ impl KvService {
         let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
         let soon = Call { deadline, ..call.clone() };
         let read = self.router.read(&soon, Locator::Part { keyspace, part }, &spec, &query).await;
-        !matches!(read, Ok(ReadAnswer { reply: Reply::Page(page), .. }) if page.resume.is_some())
+        !matches!(read, Ok(ReadResponse { reply: Reply::Page(page), .. }) if page.resume.is_some())
     }
 
-    /// Combines the answers of ranges: their sum, or the most serious error. `left` further ranges
-    /// were not asked yet.
+    /// Combines the responses of ranges: their sum, or the most serious error. `left` further
+    /// ranges have not been contacted yet.
     fn sum_up(
         &self,
         left: usize,
-        answers: Vec<Result<(Header, kv::Outcome), ApiError>>,
+        responses: Vec<Result<(Header, kv::Outcome), ApiError>>,
     ) -> Result<Answer<Deleted>, ApiError> {
         let mut deleted = Deleted { more: left > 0, ..Deleted::default() };
         let mut header = self.topology.plain_header();
-        let several = answers.len() + left > 1;
+        let several = responses.len() + left > 1;
         let mut failed: Option<ApiError> = None;
-        for answer in answers {
-            match answer {
+        for response in responses {
+            match response {
                 Ok((found, outcome)) => {
                     if let kv::Outcome::Applied(mutation) = &outcome {
                         deleted.count = deleted.count.saturating_add(mutation.count);
@@ -221,7 +225,7 @@ impl KvService {
         let whole = self.validator.command(call, session, items)?;
         self.topology.known_keyspace(&keyspace)?;
         let value = self.write_groups(call, &keyspace, whole, &positions).await;
-        // If all items are of one range, the header names it and its leader, as for one call.
+        // If all items are in one range, the header has it and its leader, as for a single write.
         let mut headers = value.iter().flatten().map(|item| item.header);
         let header = headers.next().filter(|first| headers.all(|other| other.range == first.range));
         Ok(Answer { header: header.unwrap_or_else(|| self.topology.plain_header()), value })
@@ -238,7 +242,7 @@ impl KvService {
     ) -> Vec<ItemWritten> {
         let lost = || Err(ApiError::Internal("an item in the batch has no result".into()));
         let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
-        let room = Room::default();
+        let room = ResponseBudget::default();
         let may_return = whole.items.iter().any(may_return_entry);
         let mut open: Vec<usize> = (0..positions.len()).collect();
         let mut rounds = 0;
@@ -247,14 +251,14 @@ impl KvService {
             let sent = groups
                 .into_values()
                 .map(|members| self.write_group(call, keyspace, &whole, positions, members, &room));
-            let answers = match may_return {
+            let responses = match may_return {
                 // Many ranges may have no leader, and the others must be reached in time.
                 true => {
                     few_at_once(sent, RETURNING_RANGES_MAX, |most| most.saturating_mul(2)).await
                 }
                 false => join_all(sent).await,
             };
-            for (members, outcomes) in answers {
+            for (members, outcomes) in responses {
                 for (index, outcome) in members.into_iter().zip(outcomes) {
                     results[index] = outcome;
                 }
@@ -279,22 +283,22 @@ impl KvService {
         whole: &kv::Command,
         positions: &[u64],
         members: Vec<usize>,
-        room: &Room,
+        room: &ResponseBudget,
     ) -> (Vec<usize>, Vec<ItemWritten>) {
         let items = members.iter().filter_map(|index| whole.items.get(*index)).cloned().collect();
         let session = whole.session.clone();
         let user = whole.user.clone();
         let command = kv::Command { session, items, user, epoch: 0 };
         let first = members.first().map_or(0, |index| positions[*index]);
-        let place = Locator::Position { keyspace, position: first };
-        let outcomes = match self.router.execute(call, place, command).await {
+        let locator = Locator::Position { keyspace, position: first };
+        let outcomes = match self.router.execute(call, locator, command).await {
             Ok(mut proposed) if proposed.items.len() == members.len() => {
                 self.router.allow_retry_of_overtaken(&mut proposed);
                 let header = proposed.header;
-                let answer =
+                let response =
                     |value: kv::Outcome| Answer { header: with_revision(header, &value), value };
-                let told = proposed.items.into_iter().map(|item| fitting(room, item));
-                told.map(|item| item.map(answer)).collect()
+                let returned = proposed.items.into_iter().map(|item| fitting(room, item));
+                returned.map(|item| item.map(response)).collect()
             }
             Ok(proposed) => {
                 let text =
@@ -317,15 +321,15 @@ fn may_return_entry(item: &kv::Item) -> bool {
     }
 }
 
-/// Leaves out an entry that does not fit into the answer of a batch any more. Each range does the
-/// same with its own part, but a short batch may name long values in all of them.
-fn fitting(room: &Room, item: ItemResult) -> ItemResult {
-    let told = match &item {
+/// Omits an entry that no longer fits into the response of a batch. Each range does the same for
+/// its own items, but a short batch may return long values from all of them.
+fn fitting(room: &ResponseBudget, item: ItemResult) -> ItemResult {
+    let returned = match &item {
         Ok(kv::Outcome::Applied(mutation)) => mutation.previous.as_ref(),
         Ok(kv::Outcome::ConditionFailed { current }) => current.as_ref(),
         _ => None,
     };
-    let Some(bytes) = told.map(kv::Entry::weight) else { return item };
+    let Some(bytes) = returned.map(kv::Entry::weight) else { return item };
     let taken = room.begin();
     if taken.add(bytes) {
         taken.keep();
@@ -341,12 +345,12 @@ fn fitting(room: &Room, item: ItemResult) -> ItemResult {
 }
 
 /// The number of keys that the ranges have removed.
-fn removed(answers: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
-    let count = |answer: &Result<(Header, kv::Outcome), ApiError>| match answer {
+fn removed(responses: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
+    let count = |response: &Result<(Header, kv::Outcome), ApiError>| match response {
         Ok((_, kv::Outcome::Applied(mutation))) => mutation.count,
         _ => 0,
     };
-    answers.iter().map(count).fold(0, u64::saturating_add)
+    responses.iter().map(count).fold(0, u64::saturating_add)
 }
 
 #[cfg(test)]
@@ -443,9 +447,9 @@ mod tests {
         let written = gateway.batch_write(&call, puts(true)).await.unwrap().value;
         for (number, written) in written.into_iter().enumerate() {
             let key = number.to_string();
-            let place =
+            let locator =
                 Locator::Position { keyspace: "default", position: position(key.as_bytes()) };
-            let range = gateway.shared.topology.resolve(place).unwrap().range;
+            let range = gateway.shared.topology.resolve(locator).unwrap().range;
             assert_eq!(written.is_ok(), range > silent, "{range:?}: {written:?}");
         }
     }
@@ -457,7 +461,7 @@ mod tests {
         let replaced = |previous| {
             Ok(kv::Outcome::Applied(kv::Mutation { previous, count: 1, ..<_>::default() }))
         };
-        let room = Room::default();
+        let room = ResponseBudget::default();
         assert_eq!(fitting(&room, replaced(entry())), replaced(entry()));
         assert_eq!(fitting(&room, replaced(entry())), replaced(None));
         let kept = Ok(kv::Outcome::ConditionFailed { current: entry() });

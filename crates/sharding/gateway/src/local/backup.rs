@@ -1,4 +1,7 @@
-//! Pages of backups and the commands that fill a range, on a replica of this node.
+//! Backup and restore on a replica of this node.
+//!
+//! A backup reads a range in *pages*. A restore *fills* a range: it suspends the range so that
+//! clients are rejected, imports the data, advances the revision, and resumes the range.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ use crate::permissions::PageAccess;
 use crate::query::{Proposed, ReadSpec};
 use crate::types::{ApiError, Header, ReadLevel};
 
-/// Time in which a replica must catch up with its leader, before another one is asked.
+/// Time limit for a replica to catch up with its leader, before another one is tried.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 impl Executor {
@@ -48,10 +51,10 @@ impl Executor {
             uses_kept_marks: access == PageAccess::Everything,
             ..query.request.clone()
         };
-        let turn = self.pace.turn(deadline).await?;
+        let permit = self.pace.acquire(deadline).await?;
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
         let page = self.disk.read_disk(Effort::Backup, deadline, reader, read).await?;
-        turn.pay(page.bytes, percent);
+        permit.pay(page.bytes, percent);
         let timeline = query.asks_for_timeline().then(|| self.timeline(replica, access));
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;

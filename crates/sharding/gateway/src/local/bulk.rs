@@ -1,8 +1,9 @@
-//! Transactions of etcd keyspaces that exceed the default limit of keys.
+//! *Bulk transactions*: etcd transactions that exceed the default limit on deleted keys.
 //!
-//! Every transaction is first proposed with that limit. If apply refuses it, which changes nothing,
-//! the leader proposes it again with the limit of the keyspace. So replicas take the limit from the
-//! log and not from their maps, and only transactions that need it wait for a bulk thread.
+//! Replicas apply them on a few dedicated *bulk threads*. Every transaction is first proposed with
+//! the default limit. If the state machine rejects it, which changes nothing, the leader proposes
+//! it again with the limit of the keyspace. So replicas take the limit from the log and not from
+//! their cluster maps, and only transactions that need a bulk thread wait for one.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::BULK_APPLY_VERSION;
@@ -13,28 +14,28 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
-use crate::turns::Turns;
+use crate::keyed_semaphore::KeyedSemaphore;
 use crate::types::ApiError;
 
 /// The bulk transactions that this node is about to propose. They wait here, because one that waits
 /// for a bulk thread in the log holds up its whole range, including the renewals of leases.
 #[derive(Default)]
 pub(super) struct BulkQueue {
-    /// Taken first, so that ranges alternate.
-    ranges: Turns<RangeId, 1>,
-    node: Turns<(), BULK_THREADS>,
+    /// Acquired first, so that ranges alternate.
+    ranges: KeyedSemaphore<RangeId, 1>,
+    node: KeyedSemaphore<(), BULK_THREADS>,
 }
 
 impl BulkQueue {
     /// Waits for earlier bulk transactions. Keep the result until this one is applied.
-    pub(super) async fn turn(
+    pub(super) async fn acquire(
         &self,
         range: RangeId,
         deadline: Deadline,
     ) -> Result<impl Send, ApiError> {
-        let turn = async { (self.ranges.take(range).await, self.node.take(()).await) };
+        let permits = async { (self.ranges.take(range).await, self.node.take(()).await) };
         let late = |_| ApiError::Deadline("waiting for other large transactions".into());
-        during(Stage::Admission, deadline.limit(turn)).await.map_err(late)
+        during(Stage::Admission, deadline.limit(permits)).await.map_err(late)
     }
 }
 
@@ -98,7 +99,7 @@ mod tests {
         let queue = BulkQueue::default();
         let deadline = Deadline::after(Duration::from_secs(1_000));
         let [first, second, mut same, mut other] =
-            [1, 3, 1, 2].map(|range| Box::pin(queue.turn(RangeId(range), deadline)));
+            [1, 3, 1, 2].map(|range| Box::pin(queue.permits(RangeId(range), deadline)));
         let (first, _second) = (first.await.unwrap(), second.now_or_never().unwrap());
         assert!(same.as_mut().now_or_never().is_none() && other.as_mut().now_or_never().is_none());
         drop(first);

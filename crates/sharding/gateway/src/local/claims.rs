@@ -1,4 +1,8 @@
-//! The queries that wait for the claims of transactions across ranges, and the keys that they need.
+//! Makes reads wait for the *claims* on their keys.
+//!
+//! A claim is the lock that a transaction across ranges holds between its vote and its completion.
+//! The transaction may already have committed in another range, so a read of the newest state must
+//! wait for it. Follower reads and reads at a fixed point do not wait.
 
 use std::slice;
 use std::time::Duration;

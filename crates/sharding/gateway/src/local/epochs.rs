@@ -1,7 +1,9 @@
-//! The rule that a replica serves a planned request only at the epoch that it was planned for.
+//! Checks that a replica serves a request only at the epoch that it was planned for.
 //!
-//! At a later epoch the response would lack the upper half. At an earlier one it would include keys
-//! that the request also gets from the child.
+//! A range's *epoch* increases when it splits, and a new *child* range takes its upper half. A
+//! request for an interval is *planned* for the ranges that the cluster map shows. At a later
+//! epoch, the response would lack the upper half. At an earlier one, it would include keys that the
+//! request also gets from the child.
 
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use holdfast_runtime::Deadline;
 use crate::topology::epoch_of;
 use crate::types::ApiError;
 
-/// Time that a read waits for this node's replica to apply a split, before another one is asked.
+/// Time that a read waits for the local replica to apply a split, before another one is tried.
 const SPLIT_WAIT: Duration = Duration::from_millis(200);
 
 /// Waits a moment for `replica` to reach `planned`. [`check_epoch`] finds out whether it has.

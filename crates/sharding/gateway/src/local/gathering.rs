@@ -1,15 +1,15 @@
-//! Reads that arrive together on a thread without replicas, confirmed together.
+//! Batches the confirmation of reads that arrive together on a thread without replicas.
 //!
-//! A read waits until its replica has confirmed that it is up to date. If the caller is on another
-//! thread than the replica, the question and the answer cost a system call each, and usually a
-//! switch of threads. The replica also begins a round as soon as it has nothing else to do, and so
-//! for the first read, while the next ones are still being decoded. So a server whose connections
-//! have a thread of their own gathers its reads here, and asks the replica once for all of them.
+//! A read waits until its replica has *confirmed* that it is up to date. If the caller is on
+//! another thread than the replica, the request and the response each cost a system call, and
+//! usually a context switch. An idle replica also starts a confirmation round at once for the first
+//! read, while the next ones are still being decoded. So a server whose connections have their own
+//! thread *gathers* its reads here, and requests one confirmation for all of them.
 //!
 //! Invariants:
-//! * The replica is asked after the last of these reads has arrived. Later ones are gathered again.
-//! * A read that is not confirmed in this way asks alone while it has time, and fails as any other.
-//! * Nothing is asked any longer once all callers have gone.
+//! * The confirmation is requested after the last read has arrived. Later reads form a new batch.
+//! * If the batch fails, each read that has time left retries alone, and fails like any other.
+//! * The confirmation is canceled once all callers have disconnected.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -27,35 +27,36 @@ use tokio::sync::oneshot;
 use super::Executor;
 use crate::types::ReadLevel;
 
-/// Maximum number of reads that are gathered; further ones ask alone.
+/// Maximum number of reads in a batch. Further ones are confirmed alone.
 const READS_MAX: usize = 4_096;
-/// Maximum number of turns of the thread in which reads are gathered.
-const TURNS_MAX: usize = 3;
-/// Time that a read must have left to be gathered: the earliest deadline holds for all.
+/// Maximum number of times that a batch yields the thread to wait for more reads.
+const YIELDS_MAX: usize = 3;
+/// Time that a read must have left to join a batch, since the earliest deadline applies to all.
 const TIME_MIN: Duration = Duration::from_secs(1);
-/// Time that a read must have left to ask alone after all. With less, the common error says more.
+/// Time that a read must have left to retry alone. With less, the batch's error is more useful.
 const ALONE_MIN: Duration = Duration::from_millis(100);
 
-/// The answer of a replica to a read that waits.
-pub(super) type Permission = Result<ReadView, ReadError>;
+/// A replica's confirmation that a read may proceed, or its error.
+pub(super) type Confirmation = Result<ReadView, ReadError>;
 
-/// The answer to gathered reads, and the stages in which it was awaited.
-pub(super) type CommonAnswer = (Permission, StageTimes);
+/// The result for a batch of reads, with its latency by stage.
+pub(super) type BatchResult = (Confirmation, StageTimes);
 
-/// The reads that can have a common answer: those of a range at a level.
+/// Identifies the reads that can share a confirmation: those of one range at one level.
 type Kind = (RangeId, ReadLevel);
 
 /// The reads that are being gathered, by kind. They wait for a `T`.
 pub(super) struct Gatherings<T>(Mutex<BTreeMap<Kind, Gathered<T>>>);
 
-/// Reads that wait for the same answer.
+/// Reads that wait for the same confirmation.
 struct Gathered<T> {
     waiting: Vec<oneshot::Sender<T>>,
     /// The earliest of their deadlines.
     deadline: Deadline,
 }
 
-/// The duty to ask once for all reads that have gathered. If it is dropped, each asks alone.
+/// The obligation to request the confirmation of a batch. If it is dropped, each read retries
+/// alone.
 struct Gathering<T> {
     all: Arc<Gatherings<T>>,
     kind: Kind,
@@ -68,49 +69,49 @@ impl<T> Gatherings<T> {
         Self(Mutex::default())
     }
 
-    /// Adds a read, and returns the receiver of its answer. The first read also gets the duty to
-    /// ask. Returns `None` if there are too many.
+    /// Adds a read, and returns the receiver of its result. The first read also gets the obligation
+    /// to request the confirmation. Returns `None` if the batch is full.
     fn join(
         self: &Arc<Self>,
         kind: Kind,
         deadline: Deadline,
     ) -> Option<(oneshot::Receiver<T>, Option<Gathering<T>>)> {
-        let (waits, answer) = oneshot::channel();
+        let (waits, receiver) = oneshot::channel();
         let mut open = self.0.lock();
         let Some(gathered) = open.get_mut(&kind) else {
             open.insert(kind, Gathered { waiting: vec![waits], deadline });
-            return Some((answer, Some(Gathering { all: self.clone(), kind, is_open: true })));
+            return Some((receiver, Some(Gathering { all: self.clone(), kind, is_open: true })));
         };
         if gathered.waiting.len() >= READS_MAX {
             return None;
         }
         gathered.waiting.push(waits);
         gathered.deadline = gathered.deadline.min(deadline);
-        Some((answer, None))
+        Some((receiver, None))
     }
 }
 
 impl<T: Clone> Gathered<T> {
-    /// Answers all reads with the result of `question`, which ends early if none waits any more.
-    async fn answer_with(mut self, question: impl Future<Output = T>) {
+    /// Sends all reads the result of `confirming`, which is canceled if none is waiting any more.
+    async fn respond_with(mut self, confirming: impl Future<Output = T>) {
         tokio::select! {
             biased;
-            answer = question => self.answer(&answer),
-            () = self.deserted() => {}
+            result = confirming => self.respond(&result),
+            () = self.abandoned() => {}
         }
     }
 
     /// Returns once all callers have gone.
-    async fn deserted(&mut self) {
+    async fn abandoned(&mut self) {
         for waits in &mut self.waiting {
             waits.closed().await;
         }
     }
 
-    fn answer(self, answer: &T) {
+    fn respond(self, result: &T) {
         for waits in self.waiting {
-            // A caller that has gone no longer wants to know.
-            let _ = waits.send(answer.clone());
+            // The send fails only if the caller has disconnected.
+            let _ = waits.send(result.clone());
         }
     }
 }
@@ -120,7 +121,7 @@ impl<T> Gathering<T> {
     /// any more.
     async fn complete(mut self) -> Option<Gathered<T>> {
         let mut count = self.count();
-        for _ in 0..TURNS_MAX {
+        for _ in 0..YIELDS_MAX {
             yield_now().await;
             let before = mem::replace(&mut count, self.count());
             if count == before {
@@ -152,8 +153,12 @@ impl<T> Drop for Gathering<T> {
 }
 
 impl Executor {
-    /// Waits until `replica` may answer a read, together with others if this executor gathers them.
-    pub(super) async fn permission(&self, replica: &Replica, request: &ReadRequest) -> Permission {
+    /// Waits until `replica` has confirmed a read, in a batch if this executor gathers reads.
+    pub(super) async fn permission(
+        &self,
+        replica: &Replica,
+        request: &ReadRequest,
+    ) -> Confirmation {
         if let Some(gatherings) = self.gatherings.as_ref().filter(|_| can_gather(request))
             && let Some(permission) = common(gatherings, replica, request).await
         {
@@ -170,31 +175,31 @@ fn can_gather(request: &ReadRequest) -> bool {
         && request.deadline.remaining() >= TIME_MIN
 }
 
-/// Returns the answer to all reads that have gathered; `None` if the read has to ask alone.
+/// Returns the result of the read's batch; `None` if the read has to be confirmed alone.
 async fn common(
-    gatherings: &Arc<Gatherings<CommonAnswer>>,
+    gatherings: &Arc<Gatherings<BatchResult>>,
     replica: &Replica,
     request: &ReadRequest,
-) -> Option<Permission> {
+) -> Option<Confirmation> {
     let kind = (replica.options().range, request.level);
-    let (answer, gathering) = gatherings.join(kind, request.deadline)?;
+    let (receiver, gathering) = gatherings.join(kind, request.deadline)?;
     if let Some(gathering) = gathering {
-        // A task, because the caller may go while the others wait.
-        spawn(contain(Box::pin(ask(gathering, replica.clone()))));
+        // A separate task, because this caller may disconnect while the others wait.
+        spawn(contain(Box::pin(confirm_batch(gathering, replica.clone()))));
     }
     let wait = stages::wait(Stage::Replication);
-    let (permission, times) = answer.await.ok()?;
+    let (permission, times) = receiver.await.ok()?;
     wait.end_with(times);
     let is_over = permission.is_ok() || request.deadline.remaining() < ALONE_MIN;
     is_over.then_some(permission)
 }
 
-async fn ask(gathering: Gathering<CommonAnswer>, replica: Replica) {
+async fn confirm_batch(gathering: Gathering<BatchResult>, replica: Replica) {
     let (_, level) = gathering.kind;
     if let Some(gathered) = gathering.complete().await {
         let request = ReadRequest::new(level, gathered.deadline);
         let mut read = Timed::new(Timeline::begin(None), replica.read(&request));
-        gathered.answer_with(async { ((&mut read).await, read.timeline().times) }).await;
+        gathered.respond_with(async { ((&mut read).await, read.timeline().times) }).await;
     }
 }
 
@@ -212,15 +217,15 @@ mod tests {
 
     /// Reads at `kind`. The answer is the number of reads that were asked for together.
     async fn read(all: &Arc<Gatherings<usize>>, kind: Kind) -> usize {
-        let (answer, gathering) = all.join(kind, Deadline::after(TIME_MIN)).unwrap();
+        let (receiver, gathering) = all.join(kind, Deadline::after(TIME_MIN)).unwrap();
         if let Some(gathering) = gathering {
             spawn(async move {
                 let gathered = gathering.complete().await.unwrap();
                 let count = gathered.waiting.len();
-                gathered.answer(&count);
+                gathered.respond(&count);
             });
         }
-        answer.await.unwrap()
+        respond.await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -244,10 +249,10 @@ mod tests {
         let (mut first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         let asked = gathering.unwrap().complete().await.unwrap();
         let (mut second, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
-        asked.answer(&1);
+        asked.respond(&1);
         assert_eq!(first.try_recv(), Ok(1));
         assert!(second.try_recv().is_err());
-        gathering.unwrap().complete().await.unwrap().answer(&2);
+        gathering.unwrap().complete().await.unwrap().respond(&2);
         assert_eq!(second.try_recv(), Ok(2));
     }
 
@@ -278,7 +283,7 @@ mod tests {
         let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         let (second, _) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         let gathered = gathering.unwrap().complete().await.unwrap();
-        let mut asking = pin!(gathered.answer_with(pending()));
+        let mut asking = pin!(gathered.respond_with(pending()));
         drop(first);
         assert!(asking.as_mut().now_or_never().is_none());
         drop(second);

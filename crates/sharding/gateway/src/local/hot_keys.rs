@@ -1,7 +1,7 @@
-//! Counting calls by key at the replica that has served them, and reporting the hot ones.
+//! Counts a sample of requests by key at the replica that served them, to report *hot keys*.
 //!
-//! Everything that a client does to keys ends here once, whichever protocol and node it came by.
-//! Leases and locks are no keys, and count only towards the load by which ranges split. Sessions
+//! Every client operation on keys passes here once, whichever protocol and node it arrived through.
+//! Leases and locks are not keys, and count only towards the load by which ranges split. Sessions
 //! and the cluster's own work do not count.
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ impl HotKeyCounter {
         Self { counts: Mutex::default(), clock }
     }
 
-    /// Counts a command that a replica of `range` has carried out.
+    /// Counts a command that a replica of `range` has executed.
     pub(super) fn count_command(
         &self,
         range: RangeId,
@@ -56,7 +56,7 @@ impl HotKeyCounter {
         self.count(range, &touched);
     }
 
-    /// Counts a query that a replica of `range` has answered.
+    /// Counts a query that a replica of `range` has served.
     pub(super) fn count_query(
         &self,
         range: RangeId,
@@ -130,12 +130,12 @@ impl HotKeyCounter {
     }
 }
 
-/// The keys of counted calls.
+/// The keys that the sampled requests have accessed.
 struct Touched<'a> {
-    /// The kind of call that reads count as.
+    /// The kind of access that reads count as.
     read: Touch,
     keys: BTreeMap<&'a [u8], Touch>,
-    /// Calls on intervals of keys.
+    /// Accesses to intervals of keys.
     intervals: Vec<Touch>,
     /// The positions of locks and leases.
     positions: Vec<u64>,
@@ -154,7 +154,7 @@ impl<'a> Touched<'a> {
         self.positions.push(LeaseId(id).position());
     }
 
-    /// Adds a key. One call counts once for it, however often it names it.
+    /// Adds a key. It counts once per request, however often the request contains it.
     fn one(&mut self, key: &'a Bytes, touch: Touch) {
         let counted = self.keys.entry(&key[..]).or_insert(touch);
         *counted = touch.max(*counted);
@@ -162,10 +162,7 @@ impl<'a> Touched<'a> {
 
     /// Adds a key if `end` is empty, else an interval.
     fn one_or_more(&mut self, key: &'a Bytes, end: &Bytes, touch: Touch) {
-        match end.is_empty() {
-            true => self.one(key, touch),
-            false => self.intervals.push(touch),
-        }
+        if end.is_empty() { self.one(key, touch) } else { self.intervals.push(touch) }
     }
 
     fn operation(&mut self, operation: &'a kv::Operation, result: &ItemResult) {
@@ -221,7 +218,7 @@ impl<'a> Touched<'a> {
         }
     }
 
-    /// Does the same for a transaction of etcd's kind.
+    /// Does the same for an etcd transaction.
     fn etcd(&mut self, txn: &'a EtcdTxn, succeeded: bool, results: &[EtcdResult]) {
         for compare in &txn.compares {
             self.one_or_more(&compare.key, &compare.range_end, self.read);

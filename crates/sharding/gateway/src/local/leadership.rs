@@ -10,8 +10,8 @@ use tokio::sync::watch::Receiver;
 
 use crate::types::ApiError;
 
-/// Time that a range may be without a leader before its watches on this node end. It counts from
-/// the moment when the leader has been silent for longer than an election takes.
+/// Time that a range may be without a leader before its watches on this node fail. It counts from
+/// the moment when the leader has been unreachable for longer than an election takes.
 const LEADERLESS_MAX: Duration = Duration::from_secs(1);
 
 /// Tracks whether a range has a leader, as far as its replica on this node knows.

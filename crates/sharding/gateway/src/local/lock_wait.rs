@@ -1,11 +1,12 @@
-//! Waiting for a lock at the node that leads its range, for as long as the call lasts.
+//! Waits for a lock at the leader of its range, for as long as the request is open.
 //!
-//! The queue is part of the state machine, where a waiter's place expires by its TTL. While the
-//! call lasts, the leader's node keeps the place alive; when the call is dropped, it gives the
-//! place up. It never gives up a lock that was granted: the same owner may have asked again on
-//! another connection and hold it by now. A grant without a waiting caller expires by its TTL.
+//! The lock's queue is part of the state machine, where a waiter's entry expires after its TTL.
+//! While the request is open, the leader's node renews the entry. When the request is canceled, the
+//! node removes the entry. It never releases a lock that was granted: the same owner may have
+//! retried on another connection and hold it by now. A grant without a waiting caller expires after
+//! its TTL.
 //!
-//! A node that is cut off from the others ends the wait, however much time is left: another leader
+//! A node that is cut off from the others fails the wait, however much time is left. Another leader
 //! may have the queue by now, and the caller may be able to reach it when this node cannot.
 
 use std::time::Duration;
@@ -26,9 +27,9 @@ use crate::types::{ApiError, Header};
 
 /// Time at the end of a wait that is reserved for leaving the queue: a fifth, at most this.
 const LEAVE_MAX: Duration = Duration::from_millis(250);
-/// Time limit for giving up an abandoned place in the queue; after that, its TTL ends it.
+/// Time limit for removing an abandoned queue entry. After that, it is left to expire.
 const GIVE_UP_MAX: Duration = Duration::from_secs(2);
-/// Keep-alives of a place within its TTL.
+/// Number of keep-alives for a queue entry within its TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
 
 /// Returns the deadline of one step of a wait that lasts until `deadline`. The wait may have no
@@ -38,8 +39,8 @@ pub(crate) fn step_of(deadline: Deadline) -> Deadline {
 }
 
 impl Executor {
-    /// Takes a lock on a replica of this node, waiting for the grant. Sets `is_queued` if a place
-    /// in the queue may stay after an error.
+    /// Acquires a lock on a local replica, waiting for the grant. Sets `is_queued` if a queue entry
+    /// may remain after an error.
     pub(crate) async fn acquire_here(
         &self,
         replica: &Replica,
@@ -56,7 +57,7 @@ impl Executor {
         };
         let left = deadline.remaining();
         let until = Deadline::after(left - (left / 5).min(LEAVE_MAX));
-        // Before the lock is asked for, so that no change of the rules is missed.
+        // Subscribed before the lock is requested, so that no change of the access rules is missed.
         let mut roles = self.authorizer.roles.changes();
         loop {
             let name = acquire.name.clone();
@@ -72,18 +73,18 @@ impl Executor {
             if !is_waiting(&proposed) {
                 return Ok(proposed);
             }
-            let mut place = QueuePlace::new(replica, who, &acquire);
+            let mut entry = QueueEntry::new(replica, who, &acquire);
             let mut leadership = Leadership::of(replica);
             let ended = tokio::select! {
-                ended = place.wait(self, grant, until) => ended,
+                ended = entry.wait(self, grant, until) => ended,
                 () = leadership.lost() => Err(leader_lost(replica.options().range)),
-                // Dropping the place gives it up.
+                // Dropping the entry removes it from the queue.
                 refused = self.authorizer.lock_refused(replica, who, &acquire.name, &mut roles) => {
                     return Err(refused);
                 }
             };
-            // Nothing to give up on drop: it is granted, left below, lost, or asked for elsewhere.
-            place.kept = true;
+            // No cleanup on drop: the entry is granted, removed below, lost, or retried elsewhere.
+            entry.kept = true;
             *is_queued = true;
             match ended? {
                 // The leader knows whether the lock was really granted.
@@ -92,9 +93,9 @@ impl Executor {
                     let clock_ms = replica.reader().point().clock_ms;
                     return Ok(granted(proposed, &acquire, &grant, clock_ms));
                 }
-                Ended::Held(answer) => return Ok(answer),
+                Ended::Held(response) => return Ok(response),
                 Ended::Late => {
-                    let mut release = place.release();
+                    let mut release = entry.release();
                     return self.propose(replica, who, &mut release, step_of(deadline)).await;
                 }
                 Ended::Lost => {}
@@ -111,7 +112,7 @@ enum Ended {
     Held(Proposed),
     /// The deadline passed.
     Late,
-    /// The place is gone, or may be: the lock has to be asked for again.
+    /// The queue entry is gone, or may be: the lock has to be requested again.
     Lost,
 }
 
@@ -121,8 +122,8 @@ fn is_waiting(proposed: &Proposed) -> bool {
     matches!(proposed.items.first(), Some(Ok(kv::Outcome::Lock(lock))) if waiting(lock))
 }
 
-/// The answer for a waiter that was granted the lock, with the applied clock at that time. The
-/// clock at which it joined the queue would add its wait to the remaining time.
+/// Returns the response for a waiter that was granted the lock, with the applied clock at that
+/// time. The clock at which it joined the queue would add its wait to the remaining time.
 fn granted(
     proposed: Proposed,
     acquire: &LockAcquire,
@@ -147,8 +148,8 @@ fn granted(
     Proposed { header, items: vec![Ok(kv::Outcome::Lock(lock))] }
 }
 
-/// A place in a lock's queue, given up when dropped unless `kept` is set.
-struct QueuePlace {
+/// A waiter's entry in a lock's queue. It is removed on drop unless `kept` is set.
+struct QueueEntry {
     replica: Replica,
     who: Identity,
     name: Bytes,
@@ -158,7 +159,7 @@ struct QueuePlace {
     kept: bool,
 }
 
-impl QueuePlace {
+impl QueueEntry {
     fn new(replica: &Replica, who: &Identity, acquire: &LockAcquire) -> Self {
         let name = acquire.name.clone();
         let owner = acquire.owner.clone();
@@ -168,7 +169,7 @@ impl QueuePlace {
         Self { replica, who, name, owner, beat, kept: false }
     }
 
-    /// Waits for the grant and keeps the place alive meanwhile.
+    /// Waits for the grant, and keeps the entry alive meanwhile.
     async fn wait(
         &self,
         executor: &Executor,
@@ -194,11 +195,12 @@ impl QueuePlace {
                     }
                     kv::LockStanding::Absent => return Ok(Ended::Lost),
                 },
-                // The TTL of the place passed while this node was paused.
+                // The entry expired while this node was paused.
                 Err(ApiError::LockNotHeld) => return Ok(Ended::Lost),
-                // Another leader has the queue now: the origin asks there for the same place.
+                // Another leader has the queue now. The first node retries there, and finds the
+                // same entry.
                 Err(error) if error.is_elsewhere() => return Err(error),
-                // Busy for the moment; the next beat tries again.
+                // The range is busy. The next keep-alive tries again.
                 Err(_) => {}
             }
         }
@@ -217,7 +219,7 @@ impl QueuePlace {
     }
 }
 
-impl Drop for QueuePlace {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         if self.kept {
             return;

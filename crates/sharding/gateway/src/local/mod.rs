@@ -1,7 +1,8 @@
-//! Operations on a replica of this node, where all requests end, local and forwarded.
+//! Executes reads and commands on a replica of this node: the last step of every request, local or
+//! forwarded.
 //!
-//! Each operation is authorized, admitted by the rate of its keyspace, carried out and counted.
-//! Nothing here can reach another node, so a forwarded operation is never forwarded again.
+//! Each operation is authorized, checked against the rate limit of its keyspace, executed and
+//! counted. Nothing here can reach another node, so a forwarded operation is never forwarded again.
 
 mod backup;
 mod bulk;
@@ -28,7 +29,7 @@ use crate::permissions::Authorizer;
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 use bulk::BulkQueue;
-use gathering::{CommonAnswer, Gatherings};
+use gathering::{BatchResult, Gatherings};
 use pace::Pace;
 use rates::RateLimiter;
 
@@ -37,10 +38,10 @@ pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
 pub(crate) use lock_wait::step_of;
 
-/// Attempts to authorize a call whose keyspace's users keep changing.
-const JUDGED_MAX: usize = 3;
+/// Maximum number of attempts to authorize a request while the keyspace's users keep changing.
+const AUTHORIZATIONS_MAX: usize = 3;
 
-/// Carries out operations on the replicas of this node. Clones share their state.
+/// Executes operations on the replicas of this node. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Executor {
     topology: Arc<Topology>,
@@ -52,8 +53,8 @@ pub(crate) struct Executor {
     clock: Arc<dyn Clock>,
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
-    /// The reads that are about to ask their replicas; `None` if each asks alone.
-    gatherings: Option<Arc<Gatherings<CommonAnswer>>>,
+    /// The batches of reads that are about to be confirmed; `None` if reads are not batched.
+    gatherings: Option<Arc<Gatherings<BatchResult>>>,
 }
 
 impl Executor {
@@ -81,7 +82,7 @@ impl Executor {
         }
     }
 
-    /// Returns the same executor, but gathering the reads of one thread.
+    /// Returns a clone of the executor that batches the reads of one thread.
     pub(crate) fn for_one_thread(&self) -> Self {
         Self { gatherings: Some(Arc::new(Gatherings::new())), ..self.clone() }
     }

@@ -1,10 +1,11 @@
-//! The pace at which a node reads pages for backups, so that they leave its disk to clients.
+//! Throttles the pages that a node reads for backups, so that clients keep most of its disk.
 //!
-//! The size of a page is known only once it has been read. So a page is paid for afterwards, and
-//! the next one waits until that debt is gone. Idle time earns no credit.
+//! The size of a page is known only once it has been read. So a page is charged to a token bucket
+//! afterwards, and the next one waits until that debt is paid. Idle time earns no credit.
 //!
-//! While the node's writes suffer, only a percentage of the rate applies. Pages then shrink too,
-//! because a reactor serves nothing else while it sends one.
+//! While the node's writes are slow, only a percentage of the rate applies. Pages then shrink too,
+//! because a *reactor* (a thread that runs replicas and connections) does nothing else while it
+//! sends one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +30,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 pub(super) struct Pace {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
-    turns: Semaphore,
+    permits: Semaphore,
     /// Shared by all reactors. It allows no burst.
     bucket: Mutex<TokenBucket>,
 }
 
-/// The right to read one page.
-pub(super) struct Turn<'a> {
+/// A permit to read one page.
+pub(super) struct PagePermit<'a> {
     pace: &'a Pace,
     began: Duration,
     _permit: SemaphorePermit<'a>,
@@ -43,8 +44,8 @@ pub(super) struct Turn<'a> {
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
-        let (turns, bucket) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
-        Self { bytes_per_second: bytes_per_second.max(1), clock, turns, bucket }
+        let (permits, bucket) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
+        Self { bytes_per_second: bytes_per_second.max(1), clock, permits, bucket }
     }
 
     /// Returns the size at which a page of `requested` bytes ends, at `percent` of the rate.
@@ -58,7 +59,7 @@ impl Pace {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`] if that is not before `deadline`.
-    pub(super) async fn turn(&self, deadline: Deadline) -> Result<Turn<'_>, ApiError> {
+    pub(super) async fn acquire(&self, deadline: Deadline) -> Result<PagePermit<'_>, ApiError> {
         let limited = |retry_after| ApiError::Overloaded {
             what: format!(
                 "this node reads backups at up to {} bytes per second (backup.bytes_per_second)",
@@ -67,7 +68,7 @@ impl Pace {
             retry_after,
         };
         let _wait = stages::wait(Stage::Admission);
-        let permit = deadline.limit(self.turns.acquire()).await.ok().and_then(Result::ok);
+        let permit = deadline.limit(self.permits.acquire()).await.ok().and_then(Result::ok);
         let permit = permit.ok_or_else(|| limited(RETRY_AFTER))?;
         let debt = self.bucket.lock().debt(self.clock.monotonic());
         if debt > deadline.remaining() {
@@ -76,12 +77,12 @@ impl Pace {
         if !debt.is_zero() {
             sleep(debt).await;
         }
-        Ok(Turn { pace: self, began: self.clock.monotonic(), _permit: permit })
+        Ok(PagePermit { pace: self, began: self.clock.monotonic(), _permit: permit })
     }
 }
 
-impl Turn<'_> {
-    /// Ends the turn, in which `bytes` were read at `percent` of the rate.
+impl PagePermit<'_> {
+    /// Releases the permit, and charges `bytes` at `percent` of the rate.
     pub(super) fn pay(self, bytes: usize, percent: u64) {
         let rate = u128::from(self.pace.bytes_per_second) * u128::from(percent.max(1));
         self.pace.bucket.lock().charge(self.began, TokenBucket::cost(bytes as u128 * 100, rate));
@@ -97,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn page_waits_until_all_earlier_ones_are_paid_for() {
         let pace = Pace::new(1_000, Arc::new(SimClock::new(SimTime::new())));
-        let within = |ms| pace.turn(Deadline::after(Duration::from_millis(ms)));
+        let within = |ms| pace.acquire(Deadline::after(Duration::from_millis(ms)));
         let (first, second) = (within(1).await.unwrap(), within(1).await.unwrap());
         assert!(within(1).await.is_err(), "only two pages are read at once");
         first.pay(500, 100);

@@ -1,9 +1,11 @@
-//! Admits operations by the rates of their keyspaces, and charges for them; the budgets are in
-//! `access` (`rates.rs`).
+//! Enforces the rate limits of keyspaces, in operations and bytes per second.
+//!
+//! An operation is *admitted* before it runs, unless the keyspace's *budget* is used up. It is
+//! *charged* afterwards, when its size is known. The budgets are in `access` (`rates.rs`).
 //!
 //! Invariants:
-//! * What frees or keeps something is never refused: deletions, releases, renewals, sessions. It is
-//!   charged, but never more than what is left.
+//! * Deletions, releases, renewals and session operations are never rejected. They are charged, but
+//!   never more than what is left.
 //! * Keys and values in a response are always charged in full, and an operation that has only read
 //!   them gets them only within the rate.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
@@ -72,8 +74,8 @@ impl RateLimiter {
         })
     }
 
-    /// Refuses `command` if it may wait and its keyspace has used up its rate. Keep the result
-    /// while the command is under way.
+    /// Rejects `command` if it can be delayed and its keyspace has used up its rate. Keep the
+    /// result while the command is in flight.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
@@ -113,15 +115,15 @@ impl RateLimiter {
     ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
         let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
         let _wait = stages::wait(Stage::Admission);
-        let turn = deadline.limit(budget.list_turn()).await.map_err(late)?;
+        let permit = deadline.limit(budget.list_turn()).await.map_err(late)?;
         if !spec.is_admitted {
             self.admit(budget, [0, 0])?;
         }
-        Ok(turn)
+        Ok(permit)
     }
 
-    /// Charges for a command that was carried out with these `results`. A delete is admitted
-    /// beyond the rate, but if its condition fails it has only read, and is refused after all.
+    /// Charges for a command that was executed with these `results`. A delete is admitted beyond
+    /// the rate, but if its condition fails it has only read, and is rejected after all.
     pub(super) fn charge_command(
         &self,
         budget: &Arc<Budget>,
@@ -155,7 +157,7 @@ impl RateLimiter {
         }
     }
 
-    /// Charges for a query that was answered.
+    /// Charges for a query that was served.
     pub(super) fn charge_query(&self, budget: &Budget, query: &Query, reply: &Reply) {
         self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
     }
@@ -242,7 +244,7 @@ fn operations_of_etcd(txn: &kv::command::EtcdTxn) -> u64 {
     txn.operations().div_ceil(TRANSACTION_OPERATIONS_MAX).max(1) as u64
 }
 
-/// Returns the bytes of keys and values in an answer.
+/// Returns the bytes of keys and values in a reply.
 fn bytes_of(reply: &Reply) -> usize {
     match reply {
         Reply::Get(entry) => bytes_of_entries(entry),

@@ -1,4 +1,9 @@
-//! Queries on a replica of this node: confirming them, and answering from memory or disk.
+//! Serves reads on a replica of this node.
+//!
+//! The replica first *confirms* that it is as current as the read level requires. The read is then
+//! authorized, and waits for the *claims* (locks of transactions across ranges) on its keys. It
+//! runs at one *point*, a revision and a time. Cached keys are returned at once, and everything
+//! else is read on a thread that may block on the disk.
 
 use std::time::Duration;
 
@@ -15,12 +20,12 @@ use holdfast_runtime::stages;
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
 use super::rates::is_list;
-use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped, switch};
+use super::{AUTHORIZATIONS_MAX, Executor, claimed, no_leader, stopped, switch};
 use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
 use crate::memory::too_large;
 use crate::permissions::is_outdated;
-use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, VersionsQuery, refused};
+use crate::query::{Page, Query, ReadResponse, ReadSpec, Reply, VersionsQuery, refused};
 use crate::topology::not_hosted;
 use crate::types::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::users::Caller;
@@ -43,8 +48,8 @@ enum Moment {
 }
 
 impl Executor {
-    /// Answers `query` of `who` from `replica`. If `gives_up` returns while the read waits for the
-    /// leader or for entries, it fails with that error.
+    /// Serves `query` of `who` from `replica`. If `gives_up` completes while the read waits for the
+    /// leader or for entries, the read fails with that error.
     pub(crate) async fn query(
         &self,
         replica: &Replica,
@@ -53,7 +58,7 @@ impl Executor {
         query: &Query,
         deadline: Deadline,
         gives_up: impl Future<Output = ApiError>,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         let _attempt = stages::attempt(replica.options().range.0, 0);
         if switch::refuses(replica, query) {
             Box::pin(switch::wait(replica, deadline, || false)).await;
@@ -86,11 +91,11 @@ impl Executor {
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
         let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
         let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
-        let _turn = match budget.as_ref().filter(|budget| budget.limits_bytes() && is_list(query)) {
+        let _slot = match budget.as_ref().filter(|budget| budget.limits_bytes() && is_list(query)) {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,
         };
-        let answer = self.judged_answer(replica, who, spec, query, deadline).await;
+        let answer = self.serve_authorized(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
         let answer = answer?;
@@ -113,11 +118,11 @@ impl Executor {
             self.rates.charge_query(budget, query, &reply);
         }
         let header = Header { revision: point.revision, clock_ms: point.clock_ms, ..header };
-        Ok(ReadAnswer { header, now_ms, staleness, reply })
+        Ok(ReadResponse { header, now_ms, staleness, reply })
     }
 
-    /// Answers `query` if the users in the state that is read permit it to `who`.
-    async fn judged_answer(
+    /// Serves `query` if the users and roles in the state that is read permit it to `who`.
+    async fn serve_authorized(
         &self,
         replica: &Replica,
         who: &Identity,
@@ -130,11 +135,11 @@ impl Executor {
         }
         let (range, reader) = (replica.options().range, replica.reader());
         let is_walk = query.effort() == Effort::Walk;
-        let _turn = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
-            Some(tenant) => Box::pin(self.disk.walk_turn(tenant, deadline)).await?,
+        let _permit = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
+            Some(tenant) => Box::pin(self.disk.walk_permit(tenant, deadline)).await?,
             None => None,
         };
-        for _ in 0..JUDGED_MAX {
+        for _ in 0..AUTHORIZATIONS_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
             let answer = match query {
@@ -201,7 +206,7 @@ impl Executor {
                 }
                 at = Moment::Unclaimed(point);
             }
-            match self.answer_at(reader, at, spec, query, deadline).await {
+            match self.serve_at(reader, at, spec, query, deadline).await {
                 Err(ApiError::Compacted { .. })
                     if matches!(
                         (at, query),
@@ -213,9 +218,9 @@ impl Executor {
         Err(ApiError::NotReady("the history was compacted while it was being read".into()))
     }
 
-    /// Answers `query` at once if memory holds the answer, otherwise on a thread that may wait for
-    /// the disk. Also returns the point the answer was formed at.
-    async fn answer_at(
+    /// Serves `query` at once if its result is in memory, and otherwise on a thread that may wait
+    /// for the disk. Also returns the point that was read.
+    async fn serve_at(
         &self,
         reader: &kv::Reader,
         at: Moment,
@@ -234,7 +239,8 @@ impl Executor {
             return self.get_many(reader, at, spec, keys, deadline).await;
         }
         let (query, effort) = (query.clone(), query.effort());
-        let read = move |reader: &kv::Reader| pinned(reader, at, |at| look(reader, at, &query));
+        let read =
+            move |reader: &kv::Reader| pinned(reader, at, |at| read_engine(reader, at, &query));
         self.disk.read_disk(effort, deadline, reader, read).await
     }
 
@@ -248,13 +254,15 @@ impl Executor {
         keys: &[Bytes],
         deadline: Deadline,
     ) -> Result<(kv::ReadPoint, Reply), ApiError> {
-        let look = |at| {
-            // Each attempt takes its own room, so that one that a compaction ends does not count.
+        let read_cache = |at| {
+            // Each attempt has its own charge, so that one that a compaction interrupts does not
+            // count.
             let taken = spec.room.begin();
             let cached = reader.multi_get_cached_within(keys, at, &|bytes| taken.add(bytes))?;
             Ok((at, taken, cached))
         };
-        let (point, (at_point, taken, cached)) = pinned(reader, at, look).map_err(engine_error)?;
+        let (point, (at_point, taken, cached)) =
+            pinned(reader, at, read_cache).map_err(engine_error)?;
         let mut found = vec![None; keys.len()];
         let mut cold = Vec::new();
         for ((cached, slot), key) in
@@ -290,10 +298,7 @@ impl Executor {
 
 /// Refuses a query of a client while the range is suspended.
 fn check_served(replica: &Replica, query: &Query) -> Result<(), ApiError> {
-    match switch::refuses(replica, query) {
-        true => Err(ApiError::Suspended),
-        false => Ok(()),
-    }
+    if switch::refuses(replica, query) { Err(ApiError::Suspended) } else { Ok(()) }
 }
 
 /// Adjusts the expiry times of leases and locks; see [`adjusted_expiry`].
@@ -380,8 +385,8 @@ fn pinned<T>(
     }
 }
 
-/// Answers `query` from the engine; waits for the disk.
-fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
+/// Reads `query` from the storage engine. Blocks on the disk.
+fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
     match query {
         Query::Get(key) => reader.get(key, at).map(Reply::Get),
         Query::GetMany(keys) => reader.multi_get(keys, at).map(Reply::GetMany),

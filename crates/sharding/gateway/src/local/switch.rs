@@ -1,7 +1,9 @@
-//! Requests to the copy of a migration while a cut-over switches clients to it.
+//! Serves requests during the *cut-over* of a migration from etcd, when clients switch to the copy.
 //!
-//! Clients arrive before the copy is resumed, and some give up at the first error. So they can log
-//! in, and their reads and writes wait. While etcd is shutting down, they can also renew leases.
+//! The copy is a keyspace that is *suspended*, so it normally rejects all clients. But clients
+//! arrive before it is resumed, and some give up at the first error. So during the cut-over they
+//! can log in, and their reads and writes wait. While etcd is shutting down, they can also renew
+//! leases.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! Commands on a replica of this node: proposing them, and the errors of those that fail.
+//! Proposes commands to the Raft log of a local replica, and converts their errors for the client.
+//!
+//! A command is first authorized, and checked against its keyspace's rate limit. A range that is
+//! *suspended*, for example during a restore, rejects it before it reaches the log.
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use holdfast_runtime::stages;
 use super::backup::is_fill;
 use super::bulk::{is_bulk, is_etcd};
 use super::epochs::logged_epoch;
-use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped};
+use super::{AUTHORIZATIONS_MAX, Executor, claimed, no_leader, stopped};
 use crate::auth::Identity;
 use crate::query::{Proposed, sorted};
 use crate::topology::epoch_of;
@@ -35,7 +38,8 @@ impl Executor {
             // In a box, because it is rare.
             return Box::pin(self.fill(replica, who, command, deadline)).await;
         }
-        // Apply would refuse it too, but every attempt of every client would grow the log.
+        // The state machine would reject it too, but every retry of every client would grow the
+        // log.
         if replica.reader().is_suspended()
             && replica.is_leader()
             && !passes_suspension(command)
@@ -47,14 +51,14 @@ impl Executor {
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
             command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
         }
-        let mut judged = 0;
+        let mut authorizations = 0;
         let budget = self.rates.budget(replica.options().range, who);
         loop {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
             let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
-            judged += 1;
+            authorizations += 1;
             let mut proposed = self.propose_or_renew(replica, who, command, deadline).await?;
-            if judged >= JUDGED_MAX || !proposed.is_outdated() {
+            if authorizations >= AUTHORIZATIONS_MAX || !proposed.is_outdated() {
                 self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
                 if let Some(budget) = &budget {
                     self.rates.charge_command(budget, command, &mut proposed.items);
@@ -87,18 +91,18 @@ impl Executor {
             })
         };
         let range = replica.options().range;
-        let take_turn = || Box::pin(self.bulk.turn(range, deadline));
-        let turn = if is_bulk(command) { Some(take_turn().await?) } else { None };
+        let acquire_permit = || Box::pin(self.bulk.acquire(range, deadline));
+        let permit = if is_bulk(command) { Some(acquire_permit().await?) } else { None };
         let mut waited = Waited::default();
         let mut proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
-            // A deletion makes room at once, not only when sizes are compared again.
+            // A deletion frees quota at once, not only when sizes are next compared.
             proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         }
         if let Ok(first) = &proposed
             && let Some(bulk) = self.as_bulk(replica, command, &first.outcomes)
         {
-            let _turn = if turn.is_none() { Some(take_turn().await?) } else { None };
+            let _permit = if permit.is_none() { Some(acquire_permit().await?) } else { None };
             proposed = replica.propose_items(&bulk, deadline, &mut waited, recheck).await;
         }
         self.note_wait(waited.time);
@@ -183,12 +187,12 @@ impl Executor {
         }
     }
 
-    /// The reason why a range led by this node refuses growth.
+    /// Returns the reason why a range led by this node rejects writes that add data.
     fn no_growth(&self, range: RangeId) -> ApiError {
         if let Some(error) = self.quota_used_up(range) {
             return error;
         }
-        // Growth is refused only until another node has taken the range over; the call can wait.
+        // This lasts only until another node has taken over the range, so the request can wait.
         if self.topology.local.is_leaving_for_room(range) {
             return ApiError::NotReady(format!(
                 "the disk of the leader of range {} is full; another node is taking over",
@@ -200,7 +204,7 @@ impl Executor {
 
     /// The reason why a range led by this node takes no writes until its disk has caught up.
     fn disk_behind(&self, range: RangeId, retry_after: Duration) -> ApiError {
-        // Another node may lead already: this one learns of it only when its disk answers.
+        // Another node may lead already: this one learns of it only when its disk responds.
         if self.topology.local.is_leaving_for_room(range) {
             return ApiError::NotReady(format!(
                 "the disk of the leader of range {} cannot keep up; another node is taking over",
@@ -213,8 +217,8 @@ impl Executor {
         }
     }
 
-    /// The error that refuses growth in a range whose keyspace has used up its quota, which counts
-    /// as a refusal; `None` if it has not.
+    /// Returns the error for a range whose keyspace has used up its quota, and counts the
+    /// rejection; `None` if it has quota left.
     fn quota_used_up(&self, range: RangeId) -> Option<ApiError> {
         if self.topology.local.replica(range).is_some_and(|own| own.reader().is_suspended()) {
             // The quota does not apply to imports.

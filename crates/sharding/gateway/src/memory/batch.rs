@@ -1,8 +1,9 @@
-//! The budget of bytes for an answer of many keys.
+//! The size budget of one response with many keys.
 //!
-//! A batch asks several ranges, and each reads on several threads: all of them take from one
-//! [`Room`], so that the memory of one request is bounded however its keys are spread. An answer
-//! that is no longer small also takes its part of the room that a node has for all of them.
+//! A batch reads several ranges, and each range reads on several threads. All of them charge one
+//! [`ResponseBudget`], so the memory of the request is bounded however its keys are spread. A
+//! response that is no longer small also reserves memory from the pool that all responses of the
+//! node share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,31 +15,31 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::{AnswerHeld, AnswerRoom, SMALL_BYTES_MAX};
 use crate::errors::ApiError;
 
-/// The bytes left of one answer. Clones share them.
+/// The bytes that one response may still grow by. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Room {
+pub(crate) struct ResponseBudget {
     left: Arc<AtomicUsize>,
-    /// `None` if the answer has its room already, or needs none.
+    /// `None` if the response has already reserved its memory, or needs none.
     share: Option<Arc<NodeShare>>,
 }
 
-/// The part of an answer in the room that a node has for all of them.
+/// The memory that one response has reserved from the node's pool.
 #[derive(Debug)]
 struct NodeShare {
     all: Arc<Semaphore>,
-    /// Locked because several threads read for one answer.
+    /// Locked because several threads read for one response.
     taken: Mutex<Option<OwnedSemaphorePermit>>,
     is_refused: AtomicBool,
 }
 
-impl Default for Room {
+impl Default for ResponseBudget {
     fn default() -> Self {
         Self { left: Arc::new(AtomicUsize::new(REQUEST_BYTES_MAX)), share: None }
     }
 }
 
-impl Room {
-    /// The room of an answer that takes its part of `all` as it grows.
+impl ResponseBudget {
+    /// Returns the budget of a response that reserves memory from `all` as it grows.
     pub fn within(all: Arc<Semaphore>) -> Self {
         let taken = Mutex::default();
         let is_refused = AtomicBool::new(false);
@@ -46,25 +47,25 @@ impl Room {
         Self { share, ..Self::default() }
     }
 
-    /// Begins an attempt to fill part of the answer.
-    pub fn begin(&self) -> Taken {
+    /// Begins an attempt to fill part of the response.
+    pub fn begin(&self) -> BudgetCharge {
         let bytes = AtomicUsize::new(0);
         let is_kept = AtomicBool::new(false);
-        Taken(Arc::new(Attempt { room: self.clone(), bytes, is_kept }))
+        BudgetCharge(Arc::new(Attempt { room: self.clone(), bytes, is_kept }))
     }
 
-    /// Bytes of the answer so far.
+    /// Bytes of the response so far.
     pub fn used(&self) -> usize {
         REQUEST_BYTES_MAX.saturating_sub(self.left.load(Ordering::Relaxed))
     }
 
-    /// Whether other answers have left no room for a part of this one.
+    /// Whether a reservation has failed because other responses use the node's pool.
     pub fn is_refused(&self) -> bool {
         self.share.as_ref().is_some_and(|share| share.is_refused.load(Ordering::Relaxed))
     }
 
-    /// Returns the part of the whole answer, which it keeps until it has been sent. A small one has
-    /// none.
+    /// Returns the reservation of the whole response, to be held until that has been sent. A small
+    /// response has none.
     pub fn held(&self) -> Option<AnswerHeld> {
         let taken = self.share.as_ref()?.taken.lock().take()?;
         Some(AnswerRoom::of(taken).keep(self.used()))
@@ -72,7 +73,7 @@ impl Room {
 }
 
 impl NodeShare {
-    /// Takes what an answer of `bytes` still lacks; returns false if there is no room for it now.
+    /// Grows the reservation to `bytes`. Returns false if the pool lacks the memory now.
     fn grow(&self, bytes: usize) -> bool {
         if bytes <= SMALL_BYTES_MAX {
             return true;
@@ -92,20 +93,20 @@ impl NodeShare {
     }
 }
 
-/// Bytes that an attempt has taken; given back when the last clone is dropped, unless the attempt
-/// is kept.
+/// The bytes that one attempt has charged. They are refunded when the last clone is dropped, unless
+/// [`Self::keep`] was called.
 #[derive(Clone, Debug)]
-pub(crate) struct Taken(Arc<Attempt>);
+pub(crate) struct BudgetCharge(Arc<Attempt>);
 
 #[derive(Debug)]
 struct Attempt {
-    room: Room,
+    room: ResponseBudget,
     bytes: AtomicUsize,
     is_kept: AtomicBool,
 }
 
-impl Taken {
-    /// Takes `bytes`; returns false if fewer are left, or if other answers take the room.
+impl BudgetCharge {
+    /// Charges `bytes`. Returns false if fewer are left, or if the node's pool is exhausted.
     pub fn add(&self, bytes: usize) -> bool {
         let Attempt { room, bytes: taken, .. } = &*self.0;
         let take = |left: usize| left.checked_sub(bytes);
@@ -116,7 +117,7 @@ impl Taken {
         room.share.as_ref().is_none_or(|share| share.grow(room.used()))
     }
 
-    /// Keeps the bytes, since the attempt has become part of the answer.
+    /// Keeps the charge, since the attempt has become part of the response.
     pub fn keep(&self) {
         self.0.is_kept.store(true, Ordering::Relaxed);
     }
@@ -130,7 +131,7 @@ impl Drop for Attempt {
     }
 }
 
-/// The error of a batch whose answer has no room for all that it asks for.
+/// Returns the error for a batch whose response would exceed its size limit.
 pub(crate) fn too_large() -> ApiError {
     let what = "batch response size in bytes (request fewer keys at a time)";
     ApiError::too_large(what, REQUEST_BYTES_MAX, REQUEST_BYTES_MAX + 1)
@@ -142,7 +143,7 @@ mod tests {
 
     #[test]
     fn an_attempt_that_failed_leaves_its_room_to_the_next_one() {
-        let room = Room::default();
+        let room = ResponseBudget::default();
         let failed = room.begin();
         assert!(failed.add(REQUEST_BYTES_MAX) && !failed.add(1));
         drop(failed);
@@ -157,7 +158,7 @@ mod tests {
     #[test]
     fn an_answer_takes_a_part_of_the_room_of_all_once_it_is_no_longer_small() {
         let all = Arc::new(Semaphore::new(4 * SMALL_BYTES_MAX));
-        let [first, second, small] = [(); 3].map(|()| Room::within(all.clone()));
+        let [first, second, small] = [(); 3].map(|()| ResponseBudget::within(all.clone()));
         let answer = first.begin();
         assert!(answer.add(SMALL_BYTES_MAX));
         assert_eq!(all.available_permits(), 4 * SMALL_BYTES_MAX);

@@ -1,19 +1,19 @@
-//! Room for large answers: a bound on the memory that all of them use together.
+//! Bounds the memory that the large responses of a node use together.
 //!
-//! An answer that takes several reads reserves the most that it can need before it reads anything,
-//! and gives back the rest. So none waits for more room while it holds some, and answers queue
-//! instead of being refused. Beyond that, it may take spare room, for which it never waits.
+//! A response of more than 1 MiB holds a *reservation* until it has been sent. There are two pools,
+//! so that a client that is slow to receive a long list cannot keep all others from reading a long
+//! value.
 //!
-//! The size of any other answer is known only once it was read. It takes its room then. If there is
-//! none, it is dropped, waits like the others while it holds nothing, and is read again. These
-//! answers have room of their own, or a client that is slow to receive a long list would keep all
-//! others from reading a long value. Small answers need none.
+//! * A response that takes several reads reserves its maximum size before it reads anything, and
+//!   later releases the rest. So it never waits for memory while it holds some, and requests queue
+//!   instead of being rejected. Beyond that, it may take spare memory, for which it never waits.
+//! * The size of any other read is known only afterwards. It then reserves from the second pool. If
+//!   that is exhausted, the result is dropped, and the request waits and reads again.
+//! * The response to a write cannot be produced again. It reserves from the second pool if it can,
+//!   so that reads wait for it, and is sent in any case.
 //!
-//! The answer to a write cannot be read again. It takes room beside those of reads if there is any,
-//! so that these wait for it, and is sent in any case.
-//!
-//! An answer that a node reads for another node takes no room, so no node waits for the room of
-//! another. The connection between them bounds it: answers are made as fast as they are sent.
+//! A response to another node reserves nothing, so no node waits for the memory of another. The
+//! connection between them is the bound: responses are produced only as fast as they are sent.
 
 mod batch;
 mod pool;
@@ -28,45 +28,45 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::errors::ApiError;
 use pool::Pool;
 
-pub(crate) use batch::{Room, too_large};
+pub(crate) use batch::{ResponseBudget, too_large};
 
-/// Largest answer that needs no room, bytes.
+/// Size in bytes of the largest response that needs no reservation.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
-/// The room of an answer that is being read: in the node's memory, and in its tenant's share.
+/// The reservation of a response that is being read: in the node's pool, and in its tenant's share.
 #[derive(Debug)]
 pub struct AnswerRoom(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
-/// The room of an answer that was read. In the extensions of a response on a client port, it is
-/// held until the response has been sent.
+/// The reservation of a response that was read. In the extensions of a response on a client port,
+/// it is held until the response has been sent.
 #[derive(Clone, Debug)]
 pub struct AnswerHeld {
     _room: Arc<AnswerRoom>,
 }
 
-/// Answers are equal whatever room they take.
+/// Reservations do not affect the equality of responses.
 impl PartialEq for AnswerHeld {
     fn eq(&self, _other: &Self) -> bool {
         true
     }
 }
 
-/// The reason why an answer cannot stay in memory: others take all the room.
+/// The error for a response that cannot stay in memory, because the pool is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoRoom;
 
 impl AnswerRoom {
-    /// The room that `taken` stands for, a permit for each byte.
+    /// Creates a reservation from `taken`, which has one permit for each byte.
     pub fn of(taken: OwnedSemaphorePermit) -> Self {
         Self(taken, None)
     }
 
-    /// The largest size that the answer may have, bytes.
+    /// The largest size that the response may have, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.num_permits()
     }
 
-    /// Gives back the room that an answer of `bytes` does not need.
+    /// Releases the memory that a response of `bytes` does not need.
     pub fn keep(mut self, bytes: usize) -> AnswerHeld {
         for room in std::iter::once(&mut self.0).chain(&mut self.1) {
             drop(room.split(room.num_permits().saturating_sub(bytes)));
@@ -75,23 +75,23 @@ impl AnswerRoom {
     }
 }
 
-/// The memory that the large answers of a node share. Each of its two parts is as large as that for
-/// arriving requests. An answer that is not charged to a keyspace has an empty name for it.
-pub(crate) struct AnswerMemory {
-    /// Room for answers that are assembled from several reads.
+/// The memory that the large responses of a node share. Each of its two pools is as large as that
+/// for arriving requests. A response that is not charged to a keyspace passes an empty name.
+pub(crate) struct ResponseMemory {
+    /// For responses that are assembled from several reads.
     answers: Pool,
-    /// Room for the other large answers.
+    /// For the other large responses.
     reads: Pool,
 }
 
-impl AnswerMemory {
+impl ResponseMemory {
     pub(crate) fn new(bytes_max: usize, tenants: &Arc<Tenants>) -> Self {
         Self { answers: Pool::new(bytes_max, tenants), reads: Pool::new(bytes_max, tenants) }
     }
 
-    /// Returns the room for the answer of a batch, which it takes from that of reads as it grows.
-    pub(crate) fn batch_room(&self, keyspace: &str) -> Room {
-        Room::within(self.reads.unshared(keyspace))
+    /// Returns the budget for the response of a batch, which reserves from `reads` as it grows.
+    pub(crate) fn batch_budget(&self, keyspace: &str) -> ResponseBudget {
+        ResponseBudget::within(self.reads.unshared(keyspace))
     }
 
     /// Serves [`crate::api::Gateway::answer_room`].
@@ -124,7 +124,8 @@ impl AnswerMemory {
         left.is_none_or(|left| left >= self.answers.bytes_max / 4).then(|| room.keep(bytes))
     }
 
-    /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.
+    /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
+    /// small.
     pub(crate) fn hold_read(
         &self,
         keyspace: &str,
@@ -145,11 +146,11 @@ impl AnswerMemory {
         Some(take(bytes).or_else(|| take(0))?.keep(bytes))
     }
 
-    /// Waits for room for the largest answer of a single read. The caller must hold no other one.
+    /// Waits to reserve the largest response of a single read. The caller must hold no reservation.
     ///
     /// # Errors
     /// As [`Self::answer_room`].
-    pub(crate) async fn read_room(
+    pub(crate) async fn reserve_read(
         &self,
         keyspace: &str,
         deadline: Deadline,

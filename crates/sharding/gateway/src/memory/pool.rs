@@ -1,4 +1,6 @@
-//! The room for one kind of answers, of which a tenant's keyspace gets at most half.
+//! A pool of memory for one kind of large responses.
+//!
+//! A *tenant*, which is an etcd keyspace with its own CA, gets a *share* of at most half the pool.
 
 use std::sync::Arc;
 
@@ -9,25 +11,25 @@ use tokio::sync::Semaphore;
 
 use super::AnswerRoom;
 use crate::errors::ApiError;
-use crate::turns::Turns;
+use crate::keyed_semaphore::KeyedSemaphore;
 
-/// A permit for each byte. An answer that is larger than what it may take, takes all of that.
+/// One permit for each byte. A response that exceeds the most it may reserve takes that maximum.
 pub(super) struct Pool {
     pub all: Arc<Semaphore>,
     pub bytes_max: usize,
     tenants: Arc<Tenants>,
-    shares: Turns<String>,
+    shares: KeyedSemaphore<String>,
 }
 
 impl Pool {
     pub fn new(bytes_max: usize, tenants: &Arc<Tenants>) -> Self {
         let bytes_max = bytes_max.min(Semaphore::MAX_PERMITS);
         let all = Arc::new(Semaphore::new(bytes_max));
-        Self { all, bytes_max, tenants: tenants.clone(), shares: Turns::default() }
+        Self { all, bytes_max, tenants: tenants.clone(), shares: KeyedSemaphore::default() }
     }
 
-    /// Returns the room that an answer may take bit by bit. A tenant has none, so its large answers
-    /// use [`Self::take`].
+    /// Returns the semaphore from which a response may reserve incrementally. A tenant gets an
+    /// empty one, so its large responses use [`Self::take`].
     pub fn unshared(&self, keyspace: &str) -> Arc<Semaphore> {
         if self.tenants.has(keyspace) { Arc::new(Semaphore::new(0)) } else { self.all.clone() }
     }
@@ -64,7 +66,7 @@ impl Pool {
         let half = self.bytes_max / 2;
         let share =
             self.tenants.has(keyspace).then(|| self.shares.semaphore(keyspace.into(), half));
-        // An answer that needed the whole share would wait for all others, and block later ones.
+        // A response that needed the whole share would wait for all others, and block later ones.
         let bytes = bytes.min(if share.is_some() { half / 2 } else { self.bytes_max });
         (share, u32::try_from(bytes).unwrap_or(u32::MAX))
     }

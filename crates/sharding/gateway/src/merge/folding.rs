@@ -1,7 +1,9 @@
-//! Folders in a listing: keys that have a delimiter after the listed prefix appear as one name.
+//! *Folding*: lists keys like a directory, by replacing all keys with a common prefix by that
+//! prefix.
 //!
-//! The keys below a folder are skipped, not read: a scan that meets the first of them goes on after
-//! the last one.
+//! With the prefix `a/` and the delimiter `/`, the keys `a/b/1` and `a/b/2` are listed as the one
+//! *folder* `a/b/`. The keys in a folder are skipped, not read: a scan that meets the first of them
+//! continues after the last one.
 
 use bytes::Bytes;
 use holdfast_access::Interval;
@@ -15,7 +17,7 @@ pub(crate) struct Folding {
 }
 
 impl Folding {
-    /// Folds the keys with `delimiter` behind `prefix`.
+    /// Folds the keys that contain `delimiter` after `prefix`.
     pub fn new(prefix: &[u8], delimiter: Bytes) -> Self {
         Self { prefix_bytes: prefix.len(), delimiter }
     }

@@ -1,18 +1,24 @@
-//! The merge of an interval from several ranges by key, each at one pinned point.
+//! Scans an interval of keys in several ranges, and merges the results in key order.
 //!
-//! The first part of a range pins its read point, unless that is given. All later parts are read at
-//! that point, from any replica that has reached it.
+//! Keys are spread over ranges by hash, so every range may hold keys of the interval.
 //!
-//! With a delimiter, all keys of a folder count as one, and the scan continues after them. Each
-//! folder can take another look at every range, so a page may end before it is full.
+//! Terms:
+//! * A *cursor* is the state of the scan in one range: buffered entries, and what is left to read.
+//! * A *chunk* is the result of one read from a range. A *page* is one response to the client.
+//! * A *point* is a revision and a time of a range. The first chunk *pins* it, unless a resume
+//!   token supplies it. Later chunks are read at that point, from any replica that has reached it.
+//! * A *folder* stands for all keys with a common prefix up to a delimiter; see [`folding`].
 //!
-//! If a range splits, both halves continue at its point and behind its last key.
+//! Example: range 1 has buffered `a, d`, and range 2 has buffered `b`. The page gets `a` and `b`.
+//! Range 2 must then be read again before `d` is returned, because it may hold `c`.
 //!
 //! Ranges run out of entries at about the same time, so all that are low are read in one round.
-//! Parts begin small and grow with the scan, which may be abandoned after any page.
+//! Chunks begin small and grow with the scan, which may be abandoned after any page. Each folder
+//! can require another read of every range, so a page with folders may end before it is full. If a
+//! range splits, both halves continue at its point and after its last key.
 //!
-//! Memory: every range buffers one part. The more ranges there are, the smaller the parts, and a
-//! value that is longer than a part is read only when it is the next one of all ranges.
+//! Memory: every range buffers one chunk. The more ranges there are, the smaller the chunks. A
+//! value that is longer than a chunk is read only when it is the next one of all ranges.
 
 mod folding;
 
@@ -28,7 +34,7 @@ use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
-use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, query_limit};
+use crate::query::{Page, Query, ReadResponse, ReadSpec, Reply, ScanQuery, query_limit};
 use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
@@ -36,16 +42,16 @@ use crate::topology::{Locator, Part, Topology, no_keyspace};
 use crate::types::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
 pub(crate) use folding::{Folding, beyond};
 
-/// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.
-const PART_KEYS_MIN: usize = 16;
+/// Minimum number of keys of a chunk, so that many ranges do not mean many round trips per key.
+const CHUNK_KEYS_MIN: usize = 16;
 /// Number of keys that are read ahead for each key that the scan has returned.
 const READ_AHEAD_FACTOR: usize = 16;
 /// Maximum number of keys that are read ahead in all ranges together.
 const READ_AHEAD_KEYS_MAX: usize = 65_536;
-/// Minimum number of bytes of a part.
-pub(crate) const PART_BYTES_MIN: usize = 64 * 1024;
+/// Minimum number of bytes of a chunk.
+pub(crate) const CHUNK_BYTES_MIN: usize = 64 * 1024;
 /// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
-const PARTS_BYTES_MAX: usize = 256 * PART_BYTES_MIN;
+const CHUNKS_BYTES_MAX: usize = 256 * CHUNK_BYTES_MIN;
 /// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
 /// header, its staleness, and the heads of its two tokens.
 const PAGE_HEAD_BYTES: usize = 224;
@@ -112,9 +118,9 @@ pub(crate) struct Source<'a> {
 #[derive(Clone)]
 pub(crate) struct Cursor {
     pub part: Part,
-    /// Set by the first part, or by the token.
+    /// Set by the first chunk, or by the resume token.
     pub pinned: Option<Point>,
-    /// The range's time when its last part was read, and this node's monotonic time then.
+    /// The range's time when its last chunk was read, and this node's monotonic time then.
     clock: Option<(u64, Duration)>,
     /// Entries that were read but not delivered.
     buffer: VecDeque<kv::Entry>,
@@ -124,12 +130,12 @@ pub(crate) struct Cursor {
     long: Long,
 }
 
-/// An entry that is longer than a part.
+/// The state of an entry that is longer than a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Long {
     /// No such entry is known.
     No,
-    /// The entry waits for its turn.
+    /// The entry is not read until it is the next one.
     Waits,
     /// The entry is the next one in the order of all ranges.
     Wanted,
@@ -168,13 +174,13 @@ impl Cursor {
         Ok(Self::resumed(&ranges, interval, &token))
     }
 
-    /// Whether another part has to be read to know the next entry.
+    /// Whether another chunk has to be read to know the next entry.
     fn is_dry(&self) -> bool {
         self.buffer.is_empty() && self.rest.is_some() && self.long != Long::Waits
     }
 
-    /// Returns the bytes that the buffer lacks of a part of this size, if it is less than half full
-    /// and more can be read.
+    /// Returns the bytes that the buffer lacks of a chunk of this size, if it is less than half
+    /// full and more can be read.
     fn lacking_bytes(&self, keys_max: usize, bytes_max: usize) -> Option<usize> {
         if self.rest.is_none() || self.long != Long::No || self.buffer.len() >= keys_max / 2 {
             return None;
@@ -183,9 +189,8 @@ impl Cursor {
         (bytes < bytes_max / 2).then(|| bytes_max - bytes)
     }
 
-    /// The place of the next entry in the order of keys, if it is known. In reverse, a long entry
-    /// is just before this place.
-    fn next_place(&self, reverse: bool) -> Option<&Bytes> {
+    /// The sort key of the next entry, if it is known. In reverse, a long entry is just before it.
+    fn next_sort_key(&self, reverse: bool) -> Option<&Bytes> {
         let rest = self.rest.as_ref().filter(|_| self.long != Long::No);
         let long = rest.map(|rest| if reverse { &rest.end } else { &rest.start });
         self.buffer.front().map(|entry| &entry.key).or(long)
@@ -193,8 +198,8 @@ impl Cursor {
 
     /// Returns the folder of the next entry, if it is in one. A long entry is not read for that.
     fn next_folder(&self, folding: &Folding, reverse: bool) -> Option<Bytes> {
-        let place = self.next_place(reverse).filter(|_| folding.is_on())?;
-        // In reverse, the place of a long entry is the first one behind its key.
+        let place = self.next_sort_key(reverse).filter(|_| folding.is_on())?;
+        // In reverse, the sort key of a long entry is the successor of its key.
         let is_behind = reverse && self.buffer.is_empty();
         let key_bytes = place.len().saturating_sub(usize::from(is_behind));
         folding.folder(&place.slice(..key_bytes))
@@ -252,7 +257,7 @@ pub(crate) struct Merge {
     keys_only: bool,
     reverse: bool,
     folding: Folding,
-    /// Whether the last part of a range ended in a folder, or might have.
+    /// Whether the last chunk of a range ended in a folder, or might have.
     was_folded: bool,
     /// In ring order.
     pub cursors: Vec<Cursor>,
@@ -296,7 +301,7 @@ impl Merge {
         self.left == 0 || self.cursors.iter().all(Cursor::is_done)
     }
 
-    /// Reads the first part of every range that has no point yet.
+    /// Reads the first chunk of every range that has no point yet.
     pub(crate) async fn pin(
         &mut self,
         call: &Call,
@@ -310,7 +315,7 @@ impl Merge {
     }
 
     /// Returns the next page, with at least one entry unless nothing is left. A page with folders
-    /// takes about half of the call's time at most, and ends where the keyspace's rate does.
+    /// takes at most about half of the remaining time, and ends early at the keyspace's rate limit.
     pub(crate) async fn fill(
         &mut self,
         call: &Call,
@@ -321,9 +326,9 @@ impl Merge {
         let bytes = PAGE_HEAD_BYTES + self.cursors.len() * PAGE_RANGE_BYTES;
         let mut page = Filling { entries: Vec::new(), prefixes: Vec::new(), bytes, folder: None };
         loop {
-            let goes_on = is_admitted && (page.len() == 0 || !self.folding.is_on());
+            let is_continuation = is_admitted && (page.len() == 0 || !self.folding.is_on());
             let ranges = self.cursors.len();
-            let refilled = self.refill(call, source, goes_on).await;
+            let refilled = self.refill(call, source, is_continuation).await;
             page.bytes += (self.cursors.len() - ranges) * PAGE_RANGE_BYTES;
             match refilled {
                 Ok(has_read) => is_admitted |= has_read,
@@ -388,7 +393,7 @@ impl Merge {
     fn sort(&mut self) -> bool {
         let Self { order, cursors, reverse, .. } = self;
         order.extend(order.len()..cursors.len());
-        let place = |index: &usize| cursors[*index].next_place(*reverse);
+        let place = |index: &usize| cursors[*index].next_sort_key(*reverse);
         order.sort_by(|a, b| compare(place(a), place(b), *reverse));
         !cursors.iter().any(Cursor::is_dry)
     }
@@ -396,7 +401,7 @@ impl Merge {
     /// Restores the order after the first range has advanced, by binary search.
     fn sort_first(&mut self) {
         let Self { order, cursors, reverse, .. } = self;
-        let place = |index: &usize| cursors[*index].next_place(*reverse);
+        let place = |index: &usize| cursors[*index].next_sort_key(*reverse);
         let Some((first, others)) = order.split_first() else { return };
         let first = place(first);
         let before = others.partition_point(|other| compare(place(other), first, *reverse).is_lt());
@@ -404,29 +409,29 @@ impl Merge {
     }
 
     /// Returns the number of keys and of bytes that are read from a range at a time.
-    fn part_size(&self) -> (usize, usize) {
+    fn chunk_size(&self) -> (usize, usize) {
         let count = self.cursors.len().max(1);
-        let bytes_min = PART_BYTES_MIN.min(PARTS_BYTES_MAX / count);
+        let bytes_min = CHUNK_BYTES_MIN.min(CHUNKS_BYTES_MAX / count);
         if self.was_folded {
-            // Most keys of a long part could have the same prefix.
-            return (PART_KEYS_MIN, bytes_min);
+            // Most keys of a large chunk could have the same prefix.
+            return (CHUNK_KEYS_MIN, bytes_min);
         }
-        let keys_max = self.page_keys.max(PART_KEYS_MIN);
+        let keys_max = self.page_keys.max(CHUNK_KEYS_MIN);
         let left = usize::try_from(self.left).unwrap_or(usize::MAX).max(1);
         let ahead = self.taken.saturating_mul(READ_AHEAD_FACTOR).min(READ_AHEAD_KEYS_MAX);
         // Twice the average share, since keys are not spread evenly.
         let keys = ahead.max(self.page_keys * 2).min(left.saturating_mul(2));
-        let limit = (keys / count).clamp(PART_KEYS_MIN, keys_max).min(left);
+        let limit = (keys / count).clamp(CHUNK_KEYS_MIN, keys_max).min(left);
         (limit, (self.page_bytes / count).max(bytes_min))
     }
 
-    /// Returns the ranges to read, each with its index and the limits of its part: those whose next
-    /// entry is unknown, and with them those that are low.
+    /// Returns the ranges to read, each with its index and the limits of its chunk: those whose
+    /// next entry is unknown, and with them those that are low.
     fn wanted(&self) -> Vec<(usize, usize, usize)> {
         if !self.cursors.iter().any(Cursor::is_dry) {
             return Vec::new();
         }
-        let (keys_max, bytes_max) = self.part_size();
+        let (keys_max, bytes_max) = self.chunk_size();
         let wanted = |(index, cursor): (usize, &Cursor)| {
             let bytes = match cursor.is_dry() {
                 true => bytes_max,
@@ -439,9 +444,9 @@ impl Merge {
         self.cursors.iter().enumerate().filter_map(wanted).collect()
     }
 
-    /// Reads the next part of every [wanted](Self::wanted) range, all at the same time.
-    /// Returns whether any was read. If so, those that were refused for the keyspace's rate are
-    /// left to the next attempt, unless they belong to a page that `is_admitted`.
+    /// Reads the next chunk of every [wanted](Self::wanted) range, concurrently. Returns whether
+    /// any was read. If so, reads that the keyspace's rate limit rejected are left to the next
+    /// attempt, unless they belong to a page that `is_admitted`.
     async fn refill(
         &mut self,
         call: &Call,
@@ -489,10 +494,10 @@ impl Merge {
             }
         });
         let reads: Vec<_> = reads.collect();
-        let answers = fan_out(reads).await;
-        let has_read = answers.iter().any(|(_, served, _)| served.is_ok());
+        let responses = fan_out(reads).await;
+        let has_read = responses.iter().any(|(_, served, _)| served.is_ok());
         // From the last one, because a division moves the cursors behind it.
-        for (index, served, at) in answers.into_iter().rev() {
+        for (index, served, at) in responses.into_iter().rev() {
             match served {
                 Ok(served) => self.accept(index, served, at)?,
                 Err(error) if has_read && !is_admitted && error.retry_after().is_some() => {}
@@ -520,8 +525,8 @@ impl Merge {
         Ok(())
     }
 
-    /// Takes in the next part of a range, which was read at the monotonic time `at`.
-    fn accept(&mut self, index: usize, served: ReadAnswer, at: Duration) -> Result<(), ApiError> {
+    /// Buffers the next chunk of a range, which was read at the monotonic time `at`.
+    fn accept(&mut self, index: usize, served: ReadResponse, at: Duration) -> Result<(), ApiError> {
         let single = self.cursors.len() == 1;
         let Some(cursor) = self.cursors.get_mut(index) else { return Ok(()) };
         // A node of an earlier release does not report the time.
@@ -555,7 +560,7 @@ impl Merge {
     }
 }
 
-/// Compares two places in the order of a scan. A range without a place comes last.
+/// Compares two sort keys in the order of a scan. A range without one comes last.
 fn compare(a: Option<&Bytes>, b: Option<&Bytes>, reverse: bool) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) if reverse => b.cmp(a),

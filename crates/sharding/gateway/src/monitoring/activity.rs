@@ -77,12 +77,12 @@ pub struct RequestCounts {
     pub errors: AtomicU64,
 }
 
-/// The calls of one method of the etcd API.
+/// The requests to one method of the etcd API.
 #[derive(Debug)]
 pub struct MethodCounts {
-    /// Calls that have begun.
+    /// Requests that have started.
     pub started: AtomicU64,
-    /// Calls that have finished, by status code.
+    /// Requests that have finished, by status code.
     pub handled: [AtomicU64; CODES],
     /// The latency of those.
     pub latency: Histogram,

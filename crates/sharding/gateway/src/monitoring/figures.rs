@@ -1,4 +1,4 @@
-//! The state that is read for each scrape of an etcd keyspace.
+//! The state of a replica and its node that is read for each metrics scrape of an etcd keyspace.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,6 @@ pub struct MemberFigures {
     pub committed_index: u64,
     /// The last log index that it has applied.
     pub applied_index: u64,
-    /// Its revision.
     pub revision: Revision,
     /// The oldest readable revision.
     pub compacted: Revision,
@@ -49,7 +48,7 @@ pub struct HostFigures {
 pub struct DiskFigures {
     /// Whether the node rejects writes that add data.
     pub is_full: bool,
-    /// The amount that can be written until then.
+    /// The bytes that can be written before the disk counts as full.
     pub room_bytes: u64,
 }
 

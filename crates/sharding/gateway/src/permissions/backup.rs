@@ -1,9 +1,9 @@
-//! Permissions for backups, checked at the replica that serves a page or fills its range.
+//! Authorizes backups and restores, at the replica that reads a page or is *filled* with data.
 //!
-//! The rules of the cluster decide, even in an etcd keyspace with users of its own. If the cluster
-//! has no users, they would allow anyone, so such a keyspace then requires its own administrator.
-//! That does not apply to users that an unfinished import has brought, or they would lock out its
-//! author.
+//! The cluster's users and roles decide, even in an etcd keyspace that has its own users. If the
+//! cluster has no users, that would allow anyone, so such a keyspace then requires its own
+//! administrator. Users that an unfinished import has added do not count, or they would lock out
+//! the client that is running the import.
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
@@ -22,7 +22,8 @@ const OWN_USERS: &str = "this etcd keyspace has its own users; present a token o
 /// The records that a caller may read with a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PageAccess {
-    /// All parts, also as far back as kept marks reach, and of a suspended range.
+    /// All kinds of records, including history that is retained only for backups, and including
+    /// those of a suspended range.
     Everything,
     /// The versions with the requested prefix that any client can still read.
     History,

@@ -1,7 +1,12 @@
 //! Authentication of callers and authorization of their requests.
 //!
-//! A request is checked twice: by the rules of the cluster at the node that was asked (this file
-//! and `operations`), and again at the replica that serves it (`replica`).
+//! A request is checked twice: on the node that received it (this file and `operations`), and again
+//! at the replica that serves it (`replica`).
+//!
+//! The *rules of the cluster* are its users and roles. An etcd keyspace can also have its own
+//! users, whom only its replicas know. A *tenant* is an etcd keyspace with its own CA, and is
+//! recorded as the keyspace's *owner*. The *system* identity is the cluster itself, which may do
+//! everything.
 
 mod backup;
 mod lease_owners;
@@ -69,14 +74,14 @@ impl Authorizer {
         self.roles.identify(caller, self.clock.wall())
     }
 
-    /// Returns the caller of something that may last. The other node vouches for it, but a key that
-    /// is deleted later must end it here, so this node has to know the key.
+    /// Identifies the caller of a forwarded watch or lock wait. The other node vouches for it, but
+    /// deleting its API key must later cancel the request here, so this node has to know the key.
     pub(crate) fn caller_for_long(
         &self,
         caller: Identity,
         users_revision: u64,
     ) -> Result<Identity, ApiError> {
-        // The users themselves come with a watch of the cluster.
+        // Users and roles are themselves loaded by a system watch.
         if !caller.is_system() && self.roles.revision() < users_revision {
             let text = "this node has not received the latest changes to users and roles yet";
             return Err(ApiError::NotReady(text.into()));
@@ -136,8 +141,8 @@ impl Authorizer {
         }
     }
 
-    /// Whether every caller may do everything. Each call is judged several times, so that a cluster
-    /// without users must not pay for the rules: this costs three plain loads.
+    /// Whether every caller may do everything. Each request is authorized several times, so this
+    /// must be cheap in a cluster without users: it costs three plain loads.
     pub(crate) fn is_open(&self) -> bool {
         self.roles.are_open(self.topology.map.revision())
     }
@@ -161,8 +166,8 @@ impl Authorizer {
         }
     }
 
-    /// Checks an access to a keyspace. One of etcd's kind may have users of its own, which only its
-    /// replicas know, so these decide what the rules of the cluster refuse.
+    /// Checks an access to a keyspace. An etcd keyspace may have its own users, which only its
+    /// replicas know. So an access that the cluster's rules deny is left to the replicas to decide.
     pub(crate) fn allow(
         &self,
         call: &Call,
@@ -243,10 +248,10 @@ impl Authorizer {
         self.sees(&call.identity, keyspace).then_some(kind)
     }
 
-    /// Whether this node's replica of a keyspace of etcd's kind lets `who` in.
+    /// Whether this node's replica of an etcd keyspace admits `who`.
     pub(crate) fn has_user(&self, who: &Identity, keyspace: &str) -> bool {
         let target =
-            self.topology.etcd_range(keyspace).and_then(|place| self.topology.resolve(place));
+            self.topology.etcd_range(keyspace).and_then(|locator| self.topology.resolve(locator));
         let replica = target.ok().and_then(|target| self.topology.voter(target.range));
         replica.is_some_and(|replica| self.allow_role(&replica, who, RequiredRole::User).is_ok())
     }

@@ -1,4 +1,6 @@
-//! The permissions that operations need, checked at the node that was asked.
+//! Checks the permissions for each key of an operation, on the node that received the request.
+//!
+//! The replica that serves the request checks again, and also what only it can know.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -1,15 +1,15 @@
-//! The time of refusals, which must not reveal what exists.
+//! Delays authorization errors, so that their timing does not reveal what exists.
 //!
-//! A refusal takes other steps for a user or a keyspace that exists than for one that does not.
-//! They differ by microseconds, which a caller could find out by asking ten thousand times. So
-//! callers learn of a refusal after a random time, in which such a difference is lost.
+//! A rejection takes different steps for a user or keyspace that exists than for one that does not.
+//! They differ by microseconds, which a caller could measure with ten thousand requests. So the
+//! error is returned after a random delay, which hides the difference.
 //!
-//! One difference is larger. Only its replicas know the users that an etcd keyspace has itself, and
-//! to ask them takes longer than to find no such keyspace. So a caller that may be one of these
-//! users learns of no refusal before replicas usually answer, whatever it has asked for. The work
-//! of the replicas can still delay what follows on a busy machine, so the random time is longer.
+//! One difference is larger. Only its replicas know an etcd keyspace's own users, and querying them
+//! takes longer than finding no such keyspace. So a caller that may be one of these users gets no
+//! rejection, for any request, before replicas would usually have responded. On a busy machine, the
+//! work of the replicas can still delay what follows, so the random delay is longer too.
 //!
-//! The wait follows the call, which has given back its turns, its locks and its room by then.
+//! The delay comes after the request, which has released its permits, locks and memory by then.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -25,22 +25,22 @@ use crate::types::{ApiError, Reply};
 const WAIT_MIN: Duration = Duration::from_millis(1);
 /// Length of the interval from which waits are drawn evenly, microseconds.
 const WAIT_SPREAD_US: u64 = 2_000;
-/// The same, if replicas may have been asked.
-const WAIT_SPREAD_ASKED_US: u64 = 12_000;
-/// Time in which the replicas of a keyspace usually answer whether it has a user.
-const REPLICAS_ASKED: Duration = Duration::from_millis(5);
+/// The same, if replicas may have been queried.
+const WAIT_SPREAD_REPLICAS_US: u64 = 12_000;
+/// Time in which the replicas of a keyspace usually report whether it has a user.
+const REPLICA_LATENCY: Duration = Duration::from_millis(5);
 
 impl Authorizer {
-    /// Returns the time before which `who` must not learn that the call that begins now is refused;
-    /// `None` if there is none.
+    /// Returns the earliest time at which `who` may learn that a request that starts now is
+    /// rejected; `None` if there is no such limit.
     #[inline]
     pub(crate) fn refused_from(&self, who: &Identity) -> Option<Deadline> {
         let is_asked_for = !self.is_open() && who.may_be_of_keyspace();
-        is_asked_for.then(|| Deadline::after(REPLICAS_ASKED))
+        is_asked_for.then(|| Deadline::after(REPLICA_LATENCY))
     }
 
-    /// Returns the error of a call that has ended. If it is about the caller, this waits until
-    /// `from`, and then for a random time.
+    /// Returns the error of a finished request. If it is an authentication or authorization error,
+    /// this first waits until `from`, and then for a random time.
     pub(crate) fn refuse(
         &self,
         error: ApiError,
@@ -51,7 +51,7 @@ impl Authorizer {
                 let mut spread_us = WAIT_SPREAD_US;
                 if let Some(from) = from {
                     from.wait().await;
-                    spread_us = WAIT_SPREAD_ASKED_US;
+                    spread_us = WAIT_SPREAD_REPLICAS_US;
                 }
                 let more = self.entropy.u64() % spread_us;
                 sleep(WAIT_MIN + Duration::from_micros(more)).await;
@@ -72,7 +72,7 @@ impl Authorizer {
 }
 
 pin_project_lite::pin_project! {
-    /// Wraps every method of the gateway. An async block would have room for the call twice, and
+    /// Wraps every method of the gateway. An async block would store the future twice, and
     /// `or_else` generates several times as much code.
     #[project = Step]
     enum Delayed<'a, F> {
@@ -135,7 +135,7 @@ mod tests {
         ) -> Forwarded<peer::ForwardResponse> {
             self.0.fetch_add(1, Ordering::Relaxed);
             Box::pin(async move {
-                if timeout(time, sleep(REPLICAS_ASKED - TICK)).await.is_err() {
+                if timeout(time, sleep(REPLICA_LATENCY - TICK)).await.is_err() {
                     return Err(ForwardError::Unknown(to, "it is slow".into()));
                 }
                 let error = Some(ApiError::PermissionDenied.info());
@@ -175,7 +175,7 @@ mod tests {
         for (identity, questions) in callers {
             let (shortest, spread_us) = match questions {
                 0 => (WAIT_MIN, WAIT_SPREAD_US),
-                _ => (REPLICAS_ASKED + WAIT_MIN, WAIT_SPREAD_ASKED_US),
+                _ => (REPLICA_LATENCY + WAIT_MIN, WAIT_SPREAD_REPLICAS_US),
             };
             for keyspace in ["hidden", "missing"] {
                 let mut times = Vec::new();

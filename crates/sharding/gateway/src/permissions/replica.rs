@@ -1,15 +1,18 @@
-//! Permissions, checked at the replica that serves a call.
+//! Authorizes a request at the replica that serves it.
 //!
-//! Every operation that reaches a replica through the gateway, from whichever API, local or
-//! forwarded, is authorized in this file. In a keyspace with users of its own, the users in that
-//! replica's own state decide, unless it is an *orphan*: the data of a tenant that does not have it
-//! now. In all others the rules of the cluster do, if it has users. The node that was asked has
-//! checked most of it before, but it knows neither the users of a keyspace nor the keys of a lease.
+//! Every operation that reaches a replica through the gateway, from any API, local or forwarded, is
+//! authorized in this file. The node that received the request has checked most of it already, but
+//! knows neither a keyspace's own users nor the keys of a lease.
+//!
+//! In an etcd keyspace with its own users, the users in the replica's state decide. The exception
+//! is an *orphan*: a keyspace that belonged to a tenant (a customer with its own CA) and no longer
+//! does. There and in all other keyspaces, the cluster's users and roles decide, if it has any.
 //!
 //! A command is authorized against the current state but applied to a later one. So it is stamped
-//! with its user and the revision of the keyspace's users it was checked against, and apply refuses
-//! it if that revision is outdated. Apply also checks what only it can know (which keys are
-//! attached to a lease that ends). An answer that was read while they changed is not returned.
+//! with its user, and with the revision of the keyspace's users that it was checked against. The
+//! state machine rejects it if that revision is outdated. The state machine also checks what only
+//! it can know: which keys are attached to a lease that is revoked. The result of a read is
+//! withheld if the users changed during the read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -106,7 +109,7 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Checks that `query` may be answered from `reader`, a state of `range`. The answer may be
+    /// Checks that `query` may be served from `reader`, a state of `range`. The response may be
     /// returned only if [`is_outdated`] is false for the users in `auth`.
     ///
     /// # Errors
@@ -445,15 +448,15 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Whether a range can belong to a keyspace with users of its own. The answer only decides
-    /// whether a command carries a few bytes more, so a map that lags does no harm.
+    /// Whether a range can belong to a keyspace with its own users. The result only decides whether
+    /// a command carries a few bytes more, so a map that lags does no harm.
     fn may_have_users(&self, range: RangeId) -> bool {
         let map = self.topology.map.peek();
         map.keyspace_of_range(range).is_none_or(|keyspace| keyspace.kind == KeyspaceKind::Etcd)
     }
 }
 
-/// Whether an answer that was authorized against `before` must be withheld because users have
+/// Whether a response that was authorized against `before` must be withheld because the users have
 /// changed to `after` since.
 pub(crate) fn is_outdated(before: &Arc<AuthStore>, after: &Arc<AuthStore>) -> bool {
     after.is_enabled() && (!before.is_enabled() || before.revision() != after.revision())

@@ -1,4 +1,7 @@
-//! The path of a command to the coordinator of transactions at the leader of a range.
+//! Routes a transaction across ranges to its *coordinator*, which runs the two-phase commit.
+//!
+//! The coordinator is the leader of the transaction's *home*, the range of its first key. Requests
+//! for the outcome of a transaction take the same path.
 
 use std::time::Duration;
 
@@ -24,19 +27,19 @@ pub(crate) type Coordinate<'a> =
     &'a (dyn Fn(Replica, Call, kv::Command) -> BoxFuture<'static, Coordinated> + Sync);
 
 impl Router {
-    /// Takes `command` to the coordinator at the leader of `place`, which is `here` on this node.
-    /// It is repeated only if it certainly changed nothing.
+    /// Sends `command` to the coordinator at the leader of `locator`, or passes it to `here` if
+    /// this node leads. It is retried only if it certainly changed nothing.
     pub(crate) async fn ask_coordinator(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         command: &kv::Command,
         here: Coordinate<'_>,
     ) -> Coordinated {
         let (mut retries, mut hint) = (Retries::new(call.deadline), None);
         loop {
             let attempt = async {
-                let target = self.topology.resolve(place)?;
+                let target = self.topology.resolve(locator)?;
                 let served = match self.route_to_leader(call, &target, hint)? {
                     Destination::Local(home) => here(home, call.clone(), command.clone()).await,
                     Destination::Remote(node) => {

@@ -1,7 +1,8 @@
 //! The ranges for which a forwarded request has failed recently.
 //!
-//! The leader in the map may be connected and still be cut off from its range, hang, or have lost
-//! its replica. One attempt there can take a whole deadline, so later requests must know of it too.
+//! The node that the cluster map lists as leader may be connected, and yet be cut off from its
+//! range, hang, or have lost its replica. One attempt there can use up a whole deadline. So after a
+//! failure, later requests for the range also try its other hosts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::RangeId;
 use holdfast_runtime::Deadline;
 
-/// Time for which a failure counts.
-const FAILURE_COUNTS: Duration = Duration::from_secs(10);
+/// Time for which a failure is remembered.
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
-/// The time until which the last failure of each range counts.
+/// The expiry of each range's last failure.
 #[derive(Debug, Default)]
 pub(super) struct Failures(Mutex<BTreeMap<RangeId, Deadline>>);
 
@@ -46,7 +47,7 @@ impl Drop for Attempt<'_> {
             return;
         }
         let mut ranges = self.failures.0.lock();
-        if ranges.insert(self.range, Deadline::after(FAILURE_COUNTS)).is_none() {
+        if ranges.insert(self.range, Deadline::after(FAILURE_TTL)).is_none() {
             // This bounds the table.
             let now = Deadline::after(Duration::ZERO);
             ranges.retain(|_, until| *until > now);

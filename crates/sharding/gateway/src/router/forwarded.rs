@@ -1,4 +1,6 @@
-//! The receiving end of a forwarded operation: it is served from a replica of this node or refused.
+//! The receiving end of a read, command or lock wait that another node has forwarded.
+//!
+//! The request is served by a local replica or rejected. It is never forwarded a second time.
 
 use std::time::Duration;
 
@@ -41,12 +43,13 @@ impl Router {
                 stages::waits_by_design();
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
-                // The maximum does not apply: a wait that began again would lose its place.
+                // The maximum deadline does not apply: a restarted wait would lose its queue
+                // position.
                 let deadline = answer_by(time);
                 let mut is_queued = false;
                 let waiting =
                     self.executor.acquire_here(&replica, who, command, deadline, &mut is_queued);
-                // In a box, because this is rare and takes more room than all others.
+                // Boxed, because this case is rare and its future is larger than all others.
                 let waited = Box::pin(waiting).await;
                 let failed = |error: ApiError| failed_wait_message(&error, is_queued);
                 Ok(waited.map_or_else(failed, proposed_message))

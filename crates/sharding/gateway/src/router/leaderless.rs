@@ -1,10 +1,10 @@
-//! The ranges without a leader, for a node that hosts no replica that would know.
+//! Detects that a range has no leader, on a node that hosts no replica of it.
 //!
-//! The map names the last known leader, whatever has become of it. The answers to the calls that
-//! this node forwards tell more, but a call can fail although the range has a leader: because its
-//! caller leaves it no time, or because a queue is full or a follower is down. So a range counts as
-//! leaderless only if no voter is left that could lead it. Each of them has been away for a while,
-//! or has said for a while that it finds no leader.
+//! The cluster map lists the last known leader, even if that has failed. The responses to forwarded
+//! requests are better evidence. But a request can fail although the range has a leader: its
+//! deadline may be too short, a queue full, or a follower down. So a range counts as leaderless
+//! only if each of its voters has been unreachable for a while, or has been responding `NoQuorum`
+//! for a while.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,33 +17,33 @@ use holdfast_wire::v1::ErrorCode;
 
 use super::Router;
 
-/// Time for which a voter has to find no leader. An election is over sooner.
-const UNLED_MIN: Duration = Duration::from_secs(2);
-/// Time for which its last such answer counts. After it, the next call asks again.
-const ANSWER_COUNTS: Duration = Duration::from_secs(5);
+/// Time for which a voter must keep reporting that it has no leader. An election takes less.
+const LEADERLESS_MIN: Duration = Duration::from_secs(2);
+/// Time after which such a report expires. The next request then tries the voter again.
+const REPORT_TTL: Duration = Duration::from_secs(5);
 
 /// The voters of other nodes that find no leader of their range.
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
-    ranges: Mutex<BTreeMap<RangeId, BTreeMap<NodeId, Unled>>>,
+    ranges: Mutex<BTreeMap<RangeId, BTreeMap<NodeId, NoLeaderReport>>>,
 }
 
-/// A voter that has found no leader since it last gave another answer.
+/// A voter whose recent responses have all reported that it has no leader.
 #[derive(Clone, Copy, Debug)]
-struct Unled {
-    /// The time from which one more such answer shows that this is no election.
+struct NoLeaderReport {
+    /// The time from which one more such report shows that this is not just an election.
     lasts_from: Deadline,
-    /// Whether that answer has come.
+    /// Whether that report has arrived.
     lasts: bool,
-    /// The time until which its last answer counts.
+    /// The expiry of its last report.
     until: Deadline,
 }
 
 impl Leaderless {
-    /// Notes what the answer of `node` to a call that needs a leader tells about `range`.
-    pub fn note(&self, range: RangeId, node: NodeId, answer: &ForwardResponse) {
+    /// Records the response of `node` to a request that needs the leader of `range`.
+    pub fn note(&self, range: RangeId, node: NodeId, response: &ForwardResponse) {
         let mut ranges = self.ranges.lock();
-        let Some(error) = &answer.error else {
+        let Some(error) = &response.error else {
             ranges.remove(&range);
             return;
         };
@@ -58,22 +58,24 @@ impl Leaderless {
         }
         if !ranges.contains_key(&range) {
             // This bounds the table: it holds the ranges that have failed within a few seconds.
-            ranges.retain(|_, voters| voters.values().any(|unled| !unled.until.has_passed()));
+            ranges.retain(|_, voters| voters.values().any(|report| !report.until.has_passed()));
         }
-        let until = Deadline::after(ANSWER_COUNTS);
-        let first = Unled { lasts_from: Deadline::after(UNLED_MIN), lasts: false, until };
-        let unled = ranges.entry(range).or_default().entry(node).or_insert(first);
-        *unled = match unled.until.has_passed() {
-            true => first,
-            false => Unled { lasts: unled.lasts_from.has_passed(), until, ..*unled },
+        let until = Deadline::after(REPORT_TTL);
+        let first =
+            NoLeaderReport { lasts_from: Deadline::after(LEADERLESS_MIN), lasts: false, until };
+        let report = ranges.entry(range).or_default().entry(node).or_insert(first);
+        *report = if report.until.has_passed() {
+            first
+        } else {
+            NoLeaderReport { lasts: report.lasts_from.has_passed(), until, ..*report }
         };
     }
 
     /// Whether the voter of `range` on `node` has found no leader for a while.
     fn finds_none(&self, range: RangeId, node: NodeId) -> bool {
         let ranges = self.ranges.lock();
-        let unled = ranges.get(&range).and_then(|voters| voters.get(&node));
-        unled.is_some_and(|unled| unled.lasts && !unled.until.has_passed())
+        let report = ranges.get(&range).and_then(|voters| voters.get(&node));
+        report.is_some_and(|report| report.lasts && !report.until.has_passed())
     }
 }
 
@@ -112,18 +114,18 @@ mod tests {
             leaderless.note(range, node, &ForwardResponse { error, ..<_>::default() });
             leaderless.finds_none(range, node)
         };
-        let unled = || Some(ApiError::NoQuorum("no leader".into()));
+        let report = || Some(ApiError::NoQuorum("no leader".into()));
         let late = || Some(ApiError::Deadline("busy".into()));
         for other in [Some(ApiError::PermissionDenied), None] {
-            assert!(!says(unled()));
+            assert!(!says(report()));
             sleep(Duration::from_secs(3)).await;
             assert!(!says(late()), "it has said so once");
-            assert!(says(unled()) && says(late()));
-            assert!(!says(other.clone()) && !says(unled()), "{other:?}");
+            assert!(says(report()) && says(late()));
+            assert!(!says(other.clone()) && !says(report()), "{other:?}");
             sleep(Duration::from_secs(3)).await;
-            assert!(says(unled()));
+            assert!(says(report()));
             sleep(Duration::from_secs(6)).await;
-            assert!(!leaderless.finds_none(range, node) && !says(unled()));
+            assert!(!leaderless.finds_none(range, node) && !says(report()));
             assert!(!says(None));
         }
     }

@@ -1,7 +1,7 @@
-//! Takes a wait for a lock to the leader of its range, and to the next one if that changes.
+//! Routes a blocking lock request to the leader of the lock's range, and to each later leader.
 //!
-//! A wait may have no deadline. The search for a leader has one, and the number of waits is limited
-//! here, by each replica, and by the queue of each lock.
+//! The request waits in the lock's queue, and may have no deadline. The search for a leader does
+//! have one. The number of waits is limited here, by each replica, and by the queue of each lock.
 
 use std::time::Duration;
 
@@ -27,24 +27,25 @@ pub(super) const FORWARDED_WAITS_MAX: usize = 2_048;
 const FULL_RETRY: Duration = Duration::from_millis(250);
 /// An attempt that lasts this long has waited in the queue.
 const WAITED_MIN: Duration = Duration::from_secs(1);
-/// A wait that ends with more time left was cut short. The leader reserves less for its answer.
+/// A wait that returns with more time left was cut short. The leader reserves less for its
+/// response.
 const REST_MIN: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Takes a lock, waiting for it at the node that leads its range.
     ///
     /// # Errors
-    /// [`ApiError::OutcomeUnknown`] if the wait has failed and its place in the queue may stay.
+    /// [`ApiError::OutcomeUnknown`] if the wait has failed and its queue entry may remain.
     pub(crate) async fn acquire_waiting(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         acquire: LockAcquire,
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
         let ttl_ms = acquire.ttl_ms;
         let mut is_queued = false;
-        let ended = self.acquire_at_leaders(call, place, acquire, &mut is_queued).await;
-        ended.map_err(|error| match is_queued.then(|| self.topology.resolve(place)) {
+        let ended = self.acquire_at_leaders(call, locator, acquire, &mut is_queued).await;
+        ended.map_err(|error| match is_queued.then(|| self.topology.resolve(locator)) {
             None => error,
             // The queue has gone with its keyspace.
             Some(Err(gone @ ApiError::UnknownKeyspace(_))) => gone,
@@ -52,12 +53,12 @@ impl Router {
         })
     }
 
-    /// Does the same at one leader after the other. Sets `is_queued` if a place in the queue may
-    /// stay after an error.
+    /// Waits for the lock at one leader after another. Sets `is_queued` if a queue entry may remain
+    /// after an error.
     async fn acquire_at_leaders(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         acquire: LockAcquire,
         is_queued: &mut bool,
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
@@ -67,12 +68,12 @@ impl Router {
         let (mut hint, mut leadership) = (None, None);
         loop {
             let waited = Deadline::after(WAITED_MIN);
-            let answer = self.acquire_once(call, place, hint, &mut command, is_queued).await;
+            let response = self.acquire_once(call, locator, hint, &mut command, is_queued).await;
             if waited.has_passed() {
                 // The time to find a leader counts from the loss of the last one.
                 (retries, leadership) = (Retries::new(step_of(call.deadline)), None);
             }
-            let error = match answer.and_then(Proposed::single).and_then(lock_outcome) {
+            let error = match response.and_then(Proposed::single).and_then(lock_outcome) {
                 // Nodes of version 0.1.0 end a wait at their maximum deadline.
                 Ok((_, lock))
                     if lock.standing == kv::LockStanding::Absent
@@ -80,8 +81,9 @@ impl Router {
                 {
                     continue;
                 }
-                Ok(answer) => return Ok(answer),
-                // The same owner finds the place or the grant that the attempt may have left.
+                Ok(response) => return Ok(response),
+                // A retry by the same owner finds the queue entry or grant that this attempt may
+                // have left.
                 Err(error) if is_interrupted(&error) => {
                     *is_queued = true;
                     ApiError::NoQuorum(error.to_string())
@@ -89,22 +91,22 @@ impl Router {
                 Err(error) => error,
             };
             if error.is_elsewhere() {
-                self.still_led(place, &mut leadership)?;
+                self.still_led(locator, &mut leadership)?;
             }
             hint = self.again(call, &mut retries, error).await?;
         }
     }
 
-    /// Waits at the node that is taken for the leader.
+    /// Waits at the presumed leader.
     async fn acquire_once(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         hint: Option<NodeId>,
         command: &mut kv::Command,
         is_queued: &mut bool,
     ) -> Result<Proposed, ApiError> {
-        let target = self.topology.resolve(place)?;
+        let target = self.topology.resolve(locator)?;
         let proposed = match self.route_to_leader(call, &target, hint)? {
             Destination::Local(replica) => {
                 let who = &call.identity;
@@ -113,12 +115,12 @@ impl Router {
             Destination::Remote(node) => {
                 let _permit = self.forwarded_waits.try_acquire().map_err(|_| too_many_waits())?;
                 let work = Work::LockWait(command.to_bytes());
-                let answer = self.send(call, target.range, node, work).await;
-                *is_queued |= answer.as_ref().is_ok_and(messages::stays_queued);
-                answer.map_err(|error| unsent(error, call)).and_then(messages::proposed)
+                let response = self.send(call, target.range, node, work).await;
+                *is_queued |= response.as_ref().is_ok_and(messages::stays_queued);
+                response.map_err(|error| unsent(error, call)).and_then(messages::proposed)
             }
         };
-        // After a split, the place in the queue is in the half that owns the name.
+        // After a split, the queue entry is in the half that owns the lock's name.
         let proposed = proposed.map_err(|error| self.note_refusal(target.range, error))?;
         self.note_outcomes(&target, &proposed);
         Ok(proposed)
@@ -128,10 +130,10 @@ impl Router {
     /// `leadership` from one check to the next.
     fn still_led(
         &self,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         leadership: &mut Option<Leadership>,
     ) -> Result<(), ApiError> {
-        let Ok(range) = self.topology.resolve(place).map(|target| target.range) else {
+        let Ok(range) = self.topology.resolve(locator).map(|target| target.range) else {
             return Ok(());
         };
         let Some(replica) = self.topology.voter(range) else { return Ok(()) };
@@ -153,7 +155,7 @@ fn too_many_waits() -> ApiError {
     ApiError::Overloaded { what, retry_after: FULL_RETRY }
 }
 
-/// The error of a wait that ended with `error` and may have left its place in the queue.
+/// Returns the error for a wait that failed with `error` and may have left its queue entry behind.
 fn left_in_queue(error: &ApiError, ttl_ms: u64, deadline: Deadline) -> ApiError {
     let text = error.to_string();
     let cause = text.strip_prefix("outcome unknown: ").unwrap_or(&text);
@@ -222,13 +224,13 @@ mod tests {
                     }
                     Attempt::CutShort => {
                         sleep(REQUEST_DEADLINE_MAX).await;
-                        Ok(answer(kv::LockStanding::Absent))
+                        Ok(response(kv::LockStanding::Absent))
                     }
                     Attempt::Broken => {
                         sleep(Duration::from_secs(3_600)).await;
                         Err(ForwardError::Unknown(to, "it stopped responding".into()))
                     }
-                    Attempt::Granted => Ok(answer(HELD)),
+                    Attempt::Granted => Ok(response(HELD)),
                     Attempt::Endless => pending().await,
                 }
             })
@@ -246,7 +248,7 @@ mod tests {
     const HELD: kv::LockStanding = kv::LockStanding::Held { token: Revision(7) };
     const NO_LEADER: Attempt = Attempt::Deposed { is_queued: false };
 
-    fn answer(standing: kv::LockStanding) -> peer::ForwardResponse {
+    fn response(standing: kv::LockStanding) -> peer::ForwardResponse {
         let state = kv::LockState::default();
         let lock = kv::LockOutcome { standing, expires_at_ms: 0, changed: true, state };
         let items = vec![Ok(kv::Outcome::Lock(lock))];
@@ -266,9 +268,9 @@ mod tests {
             wait: true,
             ..LockAcquire::default()
         };
-        let place = Locator::Position { keyspace: "", position: 0 };
+        let locator = Locator::Position { keyspace: "", position: 0 };
         let call = Call { deadline: Deadline::after(time), ..call() };
-        Ok(router.acquire_waiting(&call, place, acquire).await?.1.standing)
+        Ok(router.acquire_waiting(&call, locator, acquire).await?.1.standing)
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,5 @@
-//! The messages of forwarded reads and commands, and of their answers.
+//! Converts the reads and commands that one node forwards to another, and their responses, to and
+//! from the protobuf messages of the peer protocol.
 
 use std::time::Duration;
 
@@ -6,14 +7,14 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::limits::{LEASES_LISTED_MAX, LOCKS_LISTED_MAX, VERSIONS_LISTED_MAX};
 use holdfast_model::{LeaseId, RangeEpoch, Revision};
-use holdfast_wire::peer::v1::forward_read::Query as Asked;
+use holdfast_wire::peer::v1::forward_read::Query as PeerQuery;
 use holdfast_wire::peer::v1::{self as peer, ForwardResponse};
 use prost::Message;
 
 use super::outcome;
 use crate::convert;
 use crate::limits::at_most;
-use crate::query::{Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, UnchangedQuery, refused};
+use crate::query::{Page, Proposed, Query, ReadResponse, ReadSpec, Reply, UnchangedQuery, refused};
 use crate::types::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
 use crate::wire_form::{WireForm, structs};
 
@@ -21,24 +22,24 @@ use crate::wire_form::{WireForm, structs};
 pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead {
     let min = spec.min.unwrap_or_default();
     let at = spec.at.unwrap_or_default();
-    let asked = match query {
-        Query::Get(key) => Asked::Get(peer::ForwardGet { keys: vec![key.clone()] }),
-        Query::GetMany(keys) => Asked::Get(peer::ForwardGet { keys: keys.clone() }),
-        Query::Scan(scan) => Asked::Scan(scan.clone()),
-        Query::Unchanged(query) => Asked::Unchanged(unchanged_message(query)),
-        Query::Lease { id, .. } => Asked::Lease(id.0),
-        Query::Leases(leases) => Asked::Leases(*leases),
-        Query::Lock(name) => Asked::Lock(name.clone()),
-        Query::Locks(locks) => Asked::Locks(locks.clone()),
-        Query::Versions(versions) => Asked::Versions(versions.clone()),
-        Query::Size(start) => Asked::SizeFrom(start.clone()),
-        Query::Etcd(txn) => Asked::Etcd(txn.encode_to_vec().into()),
-        Query::Role(RequiredRole::User) => Asked::Rank(peer::ForwardRank::User.into()),
+    let peer_query = match query {
+        Query::Get(key) => PeerQuery::Get(peer::ForwardGet { keys: vec![key.clone()] }),
+        Query::GetMany(keys) => PeerQuery::Get(peer::ForwardGet { keys: keys.clone() }),
+        Query::Scan(scan) => PeerQuery::Scan(scan.clone()),
+        Query::Unchanged(query) => PeerQuery::Unchanged(unchanged_message(query)),
+        Query::Lease { id, .. } => PeerQuery::Lease(id.0),
+        Query::Leases(leases) => PeerQuery::Leases(*leases),
+        Query::Lock(name) => PeerQuery::Lock(name.clone()),
+        Query::Locks(locks) => PeerQuery::Locks(locks.clone()),
+        Query::Versions(versions) => PeerQuery::Versions(versions.clone()),
+        Query::Size(start) => PeerQuery::SizeFrom(start.clone()),
+        Query::Etcd(txn) => PeerQuery::Etcd(txn.encode_to_vec().into()),
+        Query::Role(RequiredRole::User) => PeerQuery::Rank(peer::ForwardRank::User.into()),
         Query::Role(RequiredRole::Administrator) => {
-            Asked::Rank(peer::ForwardRank::Administrator.into())
+            PeerQuery::Rank(peer::ForwardRank::Administrator.into())
         }
         Query::Authenticate { name, password, address } => {
-            Asked::Authenticate(peer::ForwardPassword {
+            PeerQuery::Authenticate(peer::ForwardPassword {
                 name: name.clone(),
                 password: password.bytes().clone(),
                 address: address.map(|address| address.to_string()).unwrap_or_default(),
@@ -56,7 +57,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         admitted: spec.is_admitted,
         one_of_many: spec.is_one_of_many,
         epoch: spec.epoch.0,
-        query: Some(asked),
+        query: Some(peer_query),
     }
 }
 
@@ -78,131 +79,136 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         ..ReadSpec::default()
     };
     let query = match message.query {
-        Some(Asked::Get(get)) => Query::GetMany(get.keys),
-        Some(Asked::Scan(scan)) => Query::Scan(scan),
-        Some(Asked::Unchanged(asked)) => Query::Unchanged(Box::new(unchanged_from(asked))),
-        Some(Asked::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
-        Some(Asked::Leases(leases)) => {
+        Some(PeerQuery::Get(get)) => Query::GetMany(get.keys),
+        Some(PeerQuery::Scan(scan)) => Query::Scan(scan),
+        Some(PeerQuery::Unchanged(peer_query)) => {
+            Query::Unchanged(Box::new(unchanged_from(peer_query)))
+        }
+        Some(PeerQuery::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
+        Some(PeerQuery::Leases(leases)) => {
             at_most("number of leases to list", LEASES_LISTED_MAX, leases.limit as usize)?;
             Query::Leases(leases)
         }
-        Some(Asked::Lock(name)) => Query::Lock(name),
-        Some(Asked::Locks(locks)) => {
+        Some(PeerQuery::Lock(name)) => Query::Lock(name),
+        Some(PeerQuery::Locks(locks)) => {
             at_most("number of locks to list", LOCKS_LISTED_MAX, locks.limit as usize)?;
             Query::Locks(locks)
         }
-        Some(Asked::Versions(versions)) => {
+        Some(PeerQuery::Versions(versions)) => {
             at_most("number of versions to list", VERSIONS_LISTED_MAX, versions.limit as usize)?;
             Query::Versions(versions)
         }
-        Some(Asked::SizeFrom(start)) => Query::Size(start),
-        Some(Asked::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
-        Some(Asked::Rank(role)) => match peer::ForwardRank::try_from(role) {
+        Some(PeerQuery::SizeFrom(start)) => Query::Size(start),
+        Some(PeerQuery::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
+        Some(PeerQuery::Rank(role)) => match peer::ForwardRank::try_from(role) {
             Ok(peer::ForwardRank::User) => Query::Role(RequiredRole::User),
             // A role that only a later version knows is treated as the highest.
             _ => Query::Role(RequiredRole::Administrator),
         },
-        Some(Asked::Authenticate(peer::ForwardPassword { name, password, address })) => {
+        Some(PeerQuery::Authenticate(peer::ForwardPassword { name, password, address })) => {
             let password = Password::new(password);
             let address = address.parse().ok();
             Query::Authenticate { name, password, address }
         }
-        // A page of a backup is not a query: `serve_page` has taken it before.
-        None | Some(Asked::Backup(_)) => {
+        // A backup page is not a query: `serve_page` has already handled it.
+        None | Some(PeerQuery::Backup(_)) => {
             return Err(ApiError::Malformed("a forwarded read has no query".into()));
         }
     };
     Ok((spec, query))
 }
 
-/// Encodes the answer to a forwarded read.
-pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
-    let mut answer = ForwardResponse {
+/// Encodes the response to a forwarded read.
+pub(super) fn served_message(served: ReadResponse) -> ForwardResponse {
+    let mut response = ForwardResponse {
         header: Some(convert::header(&served.header)),
         now_ms: served.now_ms,
         staleness: served.staleness.map(convert::staleness),
         ..ForwardResponse::default()
     };
     match served.reply {
-        Reply::Get(entry) => answer.found = vec![entry.into_wire()],
-        Reply::GetMany(entries) => answer.found = entries.into_wire(),
+        Reply::Get(entry) => response.found = vec![entry.into_wire()],
+        Reply::GetMany(entries) => response.found = entries.into_wire(),
         Reply::Page(page) => {
-            answer.entries = page.entries.into_wire();
-            answer.resume_key = page.resume;
-            answer.next_is_long = page.next_is_long;
+            response.entries = page.entries.into_wire();
+            response.resume_key = page.resume;
+            response.next_is_long = page.next_is_long;
         }
-        Reply::Unchanged(is_unchanged) => answer.unchanged = is_unchanged,
+        Reply::Unchanged(is_unchanged) => response.unchanged = is_unchanged,
         Reply::Lease(lease) => {
-            answer.lease = Some(peer::ForwardLeaseState {
+            response.lease = Some(peer::ForwardLeaseState {
                 found: lease.is_some(),
                 ttl_ms: lease.as_ref().map_or(0, |lease| lease.ttl_ms),
                 expires_at_ms: lease.as_ref().map_or(0, |lease| lease.expires_at_ms),
                 keys: lease.map(|lease| lease.keys).unwrap_or_default(),
             });
         }
-        Reply::Leases(leases) => answer.leases = leases.into_wire(),
-        Reply::Lock(state) => answer.lock = Some(state.into_wire()),
-        Reply::Locks(locks) => answer.locks = locks.into_wire(),
+        Reply::Leases(leases) => response.leases = leases.into_wire(),
+        Reply::Lock(state) => response.lock = Some(state.into_wire()),
+        Reply::Locks(locks) => response.locks = locks.into_wire(),
         Reply::Versions(found) => {
-            answer.versions = found.events.into_iter().map(convert::event).collect();
-            answer.versions_complete = found.is_complete;
+            response.versions = found.events.into_iter().map(convert::event).collect();
+            response.versions_complete = found.is_complete;
         }
         Reply::Size(kv::SizePage { live, stored_bytes, resume }) => {
             let kv::LiveData { keys, bytes } = live;
-            answer.size = Some(peer::ForwardSize { keys, bytes, stored_bytes });
-            answer.resume_key = resume;
+            response.size = Some(peer::ForwardSize { keys, bytes, stored_bytes });
+            response.resume_key = resume;
         }
-        Reply::Etcd(Ok(etcd)) => answer.etcd = Some(etcd.into_wire()),
-        Reply::Etcd(Err(refusal)) => answer.error = Some(refused(&refusal).info()),
+        Reply::Etcd(Ok(etcd)) => response.etcd = Some(etcd.into_wire()),
+        Reply::Etcd(Err(refusal)) => response.error = Some(refused(&refusal).info()),
         Reply::Role => {}
-        Reply::Token(token) => answer.token = token,
+        Reply::Token(token) => response.token = token,
     }
-    answer
+    response
 }
 
-/// Decodes the answer to a forwarded read.
-pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadAnswer, ApiError> {
-    refusal(&mut answer)?;
-    let header = header(&answer);
-    let now_ms = answer.now_ms;
-    let staleness = answer.staleness.map(convert::staleness_from);
+/// Decodes the response to a forwarded read.
+pub(super) fn served(
+    mut response: ForwardResponse,
+    query: &Query,
+) -> Result<ReadResponse, ApiError> {
+    refusal(&mut response)?;
+    let header = header(&response);
+    let now_ms = response.now_ms;
+    let staleness = response.staleness.map(convert::staleness_from);
     let reply = match query {
-        Query::Get(_) => Reply::Get(required(answer.found.into_iter().next(), "a key")?),
-        Query::GetMany(keys) if keys.len() == answer.found.len() => {
-            Reply::GetMany(WireForm::from_wire(answer.found)?)
+        Query::Get(_) => Reply::Get(required(response.found.into_iter().next(), "a key")?),
+        Query::GetMany(keys) if keys.len() == response.found.len() => {
+            Reply::GetMany(WireForm::from_wire(response.found)?)
         }
         Query::GetMany(_) => return Err(short("a key")),
         Query::Scan(_) => Reply::Page(Page {
-            entries: WireForm::from_wire(answer.entries)?,
-            resume: answer.resume_key,
-            next_is_long: answer.next_is_long,
+            entries: WireForm::from_wire(response.entries)?,
+            resume: response.resume_key,
+            next_is_long: response.next_is_long,
         }),
-        Query::Unchanged(_) => Reply::Unchanged(answer.unchanged),
+        Query::Unchanged(_) => Reply::Unchanged(response.unchanged),
         Query::Lease { .. } => {
-            let lease = answer.lease.ok_or_else(|| short("the lease"))?;
+            let lease = response.lease.ok_or_else(|| short("the lease"))?;
             let peer::ForwardLeaseState { found, ttl_ms, expires_at_ms, keys } = lease;
             let state = LeaseState { ttl_ms, expires_at_ms, keys, held: None };
             Reply::Lease(found.then_some(state))
         }
-        Query::Leases(_) => Reply::Leases(WireForm::from_wire(answer.leases)?),
-        Query::Lock(_) => Reply::Lock(required(answer.lock, "the lock")?),
-        Query::Locks(_) => Reply::Locks(WireForm::from_wire(answer.locks)?),
+        Query::Leases(_) => Reply::Leases(WireForm::from_wire(response.leases)?),
+        Query::Lock(_) => Reply::Lock(required(response.lock, "the lock")?),
+        Query::Locks(_) => Reply::Locks(WireForm::from_wire(response.locks)?),
         Query::Versions(_) => {
-            let events = answer.versions.into_iter().map(convert::event_from);
+            let events = response.versions.into_iter().map(convert::event_from);
             let events = events.collect::<Option<_>>().ok_or_else(|| short("a version"))?;
-            Reply::Versions(kv::Versions { events, is_complete: answer.versions_complete })
+            Reply::Versions(kv::Versions { events, is_complete: response.versions_complete })
         }
         Query::Size(_) => {
-            let size = answer.size.ok_or_else(|| short("the size"))?;
+            let size = response.size.ok_or_else(|| short("the size"))?;
             let peer::ForwardSize { keys, bytes, stored_bytes } = size;
             let live = kv::LiveData { keys, bytes };
-            Reply::Size(kv::SizePage { live, stored_bytes, resume: answer.resume_key })
+            Reply::Size(kv::SizePage { live, stored_bytes, resume: response.resume_key })
         }
-        Query::Etcd(_) => Reply::Etcd(Ok(required(answer.etcd, "the transaction")?)),
+        Query::Etcd(_) => Reply::Etcd(Ok(required(response.etcd, "the transaction")?)),
         Query::Role(_) => Reply::Role,
-        Query::Authenticate { .. } => Reply::Token(answer.token),
+        Query::Authenticate { .. } => Reply::Token(response.token),
     };
-    Ok(ReadAnswer { header, now_ms, staleness, reply })
+    Ok(ReadResponse { header, now_ms, staleness, reply })
 }
 
 structs! {
@@ -248,11 +254,14 @@ fn short(what: &str) -> ApiError {
     ApiError::Internal(format!("the response to a forwarded read is missing {what}"))
 }
 
-/// Decodes the answer to a forwarded command.
-pub(super) fn proposed(mut answer: ForwardResponse) -> Result<Proposed, ApiError> {
-    refusal(&mut answer)?;
-    let header = header(&answer);
-    Ok(Proposed { header, items: answer.outcomes.into_iter().map(outcome::from_message).collect() })
+/// Decodes the response to a forwarded command.
+pub(super) fn proposed(mut response: ForwardResponse) -> Result<Proposed, ApiError> {
+    refusal(&mut response)?;
+    let header = header(&response);
+    Ok(Proposed {
+        header,
+        items: response.outcomes.into_iter().map(outcome::from_message).collect(),
+    })
 }
 
 pub(super) fn proposed_message(proposed: Proposed) -> ForwardResponse {
@@ -263,33 +272,33 @@ pub(super) fn proposed_message(proposed: Proposed) -> ForwardResponse {
     }
 }
 
-/// Encodes the error of a wait for a lock; `is_queued`: its place in the queue may stay.
+/// Encodes the error of a wait for a lock. With `is_queued`, its queue entry may remain.
 pub(super) fn failed_wait_message(error: &ApiError, is_queued: bool) -> ForwardResponse {
     // A node of an earlier release sees only the error, and asks the next leader as well.
     let outcomes = is_queued.then(peer::ForwardOutcome::default).into_iter().collect();
     ForwardResponse { error: Some(error.info()), outcomes, ..ForwardResponse::default() }
 }
 
-/// Whether a wait for a lock that failed at another node may have left its place in the queue.
-pub(super) fn stays_queued(answer: &ForwardResponse) -> bool {
-    answer.error.is_some() && !answer.outcomes.is_empty()
+/// Whether a wait for a lock that failed at another node may have left its queue entry behind.
+pub(super) fn stays_queued(response: &ForwardResponse) -> bool {
+    response.error.is_some() && !response.outcomes.is_empty()
 }
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// Returns the error that another node answered with, if any.
-fn refusal(answer: &mut peer::ForwardResponse) -> Result<(), ApiError> {
-    match answer.error.take() {
+/// Returns the error in another node's response, if any.
+fn refusal(response: &mut peer::ForwardResponse) -> Result<(), ApiError> {
+    match response.error.take() {
         Some(info) => Err(ApiError::from_info(info)),
         None => Ok(()),
     }
 }
 
-/// The header another node answered with.
-fn header(answer: &peer::ForwardResponse) -> crate::types::Header {
-    answer.header.as_ref().map(convert::header_from).unwrap_or_default()
+/// Returns the header of another node's response.
+fn header(response: &peer::ForwardResponse) -> crate::types::Header {
+    response.header.as_ref().map(convert::header_from).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -336,15 +345,15 @@ mod tests {
         let keys = kv::KeySet { keys: vec!["k".into()], intervals: vec![("a".into(), "b".into())] };
         let unchanged = Query::Unchanged(UnchangedQuery { since: spec.min.unwrap(), keys }.into());
         for query in others.into_iter().chain(logins).chain(roles).chain([unchanged]) {
-            let (back, asked) = read_from(read_message(&spec, &query)).unwrap();
-            assert_eq!(format!("{back:?} {asked:?}"), format!("{spec:?} {query:?}"));
+            let (back, peer_query) = read_from(read_message(&spec, &query)).unwrap();
+            assert_eq!(format!("{back:?} {peer_query:?}"), format!("{spec:?} {query:?}"));
         }
     }
 
     #[test]
     fn the_answer_of_another_node_tells_the_present_time_of_the_range() {
         let (header, reply) = (Header::default(), Reply::Get(None));
-        let there = ReadAnswer { header, now_ms: 7, staleness: None, reply };
+        let there = ReadResponse { header, now_ms: 7, staleness: None, reply };
         let here = served(served_message(there), &Query::Get("k".into())).unwrap();
         assert_eq!(here.now_ms, 7);
     }
@@ -352,10 +361,10 @@ mod tests {
     #[test]
     fn a_lookup_answer_with_a_missing_key_is_not_taken_for_a_missing_entry() {
         let query = Query::GetMany(vec!["a".into(), "b".into()]);
-        let answer = ForwardResponse {
+        let response = ForwardResponse {
             found: vec![peer::ForwardFound::default()],
             ..ForwardResponse::default()
         };
-        assert!(served(answer, &query).is_err());
+        assert!(served(response, &query).is_err());
     }
 }

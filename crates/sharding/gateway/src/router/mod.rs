@@ -1,13 +1,28 @@
-//! Routing: the path of every call from its key to the replica that can answer it.
+//! Routing and retries: takes each request to a replica that can serve it.
 //!
-//! key → hash position → range (cached map) → a replica of this node, or another node's through the
-//! peer port. The receiver of a forwarded operation serves it or refuses it. Only the origin looks
-//! up the range again, and it repeats only operations that certainly changed nothing.
+//! A key hashes to a *position* on the ring, and this node's copy of the cluster map gives the
+//! range that owns the position. The request then runs on a local replica, or is forwarded to
+//! another node through the peer port. That node serves or rejects it, and never forwards it again.
+//! Only the first node retries, and only operations that certainly changed nothing.
+//!
+//! Terms:
+//! * A `Call` holds the caller's identity and the deadline. A *direct* one must be served here.
+//! * A `Locator` states what a request addresses, such as a position. Each attempt resolves it to a
+//!   `Target`: a range, with its presumed leader and its *epoch*, which each split increases.
+//! * A *hint* is the leader that a replica named when it rejected the previous attempt.
+//!
+//! Example: node a receives a put for range 7, which it does not host.
+//! 1. The map lists b as the leader, so a forwards the put to b.
+//! 2. Node b no longer leads, and rejects the put with the hint c. It has appended nothing.
+//! 3. Node a retries at c at once. Without a hint, it would back off first.
+//! 4. If the connection to c now breaks, the put may have been appended. So a does not retry, and
+//!    reports an unknown outcome. A read would be retried.
+//!
 //! Invariants:
-//! * A mutation is sent a second time only after an answer that proves that it was not appended.
-//! * A `direct` call never leaves this node; only the question who its caller is may, and the
+//! * A mutation is resent only after a response that proves that it was not appended.
+//! * A direct request never leaves this node. Only the authentication of its caller may, and the
 //!   shares of a transaction that this node coordinates.
-//! * The map only says where to ask; whether the range owns the key is checked in its own state.
+//! * The map only selects where to send a request. The range itself checks that it owns the key.
 
 mod coordinators;
 mod failures;
@@ -44,10 +59,10 @@ use crate::auth::Identity;
 use crate::convert;
 use crate::forward::{ForwardError, ForwardSender};
 use crate::local::Executor;
-use crate::memory::{Room, too_large};
+use crate::memory::{ResponseBudget, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
-use crate::query::{ItemResult, Proposed, Query, ReadAnswer, ReadSpec, Reply};
+use crate::query::{ItemResult, Proposed, Query, ReadResponse, ReadSpec, Reply};
 use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::types::{ApiError, Call, Header, ReadLevel, SessionTag};
@@ -65,10 +80,10 @@ pub(crate) use outcome::to_message;
 pub(crate) use retries::Retries;
 pub(crate) use splits::fan_out;
 
-/// Time reserved for sending the answer, so that the caller learns the reason before its own clock
-/// runs out: a tenth of the remaining time, at most this.
-const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(50);
-/// Time for a voter that hears no leader to confirm a read, before another one is asked.
+/// Time reserved for sending the response, so that the client receives the error before its own
+/// deadline: a tenth of the remaining time, but at most this.
+const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
+/// Time limit for a voter without a leader to confirm a read, before another voter is tried.
 const CUT_OFF_MAX: Duration = Duration::from_millis(500);
 
 /// Takes operations to a replica that can serve them, and retries them until their deadline. Clones
@@ -121,7 +136,7 @@ impl Router {
         }
     }
 
-    /// Returns the same router, but gathering the reads of one thread.
+    /// Returns a clone of the router that batches the reads of one thread.
     pub(crate) fn for_one_thread(&self) -> Self {
         Self { executor: self.executor.for_one_thread(), ..self.clone() }
     }
@@ -131,40 +146,40 @@ impl Router {
         &self.topology
     }
 
-    /// Executes one operation, without a session or under the number of `session`.
+    /// Executes one operation, under the sequence number of `session` if there is one.
     pub(crate) async fn execute_operation(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         session: Option<SessionTag>,
         operation: impl Into<kv::Operation>,
     ) -> Result<(Header, kv::Outcome), ApiError> {
         let command = self.validator.single(call, session, operation.into())?;
-        self.execute(call, place, command).await?.single()
+        self.execute(call, locator, command).await?.single()
     }
 
-    /// Executes `command` on the range of `place`; retries until it is appended or time is up.
+    /// Executes `command` on the range of `locator`; retries until it is appended or time is up.
     ///
-    /// All items should belong to the range. If none does, since the range was split meanwhile, the
-    /// range is looked up again. If only some were carried out, the caller must check each item.
+    /// All items should belong to the range. If none does, since the range has split meanwhile, the
+    /// range is looked up again. If only some were executed, the caller must check each item.
     ///
     /// # Errors
-    /// [`ApiError::Split`] at once if no single range holds `place` any more.
+    /// [`ApiError::Split`] at once if no single range holds `locator` any more.
     pub(crate) async fn execute(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         mut command: kv::Command,
     ) -> Result<Proposed, ApiError> {
         debug_assert!(
             self.validator.validate(&call.identity, &command).is_ok(),
             "limits unchecked"
         );
-        let mut heir = None;
+        let mut session_provided_to = None;
         let mut retries = Retries::new(call.deadline);
         let mut hint = None;
         loop {
-            let error = match self.topology.resolve(place) {
+            let error = match self.topology.resolve(locator) {
                 Ok(target) => {
                     command.epoch = target.planned.0;
                     let attempt =
@@ -178,7 +193,9 @@ impl Router {
                             _ => {
                                 let Some(tag) = &command.session else { return Ok(proposed) };
                                 let (range, client) = (target.range, &tag.client);
-                                if lacks_session(&proposed) && heir.replace(range) != Some(range) {
+                                if lacks_session(&proposed)
+                                    && session_provided_to.replace(range) != Some(range)
+                                {
                                     assert_not_executed(&proposed);
                                     let provided = self.provide_session(call, range, client);
                                     // In a box, so that the state of a put stays small.
@@ -200,23 +217,23 @@ impl Router {
         }
     }
 
-    /// Reads from the range of `place` until a replica has answered or the deadline passes.
+    /// Reads from the range of `locator`, retrying until a replica responds or the deadline passes.
     ///
     /// # Errors
-    /// [`ApiError::Split`] at once if no single range holds `place` any more.
+    /// [`ApiError::Split`] at once if no single range holds `locator` any more.
     pub(crate) async fn read(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         let mut retries = Retries::new(call.deadline);
         let mut hint = None;
         let mut at_leader = spec.level == ReadLevel::Lease;
         let mut too_stale = None;
         loop {
-            let error = match self.topology.resolve(place) {
+            let error = match self.topology.resolve(locator) {
                 Ok(target) => {
                     let destination = self.route_read(call, &target, hint, at_leader);
                     let spec = spec.at_range(target.range, target.planned);
@@ -242,7 +259,7 @@ impl Router {
             }
             hint = match self.again(call, &mut retries, error).await {
                 Ok(hint) => hint,
-                // That a replica is too stale says more than that another is unreachable.
+                // "Too stale" is more informative than that another replica is unreachable.
                 Err(error) if error.is_elsewhere() => return Err(too_stale.unwrap_or(error)),
                 Err(error) => return Err(error),
             };
@@ -251,8 +268,8 @@ impl Router {
         }
     }
 
-    /// Decides whether another attempt follows the one that failed with `error`, and pauses before
-    /// it. Returns the node to ask, if the error names one.
+    /// Backs off before the next attempt, or returns `error` if the request must not be retried.
+    /// Returns the leader to try next, if the error has a hint.
     pub(crate) async fn again(
         &self,
         call: &Call,
@@ -296,7 +313,7 @@ impl Router {
             }
             Destination::Remote(node) => {
                 let work = Work::Command(command.to_bytes());
-                let answer = self.send(call, target.range, node, work).await;
+                let response = self.send(call, target.range, node, work).await;
                 let answer = answer.map_err(|error| unsent(error, call))?;
                 let proposed = messages::proposed(answer)?;
                 self.note_outcomes(target, &proposed);
@@ -313,7 +330,7 @@ impl Router {
         destination: Result<Destination, ApiError>,
         spec: &ReadSpec,
         query: &Query,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         match destination? {
             Destination::Local(replica) if call.direct => {
                 let who = &call.identity;
@@ -326,20 +343,19 @@ impl Router {
             }
             Destination::Remote(node) => {
                 let work = Work::Read(messages::read_message(spec, query));
-                let answer = self.send(call, target.range, node, work).await;
+                let response = self.send(call, target.range, node, work).await;
                 let answer = answer.map_err(|error| ApiError::NotHere(error.to_string()))?;
                 let served = messages::served(answer, query)?;
                 self.note_epoch(target, served.header.epoch);
                 self.note_seen(&served.header);
-                take_room(&spec.room, &served.reply)?;
+                charge_response(&spec.room, &served.reply)?;
                 Ok(served)
             }
         }
     }
 
-    /// Reads from a voter of this node. One that hears no leader, cannot reach it or does not keep
-    /// up soon gives up a read that has to wait, with an error after which the caller asks another
-    /// voter.
+    /// Reads from a local voter. If that voter has lost contact with its leader or is lagging, a
+    /// read that has to wait fails early, with an error that makes the caller try another voter.
     async fn read_here(
         &self,
         replica: &Replica,
@@ -347,13 +363,11 @@ impl Router {
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         let waits_for_leader = spec.level == ReadLevel::Linearizable
             && replica.replication_state() != ReplicationState::Current;
-        let limit = match waits_for_leader {
-            true => deadline.min(Deadline::after(CUT_OFF_MAX)),
-            false => deadline,
-        };
+        let limit =
+            if waits_for_leader { deadline.min(Deadline::after(CUT_OFF_MAX)) } else { deadline };
         let stranded = self.stranded(replica, spec);
         let served =
             apart(pin!(self.executor.query(replica, who, spec, query, limit, stranded))).await;
@@ -394,15 +408,15 @@ impl Router {
         let elsewhere = hint.filter(|node| *node != here).or(known);
         match (elsewhere, local) {
             (Some(node), _) => Ok(Destination::Remote(node)),
-            // The replica answers with what it knows, even if only that it does not lead.
+            // The replica responds with what it knows, even if only that it is not the leader.
             (None, Some(replica)) => Ok(Destination::Local(replica)),
             (None, None) => self.likely_leader(target).map(Destination::Remote),
         }
     }
 
-    /// Chooses the node that answers a read: the leader if `at_leader` is set, or any other host if
-    /// this node does not hear it; otherwise this node if it hosts a voter of the range, or else
-    /// another host.
+    /// Chooses the node that serves a read. With `at_leader`, that is the leader, or any other host
+    /// if this node is cut off from the leader. Otherwise it is this node if it hosts a voter of
+    /// the range, or else another host.
     fn route_read(
         &self,
         call: &Call,
@@ -445,7 +459,7 @@ impl Router {
     /// map, otherwise a random one. Nodes that are connected are preferred.
     pub(crate) fn any_host(&self, target: &Target) -> Result<NodeId, ApiError> {
         if let Some(leader) = self.connected_leader(target) {
-            // One attempt in four looks elsewhere, since the map may be outdated.
+            // One attempt in four picks a random host, since the map may be outdated.
             if !self.entropy.u64().is_multiple_of(4) {
                 return Ok(leader);
             }
@@ -472,7 +486,7 @@ impl Router {
         nodes
     }
 
-    /// Sends `work` to `node`, with the remaining time of the call.
+    /// Sends `work` to `node`, with the remaining time of the request.
     async fn send(
         &self,
         call: &Call,
@@ -487,10 +501,10 @@ impl Router {
         };
         let request = self.forward_request(call, range, work, left);
         let answer = self.send_request(node, request, left).await;
-        if let (true, Ok(answer)) = (needs_leader, &answer) {
-            self.leaderless.note(range, node, answer);
+        if let (true, Ok(response)) = (needs_leader, &response) {
+            self.leaderless.note(range, node, response);
         }
-        answer
+        response
     }
 
     /// Sends `request` to `node`, and records a failure.
@@ -544,9 +558,9 @@ fn leader_of(replica: &Replica) -> Option<NodeId> {
     replica.leader().leader.map(|(_, node)| node)
 }
 
-/// The deadline for the work on a call whose answer is due in `time`.
+/// Returns the deadline for the work on a request whose response is due in `time`.
 pub fn answer_by(time: Duration) -> Deadline {
-    Deadline::after(time - (time / 10).min(ANSWER_MARGIN_MAX))
+    Deadline::after(time - (time / 10).min(RESPONSE_MARGIN_MAX))
 }
 
 /// Asserts that every item of a command that is about to be sent again was rejected.
@@ -555,7 +569,7 @@ fn assert_not_executed(proposed: &Proposed) {
     assert!(proposed.items.iter().all(is_rejected), "a command that may have run is repeated");
 }
 
-/// Converts the error of a mutation that got no answer from another node.
+/// Converts the error of a forwarded mutation that got no response.
 fn unsent(error: ForwardError, call: &Call) -> ApiError {
     match error {
         ForwardError::NotSent(..) => ApiError::NoQuorum(error.to_string()),
@@ -566,11 +580,11 @@ fn unsent(error: ForwardError, call: &Call) -> ApiError {
     }
 }
 
-/// Takes room for the answer of another node, as reading the same keys here would have done.
+/// Charges another node's response to the request's size budget, as a local read would have done.
 ///
 /// # Errors
 /// [`ApiError::TooLarge`].
-fn take_room(room: &Room, reply: &Reply) -> Result<(), ApiError> {
+fn charge_response(room: &ResponseBudget, reply: &Reply) -> Result<(), ApiError> {
     let Reply::GetMany(found) = reply else { return Ok(()) };
     let bytes = found.iter().flatten().map(|entry| entry.key.len() + entry.value.len()).sum();
     let taken = room.begin();
@@ -591,8 +605,8 @@ mod tests {
     fn answers_of_other_nodes_take_room_until_there_is_none() {
         let value = Bytes::from(vec![0; REQUEST_BYTES_MAX / 2]);
         let entry = kv::Entry { key: "k".into(), value, ..kv::Entry::default() };
-        let (room, reply) = (Room::default(), Reply::GetMany(vec![None, Some(entry)]));
-        assert_eq!(take_room(&room, &reply), Ok(()));
-        assert!(matches!(take_room(&room, &reply), Err(ApiError::TooLarge { .. })));
+        let (room, reply) = (ResponseBudget::default(), Reply::GetMany(vec![None, Some(entry)]));
+        assert_eq!(charge_response(&room, &reply), Ok(()));
+        assert!(matches!(charge_response(&room, &reply), Err(ApiError::TooLarge { .. })));
     }
 }

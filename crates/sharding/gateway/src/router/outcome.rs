@@ -262,14 +262,14 @@ mod tests {
         let names = vec!["a".to_owned(), "b".to_owned()];
         let (key, range_end) = ("k".into(), "\0".into());
         let permissions = vec![AuthPermission { verb: 2, key, range_end }];
-        let answers = [
+        let responses = [
             kv::AuthAnswer::Done,
             kv::AuthAnswer::Status { enabled: true, revision: 7 },
             kv::AuthAnswer::User { roles: names.clone() },
             kv::AuthAnswer::Role { permissions },
             kv::AuthAnswer::Names(names),
         ];
-        answers.into_iter()
+        responses.into_iter()
     }
 
     fn steps() -> Vec<kv::TxnResult> {

@@ -1,11 +1,14 @@
-//! Routing of the pages of backups to a replica that can read them, on this node or another.
+//! Routes the read of one page of a backup to a replica, on this node or another.
+//!
+//! A normal backup may read any voter. A *salvage*, which is a backup taken without a quorum, reads
+//! the replica on the node that its request specifies.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_model::{NodeId, RangeEpoch, RangeId};
 use holdfast_runtime::Deadline;
-use holdfast_wire::peer::v1::forward_read::Query as Asked;
+use holdfast_wire::peer::v1::forward_read::Query as PeerQuery;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRead, ForwardRequest, ForwardResponse};
 use holdfast_wire::v1;
@@ -69,7 +72,7 @@ impl Router {
         is_elsewhere: bool,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         let Target { range, planned, .. } = self.topology.resolve(query.place())?;
-        // Without a preference for the leader, which has the writes to serve.
+        // The leader is not preferred, since it is busy with writes.
         let anyone = Target::anywhere(range);
         let destination = match is_elsewhere.then(|| self.any_host(&anyone)) {
             Some(Ok(node)) => Destination::Remote(node),
@@ -95,17 +98,17 @@ impl Router {
         let read = ForwardRead {
             // The replica decides whether it needs its leader.
             level: convert::level(ReadLevel::Follower).into(),
-            query: Some(Asked::Backup(query.message.encode_to_vec().into())),
+            query: Some(PeerQuery::Backup(query.message.encode_to_vec().into())),
             epoch: planned.0,
             ..ForwardRead::default()
         };
-        let answer = self.send(call, range, node, Work::Read(read)).await;
-        let answer = answer.map_err(|error| ApiError::NotHere(error.to_string()))?;
-        if let Some(info) = answer.error {
+        let response = self.send(call, range, node, Work::Read(read)).await;
+        let response = response.map_err(|error| ApiError::NotHere(error.to_string()))?;
+        if let Some(info) = response.error {
             return Err(ApiError::from_info(info));
         }
-        // An empty message would pass for the last page.
-        let page = v1::BackupReadResponse::decode(answer.backup).ok();
+        // An empty message would be mistaken for the last page.
+        let page = v1::BackupReadResponse::decode(response.backup).ok();
         page.filter(|page| page.header.is_some()).ok_or_else(|| {
             ApiError::Internal(format!("node {} returned an unreadable page", node.0))
         })
@@ -154,7 +157,7 @@ impl Router {
 /// Returns the encoded page request that another node has forwarded and its epoch, if it is one.
 pub(super) fn page_of(request: &ForwardRequest) -> Option<(Bytes, RangeEpoch)> {
     match &request.work {
-        Some(Work::Read(ForwardRead { query: Some(Asked::Backup(page)), epoch, .. })) => {
+        Some(Work::Read(ForwardRead { query: Some(PeerQuery::Backup(page)), epoch, .. })) => {
             Some((page.clone(), RangeEpoch(*epoch)))
         }
         _ => None,

@@ -1,4 +1,7 @@
-//! The delays between the attempts of one request.
+//! The backoff between the routing attempts of one request.
+//!
+//! A *hint* is the leader that a replica named when it rejected an attempt. One hint after each
+//! pause is followed immediately.
 
 use std::time::Duration;
 
@@ -15,9 +18,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Retries {
     backoff: Backoff,
     deadline: Deadline,
-    /// Whether the attempt that a leader hint earns was used since the last pause.
+    /// Whether a hint was followed without delay since the last pause.
     hinted: bool,
-    /// The end of the time that [`Retries::is_within`] has started.
+    /// The deadline that the first call of [`Retries::is_within`] has set.
     patience: Option<Deadline>,
 }
 
@@ -32,7 +35,7 @@ impl Retries {
         }
     }
 
-    /// Whether less than `time` has passed since this was first asked.
+    /// Whether less than `time` has passed since the first call of this method.
     pub fn is_within(&mut self, time: Duration) -> bool {
         !self.patience.get_or_insert_with(|| Deadline::after(time)).has_passed()
     }

@@ -1,10 +1,11 @@
-//! The newest points that this node has shown its clients, for ranges led by other nodes, and for
-//! those whose replica has left it.
+//! Monotonic reads on one node: a client never sees older data than this node has already returned.
 //!
-//! A leader's answer, passed on by this node, can be ahead of the node's own replica. A client that
-//! writes through one node and then makes a follower read there, or opens a watch, still finds what
-//! it was shown, as it does with a member of etcd, which answers only what it has applied itself.
-//! Only reads that come too early have to wait for that.
+//! A response that this node relays from a leader can be ahead of the node's own replica. Suppose
+//! that a client writes revision 42 through this node, whose replica is at 41. A follower read or a
+//! new watch here must still include revision 42, as on an etcd member, which returns only what it
+//! has applied itself. So the node remembers the newest *point* (a revision and a range time) that
+//! it has relayed for each range, or that a replica reached before it left the node. Only reads
+//! that arrive before the local replica has reached that point have to wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::Deadline;
 
 use super::Router;
-use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::topology::Locator;
 use crate::types::{ApiError, Call, Header, Point, ReadLevel};
 
@@ -74,7 +75,7 @@ impl Router {
         ShownRevisions(self.seen.clone())
     }
 
-    /// Records the point of another node's answer.
+    /// Records the point of another node's response.
     pub(super) fn note_seen(&self, header: &Header) {
         let point = Point { revision: header.revision, clock_ms: header.clock_ms };
         self.add_seen(&mut self.seen.points.lock(), header.range, point);
@@ -103,7 +104,8 @@ impl Router {
         let seen = self.seen(range);
         let Some(replica) = replica else { return seen };
         if !self.topology.votes(range, &replica) {
-            // It may have voted until now, and the one that answers next may lag behind it.
+            // It may have voted until now, and the replica that serves the next read may lag behind
+            // it.
             let here = replica.reader().point();
             let here = Point { revision: here.revision, clock_ms: here.clock_ms };
             return Some(here.later(seen.unwrap_or_default()));
@@ -126,37 +128,37 @@ impl Router {
     pub(crate) async fn read_monotonic(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         let ahead = match spec.level {
-            ReadLevel::Follower => self.topology.resolve(place).ok().map(|target| target.range),
+            ReadLevel::Follower => self.topology.resolve(locator).ok().map(|target| target.range),
             // The leader has everything that clients were shown.
             ReadLevel::Linearizable | ReadLevel::Lease => None,
         };
         let ahead = ahead.and_then(|range| Some((range, self.seen_ahead(range)?)));
         let Some((range, seen)) = ahead else {
-            return self.read(call, place, spec, query).await;
+            return self.read(call, locator, spec, query).await;
         };
         let min = Some(spec.min.map_or(seen, |min| min.later(seen)));
         let here = ReadSpec { min, ..spec.clone() };
         let leading = ReadSpec { level: ReadLevel::Lease, max_staleness: None, ..spec.clone() };
         for spec in [here, leading] {
             let deadline = call.deadline.min(Deadline::after(SEEN_WAIT));
-            let served = self.read(&Call { deadline, ..call.clone() }, place, &spec, query).await;
+            let served = self.read(&Call { deadline, ..call.clone() }, locator, &spec, query).await;
             match served {
-                Err(error) if is_of_place(&error) => {}
+                Err(error) if is_replica_specific(&error) => {}
                 served => return served,
             }
         }
         self.seen.forget(range, seen);
-        self.read(call, place, spec, query).await
+        self.read(call, locator, spec, query).await
     }
 }
 
 /// Whether an error says nothing about the request, only about the replica and the moment.
-fn is_of_place(error: &ApiError) -> bool {
+fn is_replica_specific(error: &ApiError) -> bool {
     error.is_elsewhere()
         || matches!(
             error,

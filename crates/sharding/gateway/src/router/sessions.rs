@@ -1,7 +1,10 @@
-//! Sessions of clients that open them by range ID, and learn of a split only from their map.
+//! Keeps client sessions working when their range splits.
 //!
-//! Such a client may open a session at a parent that has already split, or open one at a child that
-//! has inherited it. Earlier SDKs cannot repeat every request under a new ID, so both must work.
+//! A *session* is the state with which a range recognizes a retried write. In a split, the *parent*
+//! keeps the lower half, and the new *child* inherits its sessions. Some clients open sessions by
+//! range ID, and learn of a split only from their own copy of the map. Such a client may open a
+//! session at a parent that has already split, or at a child that has inherited it. Earlier SDKs
+//! cannot retry every request under a new session ID, so both cases must work.
 //!
 //! Invariants:
 //! * A child gets a session only if it is open at the child's parent.

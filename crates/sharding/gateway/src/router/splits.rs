@@ -1,4 +1,9 @@
-//! Requests that meet a split: learning of it from replicas, and continuing in both halves.
+//! Handles requests whose range has split: learns of the split, and continues in both halves.
+//!
+//! A split increases the *epoch* of a range. Replicas report their epoch in responses, often before
+//! the cluster map has the split. A *part* is a range with the *span* of the hash ring for which
+//! the request was planned. If the range rejects the request because it has split, the part is
+//! replaced by its halves.
 //!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
@@ -14,12 +19,12 @@ use holdfast_runtime::few_at_once;
 
 use super::{Retries, Router};
 use crate::auth::Identity;
-use crate::query::{Proposed, Query, ReadAnswer, ReadSpec};
+use crate::query::{Proposed, Query, ReadResponse, ReadSpec};
 use crate::token::Token;
 use crate::topology::{Locator, Part, Subject, Target};
 use crate::types::{ApiError, Call, Header, SessionTag};
 
-/// Ranges that one request asks at the same time, as long as they respond.
+/// Maximum number of ranges that one request contacts concurrently, as long as they respond.
 const RANGES_AT_ONCE: usize = RANGES_PER_KEYSPACE_MAX as usize;
 
 /// Runs one request for each of many ranges, and returns the results in their order.
@@ -62,15 +67,15 @@ impl Router {
         }
     }
 
-    /// Returns the range of `place`. Waits for a newer map if that range is known to have split.
+    /// Returns the range of `locator`. Waits for a newer map if that range is known to have split.
     pub(crate) async fn current_range(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
     ) -> Result<RangeId, ApiError> {
         let mut retries = Retries::new(call.deadline);
         loop {
-            let range = self.topology.resolve(place)?.range;
+            let range = self.topology.resolve(locator)?.range;
             let Some(epoch) = self.topology.map.routes.missed_epoch(range) else {
                 return Ok(range);
             };
@@ -106,10 +111,10 @@ impl Router {
         for span in spans {
             parts.extend(self.topology.parts_within(keyspace, span, subject)?);
         }
-        match parts.is_empty() {
-            true => Err(ApiError::NotHere(format!("range {} does not exist any more", named.0))),
-            false => Ok(parts),
+        if parts.is_empty() {
+            return Err(ApiError::NotHere(format!("range {} does not exist any more", named.0)));
         }
+        Ok(parts)
     }
 
     /// Waits until the routes have all borders of `spans`, or a range confirms that it has not
@@ -124,10 +129,10 @@ impl Router {
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
         let mut retries = Retries::new(call.deadline);
         while let Some(range) = self.topology.range_across(keyspace, spans) {
-            let place = Locator::Range { keyspace, range };
-            let known = self.topology.resolve(place)?.epoch;
+            let locator = Locator::Range { keyspace, range };
+            let known = self.topology.resolve(locator)?.epoch;
             // The read also records the epoch, by which the routes follow a planned split.
-            let epoch = self.read(&own, place, &spec, &query).await?.header.epoch;
+            let epoch = self.read(&own, locator, &spec, &query).await?.header.epoch;
             if self.topology.range_across(keyspace, spans) != Some(range) {
                 continue;
             }
@@ -151,8 +156,8 @@ impl Router {
     ) -> Vec<Result<(Header, kv::Outcome), ApiError>> {
         let (mut open, mut results) = (vec![part], Vec::new());
         while let Some(part) = open.pop() {
-            let place = Locator::Part { keyspace, part };
-            let result = self.execute_operation(call, place, session, operation.clone()).await;
+            let locator = Locator::Part { keyspace, part };
+            let result = self.execute_operation(call, locator, session, operation.clone()).await;
             let error = result.as_ref().err();
             match error.and_then(|error| self.topology.divide(keyspace, part, error)) {
                 Some(halves) => open.extend(halves.into_iter().rev()),
@@ -167,7 +172,7 @@ impl Router {
     pub(crate) async fn recall(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         session: SessionTag,
         operation: kv::Operation,
     ) -> Result<Option<(Header, kv::Outcome)>, ApiError> {
@@ -175,7 +180,7 @@ impl Router {
         let mut command = self.validator.command(call, Some(session), items)?;
         let (mut retries, mut hint) = (Retries::new(call.deadline), None);
         loop {
-            let target = self.topology.resolve(place)?;
+            let target = self.topology.resolve(locator)?;
             command = command.recall_at(target.epoch);
             let error = match self.execute_once(call, &target, hint, &mut command).await {
                 Ok(mut proposed) => match proposed.elsewhere().cloned() {
@@ -199,17 +204,17 @@ impl Router {
         keyspace: &str,
         part: Part,
         query: &Query,
-    ) -> Result<Vec<ReadAnswer>, ApiError> {
-        let (spec, mut open, mut answers) = (ReadSpec::default(), vec![part], Vec::new());
+    ) -> Result<Vec<ReadResponse>, ApiError> {
+        let (spec, mut open, mut responses) = (ReadSpec::default(), vec![part], Vec::new());
         while let Some(part) = open.pop() {
             match self.read(call, Locator::Part { keyspace, part }, &spec, query).await {
-                Ok(answer) => answers.push(answer),
+                Ok(response) => responses.push(response),
                 Err(error) => {
                     let halves = self.topology.divide(keyspace, part, &error).ok_or(error)?;
                     open.extend(halves.into_iter().rev());
                 }
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 }

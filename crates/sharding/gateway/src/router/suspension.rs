@@ -1,4 +1,7 @@
-//! The reaction to a suspended range, whose keyspace may be about to pass its name to another one.
+//! Retries requests to a *suspended* range, which rejects all clients.
+//!
+//! A range is suspended during a restore, and when another keyspace takes over the name of its
+//! keyspace. In the second case, a refreshed cluster map routes the request to the replacement.
 
 use std::sync::Arc;
 use std::time::Duration;

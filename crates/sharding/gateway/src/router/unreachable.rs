@@ -1,4 +1,4 @@
-//! Ends reads that wait in vain for another node, so that they can be served elsewhere.
+//! Fails reads that wait for an unreachable node, so that they can be retried elsewhere.
 //!
 //! A connection can fail in one direction only. A replica may then obtain a read index and never
 //! receive the entries up to it, or receive entries and be unable to ask for a read index.
@@ -10,12 +10,12 @@ use holdfast_replica::{Replica, ReplicationState};
 use holdfast_runtime::sleep;
 
 use super::Router;
-use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::topology::Locator;
 use crate::types::{ApiError, Call, ReadLevel};
 
 /// Interval at which a waiting read checks whether it can still succeed.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a scan waits for a range even if none of its other voters is connected.
 const SCAN_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -23,7 +23,7 @@ impl Router {
     /// Returns once `replica` cannot get what a read waits for; never if it waits for nothing.
     pub(super) async fn stranded(&self, replica: &Replica, spec: &ReadSpec) -> ApiError {
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let receives = replica.replication_state() == ReplicationState::Current;
             let is_stranded = match spec.level {
                 ReadLevel::Follower => !receives && lacks_point(replica, spec),
@@ -50,15 +50,15 @@ impl Router {
     pub(crate) async fn read_for_scan(
         &self,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
-    ) -> Result<ReadAnswer, ApiError> {
+    ) -> Result<ReadResponse, ApiError> {
         let unreachable = async {
             sleep(SCAN_PATIENCE).await;
             loop {
-                sleep(LOOK).await;
-                let Ok(range) = self.topology.resolve(place).map(|target| target.range) else {
+                sleep(POLL_INTERVAL).await;
+                let Ok(range) = self.topology.resolve(locator).map(|target| target.range) else {
                     continue;
                 };
                 let is_local = spec.level == ReadLevel::Follower
@@ -76,7 +76,7 @@ impl Router {
         };
         tokio::select! {
             biased;
-            answer = self.read(call, place, spec, query) => answer,
+            response = self.read(call, locator, spec, query) => response,
             reason = unreachable => Err(ApiError::NoQuorum(reason)),
         }
     }

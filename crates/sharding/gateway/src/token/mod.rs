@@ -1,10 +1,19 @@
-//! Resume tokens of scans and watches: the position that was reached in every span.
+//! Resume tokens: the opaque bytes with which a client continues a scan or a watch on any node.
 //!
-//! Opaque to clients. A token is bound to the request it was issued for by a fingerprint of
-//! keyspace, interval and direction. With another request it is refused, since the answer would
-//! have gaps. From cluster version 6 it is also bound to the cluster, because keyspace IDs and
-//! revisions start over in a new one. Points are stored per span, not per range, so that a token
-//! survives a split: every range that owns part of a span continues where the span stopped.
+//! Terms:
+//! * A *span* is the arc of the hash ring that a range owns.
+//! * A *point* is a revision of a range, with the range's clock. A scan reads each span at a fixed
+//!   point. A watch has delivered everything up to it.
+//! * A *fingerprint* is a hash of the request's keyspace, interval and direction.
+//!
+//! Example: a scan of one range returns a page that ends with the key `m`, read at revision 40. Its
+//! token holds the fingerprint, `m`, and `{ring: 40}`. The range then splits. Both halves lie in
+//! the token's span, so the next page reads both at revision 40, after `m`. This is why a token
+//! stores spans and not range IDs.
+//!
+//! A token is rejected in a request with another fingerprint, since the result would have gaps.
+//! From cluster version 6 it is also bound to the cluster, because keyspace IDs and revisions start
+//! over in a new one.
 //!
 //! Layout, little-endian:
 //! ```text
@@ -54,16 +63,13 @@ const SPANS_MAX: usize = limits::RANGES_AFTER_SPLITS_MAX as usize;
 /// The kind of request that a token belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A scan.
     Scan = 1,
-    /// A watch.
     Watch = 2,
 }
 
 /// The position that was reached in one span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpanPosition {
-    /// The span.
     pub span: Span,
     /// Scan: the pinned read point. Watch: everything up to it has been delivered.
     pub point: Point,
@@ -71,8 +77,8 @@ pub(crate) struct SpanPosition {
 
 /// The position of a watch, as its resume token states it.
 ///
-/// For adapters that give their clients tokens of their own, for example for a place between two
-/// events of one revision.
+/// For protocol adapters that issue their own tokens, for example for a position between two events
+/// of one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
     /// Identifies the watched keys; a position is useless for others.
@@ -117,7 +123,6 @@ impl WatchPosition {
 /// A decoded token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// The kind of request it belongs to.
     pub kind: Kind,
     /// Fingerprint of the request; see [`fingerprint`].
     pub fingerprint: u64,
@@ -190,7 +195,8 @@ impl Token {
     /// revisions of such a keyspace are compacted in its successor, so the client starts over.
     ///
     /// # Errors
-    /// [`ApiError::Malformed`] if the token was cut or changed, or belongs to another request;
+    /// [`ApiError::Malformed`] if the token was truncated or changed, or belongs to another
+    /// request;
     /// [`ApiError::TokenOfOtherCluster`].
     pub fn decode(
         bytes: &Bytes,
@@ -208,16 +214,16 @@ impl Token {
         if is_own { Ok(token) } else { Err(ApiError::TokenOfOtherCluster) }
     }
 
-    /// Returns the token if a scan of `asked` can have issued it.
+    /// Returns the token if a scan of `requested` can have issued it.
     ///
     /// Any client can make a token with a valid checksum. One that continues after a key outside of
-    /// `asked` would lead to keys for which no permission was checked.
+    /// `requested` would lead to keys for which no permission was checked.
     ///
     /// # Errors
     /// [`ApiError::Malformed`].
-    pub fn within(self, asked: &Interval) -> Result<Self, ApiError> {
+    pub fn within(self, requested: &Interval) -> Result<Self, ApiError> {
         match &self.last_key {
-            Some(key) if !asked.contains(key) => {
+            Some(key) if !requested.contains(key) => {
                 let text = "the resume token points to a key outside the requested keys";
                 Err(ApiError::Malformed(text.into()))
             }
@@ -372,8 +378,8 @@ mod tests {
     fn a_token_that_leads_out_of_what_is_asked_is_refused() {
         let bounded = Interval { start: "b".into(), end: "d".into() };
         let open = Interval { start: "b".into(), end: Bytes::new() };
-        let is_fine = |key: Option<&'static str>, asked: &Interval| {
-            Token { last_key: key.map(Bytes::from), ..token() }.within(asked).is_ok()
+        let is_fine = |key: Option<&'static str>, requested: &Interval| {
+            Token { last_key: key.map(Bytes::from), ..token() }.within(requested).is_ok()
         };
         assert!([None, Some("b"), Some("c/7")].iter().all(|key| is_fine(*key, &bounded)));
         assert!(["", "a", "d", "e"].iter().all(|key| !is_fine(Some(key), &bounded)));

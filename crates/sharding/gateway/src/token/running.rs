@@ -1,4 +1,7 @@
-//! The token of an open watch, which stays encoded while its spans advance one at a time.
+//! The resume token of an open watch, updated in place.
+//!
+//! The token holds the last delivered revision for each *span*, the arc of the hash ring that a
+//! range owns. Every response carries the token, so only the bytes that change are encoded again.
 
 use bytes::{BufMut, Bytes};
 use holdfast_model::Revision;

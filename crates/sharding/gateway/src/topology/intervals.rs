@@ -1,4 +1,7 @@
-//! The ranges that can hold an interval of keys.
+//! Finds the ranges that can hold the keys with a prefix.
+//!
+//! A key's range follows from its *position*, the hash of the key or of its hash tag (`{tag}`). So
+//! a prefix with a whole tag needs one range, and any other prefix needs all of them.
 
 use holdfast_model::{ClusterMap, hashed_part, position};
 

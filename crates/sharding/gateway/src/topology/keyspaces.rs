@@ -1,4 +1,7 @@
-//! Keyspaces in the map: their kinds, and the operations that those of etcd's kind refuse.
+//! Looks up keyspaces in the cluster map, and checks what their kind and the cluster version allow.
+//!
+//! A keyspace is native or an *etcd keyspace*, which has one range and follows etcd's semantics. A
+//! *suspended* keyspace rejects all clients, during a restore or after another one took its name.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -54,13 +57,13 @@ impl Topology {
         }
     }
 
-    /// Returns the range of a keyspace of etcd's kind.
+    /// Returns the range of an etcd keyspace.
     pub(crate) fn etcd_range<'a>(&self, keyspace: &'a str) -> Result<Locator<'a>, ApiError> {
         check_etcd(keyspace, self.kind_of(keyspace)?)?;
         self.only_range(keyspace).map(|_| Locator::Etcd(keyspace))
     }
 
-    /// Whether a keyspace is known to be of etcd's kind.
+    /// Whether a keyspace is known to be an etcd keyspace.
     pub(crate) fn is_etcd(&self, keyspace: &str) -> bool {
         matches!(self.kind_of(keyspace), Ok(KeyspaceKind::Etcd))
     }
@@ -89,8 +92,8 @@ impl Topology {
         self.map.peek().keyspace_of_range(range).is_some_and(|keyspace| keyspace.suspended)
     }
 
-    /// Returns the keyspaces whose place `keyspace` may have taken: the suspended ones, and a
-    /// built-in one even if it was dropped.
+    /// Returns the keyspaces that `keyspace` may have replaced: the suspended ones, and a built-in
+    /// one even if it was dropped.
     fn predecessors(&self, keyspace: &str) -> Vec<KeyspaceId> {
         let map = self.map.peek();
         let built_in = match keyspace {
@@ -121,9 +124,10 @@ impl Topology {
 
     /// Returns the fingerprint that tokens have for the request with this `fingerprint`.
     pub(crate) fn issued(&self, fingerprint: u64) -> u64 {
-        match self.local.version() >= BOUND_TOKENS_VERSION {
-            true => bound_to(self.map.peek().cluster, fingerprint),
-            false => fingerprint,
+        if self.local.version() >= BOUND_TOKENS_VERSION {
+            bound_to(self.map.peek().cluster, fingerprint)
+        } else {
+            fingerprint
         }
     }
 
@@ -147,7 +151,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Refuses `what` in a keyspace of etcd's kind.
+    /// Rejects `what` in an etcd keyspace.
     pub(crate) fn refuse_in_etcd(&self, keyspace: &str, what: &str) -> Result<(), ApiError> {
         match self.kind_of(keyspace)? {
             KeyspaceKind::Native => Ok(()),

@@ -1,7 +1,11 @@
-//! The location of ranges: lookups in the cluster map, and the replicas of this node.
+//! Locates ranges: lookups in the cluster map, and among the replicas of this node.
 //!
-//! Everything here is answered from memory. The map only says where to ask; whether a range owns a
-//! key is checked in its own state.
+//! A key hashes to a *position* on a ring. Each range owns an arc of the ring, its *span*, and has
+//! an *epoch* that increases when it splits. The *routes* are the cluster map plus the splits that
+//! it does not show yet.
+//!
+//! All lookups are in memory. The map is only a routing hint: a range itself checks that it owns a
+//! key.
 
 mod intervals;
 mod keyspaces;
@@ -20,7 +24,7 @@ use holdfast_replica::{Replica, ReplicationState};
 
 use crate::errors::LeaderHint;
 use crate::map::MapCache;
-use crate::memory::Room;
+use crate::memory::ResponseBudget;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
 use crate::types::{ApiError, Header, Point, ReadLevel, ReadOptions};
@@ -37,52 +41,44 @@ pub(crate) struct Topology {
     pub map: Arc<MapCache>,
 }
 
-/// The way in which a caller names the range of an operation.
+/// The address of an operation, which [`Topology::resolve`] turns into a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Locator<'a> {
-    /// A point of the ring.
+    /// A position on the ring.
     Position {
         /// Keyspace; empty = `default`.
         keyspace: &'a str,
-        /// The point.
         position: u64,
     },
-    /// A range.
+    /// A range by its ID.
     Range {
         /// Keyspace it must belong to; empty = `default`.
         keyspace: &'a str,
-        /// The range.
         range: RangeId,
     },
-    /// Points of the ring that one range must hold together.
+    /// Positions that one range must hold together.
     Together {
         /// Keyspace; empty = `default`.
         keyspace: &'a str,
-        /// The lowest point.
+        /// The lowest position.
         low: u64,
-        /// The highest point.
+        /// The highest position.
         high: u64,
-        /// Whether the operation needs the epoch, because it does not name all points as keys.
+        /// Whether the operation needs the epoch, because it covers intervals and not just keys.
         is_planned: bool,
     },
     /// A range with the span that a request was planned for.
     Part {
         /// Keyspace it must belong to; empty = `default`.
         keyspace: &'a str,
-        /// The range and its span.
         part: Part,
     },
     /// The same, whatever the name of its keyspace is.
     Share(Part),
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
-    /// A point of the ring of a keyspace, whatever its name is.
-    Span {
-        /// The keyspace.
-        keyspace: KeyspaceId,
-        /// The point.
-        position: u64,
-    },
+    /// A position on the ring of a keyspace, whatever its name is.
+    Span { keyspace: KeyspaceId, position: u64 },
     /// A range of any keyspace, even of one that is still being created.
     Id(RangeId),
 }
@@ -113,10 +109,11 @@ impl Topology {
     /// Looks up the range of an operation in the current routes.
     ///
     /// # Errors
-    /// [`ApiError::Split`]: no single range holds `place`, so the caller has to divide its request.
-    pub(crate) fn resolve(&self, place: Locator<'_>) -> Result<Target, ApiError> {
+    /// [`ApiError::Split`]: no single range holds `locator`, so the caller has to divide its
+    /// request.
+    pub(crate) fn resolve(&self, locator: Locator<'_>) -> Result<Target, ApiError> {
         let map = self.routes();
-        let (range, is_planned) = locate(&map, place)?;
+        let (range, is_planned) = locate(&map, locator)?;
         let can_split = || {
             let kind = map.keyspace_with_id(range.keyspace).map(|keyspace| keyspace.kind);
             range.id != RangeId(0) && kind != Some(KeyspaceKind::Etcd)
@@ -146,46 +143,47 @@ impl Topology {
         groups
     }
 
-    /// Returns the requirements of a read at `place`.
+    /// Returns the requirements of a read at `locator`.
     pub(crate) fn spec(
         &self,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         read: &ReadOptions,
         at: Option<Point>,
     ) -> ReadSpec {
-        self.spec_at_level(place, read, self.level_of(place, read), at)
+        self.spec_at_level(locator, read, self.level_of(locator, read), at)
     }
 
-    /// Returns the level of a read in the keyspace of `place`. Cost: a lookup for each read point,
-    /// so a request for many ranges determines it once.
-    pub(crate) fn level_of(&self, place: Locator<'_>, read: &ReadOptions) -> ReadLevel {
+    /// Returns the level of a read in the keyspace of `locator`. Cost: a lookup for each read
+    /// point, so a request for many ranges determines it once.
+    pub(crate) fn level_of(&self, locator: Locator<'_>, read: &ReadOptions) -> ReadLevel {
         if read.level != ReadLevel::Follower || read.min_points.is_empty() {
             return read.level;
         }
         // Before the map, which must not be the older of the two.
         let highest = self.map.highest_range();
         let map = self.routes();
-        match has_unknown_point(&map, highest, read) || may_be_of_successor(&map, place, read) {
+        match has_unknown_point(&map, highest, read) || may_be_of_successor(&map, locator, read) {
             true => ReadLevel::Linearizable,
             false => ReadLevel::Follower,
         }
     }
 
-    /// Returns the requirements of a read at `place`, given the result of [`Self::level_of`].
+    /// Returns the requirements of a read at `locator`, given the result of [`Self::level_of`].
     pub(crate) fn spec_at_level(
         &self,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         read: &ReadOptions,
         level: ReadLevel,
         at: Option<Point>,
     ) -> ReadSpec {
         let (mut min, mut routed_to) = (None, None);
         if !read.min_points.is_empty() {
-            routed_to = locate(&self.routes(), place).ok().map(|(range, _)| range.id);
+            routed_to = locate(&self.routes(), locator).ok().map(|(range, _)| range.id);
             min = routed_to.and_then(|range| read.min_point(range));
         }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
-        let (room, is_admitted, epoch) = (Room::default(), read.is_admitted, RangeEpoch(0));
+        let (room, is_admitted, epoch) =
+            (ResponseBudget::default(), read.is_admitted, RangeEpoch(0));
         ReadSpec {
             level,
             max_staleness,
@@ -251,13 +249,13 @@ impl Topology {
         })
     }
 
-    /// The header of an answer that does not come from a single range.
+    /// Returns the header of a response that does not come from a single range.
     pub(crate) fn plain_header(&self) -> Header {
         let map = self.map.peek();
         Header { cluster: map.cluster, node: self.local.node(), ..Header::default() }
     }
 
-    /// The header of an answer from `replica`, without its revision and clock.
+    /// Returns the header of a response from `replica`, without its revision and clock.
     pub(crate) fn header_of(&self, replica: &Replica) -> Header {
         let map = self.map.peek();
         let known = replica.leader();
@@ -283,15 +281,15 @@ impl Topology {
     }
 }
 
-/// Returns the range of `place`, and whether an operation there depends on its span.
+/// Returns the range of `locator`, and whether an operation there depends on its span.
 fn locate<'a>(
     map: &'a ClusterMap,
-    place: Locator<'_>,
+    locator: Locator<'_>,
 ) -> Result<(&'a RangeDescriptor, bool), ApiError> {
     let at = |keyspace: &str, position| {
         map.lookup(keyspace, position).map_err(|error| no_range(map, error))
     };
-    Ok(match place {
+    Ok(match locator {
         Locator::Position { keyspace, position } => (at(keyspace, position)?, false),
         Locator::Range { keyspace, range } => (range_of(map, keyspace, range)?, false),
         Locator::Together { keyspace, low, high, is_planned } => {
@@ -333,8 +331,8 @@ fn has_unknown_point(map: &ClusterMap, highest: RangeId, read: &ReadOptions) -> 
 /// Whether a read may be meant for a keyspace that has taken the name of the one in `map`, whose
 /// replicas must not respond: it has a point of a suspended keyspace, and none of the keyspace that
 /// has the name there.
-fn may_be_of_successor(map: &ClusterMap, place: Locator<'_>, read: &ReadOptions) -> bool {
-    let keyspace = match place {
+fn may_be_of_successor(map: &ClusterMap, locator: Locator<'_>, read: &ReadOptions) -> bool {
+    let keyspace = match locator {
         Locator::Position { keyspace, .. }
         | Locator::Range { keyspace, .. }
         | Locator::Together { keyspace, .. }

@@ -1,7 +1,9 @@
-//! The parts of a request about more than single keys: one for each range that it covers.
+//! *Parts*: the pieces of a scan, watch or other request for many keys, one for each range.
 //!
-//! A part names a span. It is sent with the epoch at which its range has exactly that span, so a
-//! replica never serves more or less than was planned. After a split, it is replaced by its halves.
+//! A part is a range with its *span*, the arc of the hash ring that it owned when the request was
+//! planned. It is sent with the *epoch* (split counter) at which the range has exactly that span,
+//! so a replica never serves more or less than was planned. After a split, the part is replaced by
+//! its halves.
 
 use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
 

@@ -1,4 +1,13 @@
-//! One attempt to commit a transaction: `Prepare`, `Decide`, and `Finish`.
+//! One *attempt*: a single run of two-phase commit for a transaction across ranges.
+//!
+//! It runs at the leader of the *home*, the range of the first key. A *share* is what one range
+//! executes, and the shares of the other ranges are the *parts*.
+//! 1. `Prepare` makes each other range lock its keys, store its part and vote.
+//! 2. `Decide` runs the home's share and stores the decision, which commits the transaction.
+//! 3. `Finish` makes each part run the chosen branch. Without a branch, it aborts the part.
+//!
+//! An attempt *gives way* if it aborts in favor of a conflicting request. A background task of each
+//! range, the *resolver*, cleans up what an attempt leaves behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +23,7 @@ use prost::Message;
 use tokio::sync::oneshot::Sender;
 
 use super::coordinator::Request;
-use super::running::Listed;
+use super::running::Registration;
 use super::shares::PlacedShare;
 use super::{TxnService, is_unavailable, system_call};
 use crate::query::{Query, ReadSpec};
@@ -24,7 +33,8 @@ use crate::types::{Answer, ApiError, Header, ReadLevel, TxnEvent};
 
 /// Pause before each check of a part that has not voted yet.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
-/// Time for aborting parts, and the least time for finishing them. The resolver does the rest.
+/// Time limit for aborting parts, and the minimum time for finishing them. The resolver does the
+/// rest.
 const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 /// Time limit of one `Finish` of a decision.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
@@ -48,7 +58,7 @@ pub(super) struct Plan {
     pub contested: Option<RangeId>,
 }
 
-/// A transaction that has happened, in this attempt or an earlier one, and has been finished.
+/// A transaction that was committed, by this attempt or an earlier one, and has been finished.
 pub(super) struct Decided {
     pub plan: Arc<Plan>,
     pub header: Header,
@@ -86,18 +96,18 @@ impl TxnService {
         self: Arc<Self>,
         request: Arc<Request>,
         plan: Arc<Plan>,
-        listed: Listed,
+        registration: Registration,
         report: Sender<Result<Decided, Failure>>,
     ) {
-        let mut asked = Vec::new();
-        let result = match self.collect_votes(&request, &plan, &mut asked).await {
+        let mut contacted = Vec::new();
+        let result = match self.collect_votes(&request, &plan, &mut contacted).await {
             Ok(votes) => self.decide(&request, &plan, votes).await,
             Err((failure, refused_by)) => {
-                asked.retain(|part| Some(part.range) != refused_by);
+                contacted.retain(|part| Some(part.range) != refused_by);
                 Err(failure)
             }
         };
-        listed.stop_running();
+        registration.stop_running();
         let result = match result {
             Ok(decided) if !decided.home.across.as_ref().is_some_and(|of| of.is_duplicate) => {
                 return self.commit(&request, decided, report).await;
@@ -114,7 +124,7 @@ impl TxnService {
         // A duplicate need not wait: its votes prove that the first attempt's writes are finished.
         let _ = report.send(result);
         if !is_unknown || defect!(ABORT_AFTER_UNKNOWN) {
-            self.abort(&request, plan.attempt.id, &asked).await;
+            self.abort(&request, plan.attempt.id, &contacted).await;
         }
     }
 
@@ -125,10 +135,10 @@ impl TxnService {
         keyspace: KeyspaceId,
         finish: Finish,
     ) -> Option<kv::TxnOutcome> {
-        let place = Locator::Span { keyspace, position: finish.position };
+        let locator = Locator::Span { keyspace, position: finish.position };
         loop {
             stall_point("home sends a finish").await;
-            match self.execute(&system_call(FINISH_WAIT), place, finish.into()).await {
+            match self.execute(&system_call(FINISH_WAIT), locator, finish.into()).await {
                 Ok((_, kv::Outcome::Txn(results))) => return Some(results),
                 Ok(_) => return None,
                 Err(_) => sleep(FINISH_PAUSE).await,
@@ -136,12 +146,13 @@ impl TxnService {
         }
     }
 
-    /// Returns the votes of all parts or the first failure, and lists the parts that were `asked`.
+    /// Returns the votes of all parts, or the first failure. Adds each part that it contacts to
+    /// `contacted`.
     async fn collect_votes(
         &self,
         request: &Request,
         plan: &Plan,
-        asked: &mut Vec<Part>,
+        contacted: &mut Vec<Part>,
     ) -> Result<Vec<Vote>, (Failure, Option<RangeId>)> {
         let is_running = self.running.is_running(plan.attempt.id);
         assert!(is_running, "an attempt must be running before its first Prepare");
@@ -152,7 +163,7 @@ impl TxnService {
             let mut prepares = Vec::new();
             for placed in &plan.parts {
                 if is_contested == (Some(placed.part.range) == plan.contested) {
-                    asked.push(placed.part);
+                    contacted.push(placed.part);
                     prepares.push(self.prepare(request, plan, placed));
                 }
             }
@@ -198,15 +209,16 @@ impl TxnService {
         }
     }
 
-    /// Returns once the range of `place` has no leader with a quorum, as the unknown outcome of a
-    /// command to it. A range that is only slow to sync or to apply still has one.
-    async fn outage(&self, place: Locator<'_>, probe_wait: Duration) -> ApiError {
+    /// Returns once the range of `locator` has no leader with a quorum, with the unknown-outcome
+    /// error for a command that was sent to it. A range that is only slow to sync or to apply still
+    /// has a leader.
+    async fn outage(&self, locator: Locator<'_>, probe_wait: Duration) -> ApiError {
         let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
         let query = Query::GetMany(Vec::new());
         loop {
             sleep(PROBE_PAUSE).await;
             let call = system_call(probe_wait);
-            if let Err(error) = Box::pin(self.router.read(&call, place, &spec, &query)).await
+            if let Err(error) = Box::pin(self.router.read(&call, locator, &spec, &query)).await
                 && is_unavailable(&error)
             {
                 return ApiError::OutcomeUnknown { reason: error.to_string(), deadline: false };
@@ -247,10 +259,11 @@ impl TxnService {
 
     /// The seeded defect that sends a decision to the current leader of the home.
     async fn decide_anywhere(&self, request: &Request, mut decide: Decide) -> Coordinated {
-        let (call, place) = (&request.call, request.at(request.home));
-        decide.attempt.term = self.probe(place, call.deadline).await?.header.term.0;
+        let (call, locator) = (&request.call, request.at(request.home));
+        decide.attempt.term = self.probe(locator, call.deadline).await?.header.term.0;
         let operation = kv::Operation::from(decide);
-        let decided = self.router.execute_operation(call, place, request.session, operation).await;
+        let decided =
+            self.router.execute_operation(call, locator, request.session, operation).await;
         decided.map(|(header, value)| Answer { header, value })
     }
 

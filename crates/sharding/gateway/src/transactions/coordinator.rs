@@ -1,4 +1,11 @@
-//! A request at the leader of its home: attempts follow each other until one is decided.
+//! The *coordinator* of a transaction across ranges, which retries two-phase commit until it
+//! decides.
+//!
+//! It runs at the leader of the *home*, the range of the first key. It divides the transaction into
+//! one *share* per range. The other ranges store theirs as *parts*, which *claim* (lock) their
+//! keys. Each run of the protocol is an *attempt*. Another attempt follows after a split, after a
+//! range was unavailable, or after the attempt *gave way*, which means that it aborted in favor of
+//! a conflicting request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +57,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Returns the place of a position in the request's keyspace.
+    /// Returns the locator of a ring position in the request's keyspace.
     pub(super) fn at(&self, position: u64) -> Locator<'static> {
         Locator::Span { keyspace: self.keyspace, position }
     }
@@ -126,17 +133,18 @@ impl TxnService {
         let mut retries = Retries::new(deadline);
         let mut may_provide = true;
         let (mut conflicts, mut contested) = (0_u32, None);
-        let mut place = self.queue.place(request);
-        while place.await_turn().await {
+        let mut ticket = self.queue.ticket(request);
+        while ticket.wait_for_older().await {
             let plan = Plan { contested, ..self.plan(request, probe_wait.peek())? };
             let began = self.clock.monotonic();
-            let result = match place.is_queued() && is_behind_older(&request.replica, &plan) {
-                true => Err(Failure::GaveWay(contested)),
-                false => self.attempt(request, plan, due).await,
+            let result = if ticket.is_queued() && is_behind_older(&request.replica, &plan) {
+                Err(Failure::GaveWay(contested))
+            } else {
+                self.attempt(request, plan, due).await
             };
             let cause = match result {
                 Ok(decided) => {
-                    place.finish();
+                    ticket.finish();
                     return Ok(decided);
                 }
                 Err(Failure::Final(ApiError::SessionExpired)) if may_provide => {
@@ -146,7 +154,7 @@ impl TxnService {
                 }
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::GaveWay(range)) => {
-                    place.join();
+                    ticket.join();
                     (conflicts, contested) = (conflicts + 1, range);
                     // Attempts slow down under load, which a fixed rate of retries would increase.
                     let took = self.clock.monotonic().saturating_sub(began);
@@ -162,7 +170,7 @@ impl TxnService {
                     ApiError::Deadline("a range of the transaction is splitting".into())
                 }
                 Err(Failure::NoVote(position, error)) => {
-                    place.leave();
+                    ticket.leave();
                     probe_wait.advance();
                     // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
                     if !deadline.has_passed() {
@@ -207,9 +215,10 @@ impl TxnService {
         plan: Plan,
         due: Deadline,
     ) -> Result<Decided, Failure> {
-        let listed = self.running.begin(plan.attempt.id)?;
+        let registration = self.running.begin(plan.attempt.id)?;
         let (report, reported) = oneshot::channel();
-        let running = self.clone().run_attempt(request.clone(), Arc::new(plan), listed, report);
+        let running =
+            self.clone().run_attempt(request.clone(), Arc::new(plan), registration, report);
         let (_delegation, running) = stages::delegate(Stage::Forwarding, Box::pin(running));
         let task = self.tasks.spawn_until_stop(running);
         let Ok(Ok(result)) = due.limit(reported).await else {

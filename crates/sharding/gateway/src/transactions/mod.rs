@@ -1,9 +1,28 @@
 //! Transactions across ranges, by two-phase commit.
 //!
-//! The range of a transaction's first key is its *home*, whose leader coordinates. Every other
-//! range stores a *part*. A request is divided into `shares`, and the `coordinator` runs one
-//! `attempt` after the other until one is decided. It then merges the `results`. Whatever a
-//! coordinator leaves behind is completed by the `resolver`. Requests for hot keys `queue`.
+//! Each range has its own Raft log, so one range could commit its writes while another fails. To
+//! prevent that, the other ranges first lock their keys and vote. Then one range decides, and the
+//! others follow. Locks and decisions are replicated, so a new leader can complete the work.
+//!
+//! Terms:
+//! * The *home* is the range of the transaction's first key. Its leader is the *coordinator*.
+//! * A *share* consists of the compares and steps that concern one range.
+//! * A *part* is a share that a range other than the home stores until it learns the decision.
+//! * A *claim* is the lock that a part holds on a key, an interval or a lease.
+//! * An *attempt* is one run of the protocol. After a conflict, a request needs another attempt.
+//!
+//! Example: a transaction writes `alice` in range 1, the home, and `bob` in range 2.
+//! 1. `Prepare`: range 2 claims `bob`, stores its part, and votes on whether its compares hold.
+//! 2. `Decide`: range 1 writes `alice` and stores the decision. This is the commit point.
+//! 3. `Finish`: range 2 writes `bob` and releases its claim. The client then gets the response.
+//! 4. `Forget`: range 1 deletes the decision.
+//!
+//! If the coordinator dies, range 2 sends `Resolve` to the home's next leader. It finishes its part
+//! if a decision is stored, and aborts it otherwise.
+//!
+//! The module `shares` divides a request, `coordinator` runs one `attempt` after another, and
+//! `results` builds the response. The `resolver` completes what a coordinator leaves behind, and
+//! `queue` orders requests for hot keys. See also `docs/internals/transactions.md`.
 //!
 //! Invariants:
 //! * An attempt counts as running from before its first `Prepare` until it can no longer decide.
@@ -36,7 +55,7 @@ use holdfast_runtime::{BoxFuture, Deadline, Tasks};
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
 use crate::auth::Identity;
-use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::router::{Coordinated, Router};
 use crate::topology::{Locator, Topology};
 use crate::types::{ApiError, Call, Header, Observer, SessionTag};
@@ -107,11 +126,11 @@ impl TxnService {
     async fn ask(
         self: &Arc<Self>,
         call: &Call,
-        place: Locator<'_>,
+        locator: Locator<'_>,
         command: &kv::Command,
     ) -> Coordinated {
         let here = |home, call, command| self.clone().serve(home, call, command);
-        self.router.ask_coordinator(call, place, command, &here).await
+        self.router.ask_coordinator(call, locator, command, &here).await
     }
 
     fn serve(
@@ -140,38 +159,40 @@ impl TxnService {
     fn execute<'a>(
         &'a self,
         call: &'a Call,
-        place: Locator<'a>,
+        locator: Locator<'a>,
         operation: kv::Operation,
     ) -> BoxFuture<'a, Result<(Header, kv::Outcome), ApiError>> {
-        Box::pin(self.router.execute_operation(call, place, None, operation))
+        Box::pin(self.router.execute_operation(call, locator, None, operation))
     }
 
-    /// Waits until the range of `place` serves a linearizable read.
-    async fn probe(&self, place: Locator<'_>, deadline: Deadline) -> Result<ReadAnswer, ApiError> {
+    /// Waits until the range of `locator` serves a linearizable read.
+    async fn probe(
+        &self,
+        locator: Locator<'_>,
+        deadline: Deadline,
+    ) -> Result<ReadResponse, ApiError> {
         let call = Call { identity: Identity::system(), deadline, direct: false };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
-        Box::pin(self.router.read(&call, place, &spec, &query)).await
+        Box::pin(self.router.read(&call, locator, &spec, &query)).await
     }
 }
 
-/// Returns a call of the cluster itself, which no change of permissions can stop.
+/// Returns a `Call` with the cluster's own identity, which no change of permissions can stop.
 fn system_call(time: Duration) -> Call {
     Call { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
 }
 
-/// Converts the error of a range other than the home before the decision. A client would take a
-/// leader or an epoch in it for the home's, and an unknown outcome for the transaction's.
+/// Converts an error that a range other than the home returned before the decision. A client would
+/// mistake its leader or epoch for the home's, and its unknown outcome for the transaction's.
 fn not_committed(error: ApiError) -> ApiError {
-    match is_unavailable(&error) {
-        true => {
-            let cause = error.to_string();
-            let cause = cause.trim_start_matches("outcome unknown: ");
-            let cause = cause.trim_start_matches("deadline exceeded: ");
-            let cause = cause.trim_end_matches("; nothing was proposed");
-            ApiError::Deadline(format!("the transaction waited for another range ({cause})"))
-        }
-        false => error,
+    if !is_unavailable(&error) {
+        return error;
     }
+    let cause = error.to_string();
+    let cause = cause.trim_start_matches("outcome unknown: ");
+    let cause = cause.trim_start_matches("deadline exceeded: ");
+    let cause = cause.trim_end_matches("; nothing was proposed");
+    ApiError::Deadline(format!("the transaction waited for another range ({cause})"))
 }
 
 /// Whether a range has failed to serve a request in time, as opposed to rejecting it.

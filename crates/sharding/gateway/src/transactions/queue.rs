@@ -1,8 +1,10 @@
-//! The order of the conflicting requests that this node coordinates.
+//! Queues the conflicting transactions that this node coordinates, oldest first.
 //!
-//! With wait-die alone, all requests for a hot key retry at once, and most log entries belong to
-//! aborted attempts. So a request that has met a conflict queues here, and younger requests for its
-//! keys wait for it. They hold no claims meanwhile, and safety does not depend on this order.
+//! Conflicts are resolved by *wait-die*: an attempt that meets the *claim* (lock) of an older one
+//! aborts and retries. With that rule alone, all requests for a hot key retry at once, and most log
+//! entries belong to aborted attempts. So a request that has met a conflict queues here, and
+//! younger requests for its keys wait for it. They hold no claims meanwhile, and safety does not
+//! depend on this order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,11 +23,11 @@ use crate::types::SessionTag;
 
 /// Maximum number of queued requests, and of ages that are kept for retries.
 const REQUESTS_MAX: usize = 1_024;
-/// A request makes one attempt out of turn if none of its keys is decided for this long. Those
-/// before it may need a range without a quorum.
+/// A request makes one attempt out of order if no conflicting request is decided for this long. The
+/// requests ahead of it may be waiting for a range without a quorum.
 const STALL_MAX: Duration = Duration::from_millis(500);
 
-/// The queued requests of a node. The lock is needed because all reactors coordinate.
+/// The queued requests of a node. The lock is needed because every thread coordinates requests.
 #[derive(Default)]
 pub(crate) struct ConflictQueue(Mutex<State>);
 
@@ -34,7 +36,7 @@ struct State {
     last_ticket: u64,
     /// By age and ticket.
     queued: BTreeMap<(u64, u64), Arc<Queued>>,
-    /// The session, number and age of the latest requests that have left undecided.
+    /// The client, sequence number and age of the latest requests that left without a decision.
     ages: VecDeque<(ClientId, u64, u64)>,
 }
 
@@ -47,14 +49,14 @@ struct Queued {
     presence: Semaphore,
 }
 
-/// The place of one request. Dropping it leaves the queue.
-pub(super) struct Place<'a> {
+/// One request's handle on the queue. Dropping it removes the request from the queue.
+pub(super) struct QueueTicket<'a> {
     queue: &'a ConflictQueue,
     request: &'a Request,
     listed: Option<(u64, Arc<Queued>)>,
     is_decided: bool,
     /// Whether its attempt runs after a stall. Its decision is then no progress of the queue.
-    is_out_of_turn: bool,
+    is_out_of_order: bool,
 }
 
 impl ConflictQueue {
@@ -66,13 +68,19 @@ impl ConflictQueue {
         state.ages.iter().find(|kept| (kept.0, kept.1) == (client, seq)).map(|kept| kept.2)
     }
 
-    /// Returns a place for `request`, which is not queued yet.
-    pub(super) fn place<'a>(&'a self, request: &'a Request) -> Place<'a> {
-        Place { queue: self, request, listed: None, is_decided: false, is_out_of_turn: false }
+    /// Returns a ticket for `request`, which is not queued yet.
+    pub(super) fn ticket<'a>(&'a self, request: &'a Request) -> QueueTicket<'a> {
+        QueueTicket {
+            queue: self,
+            request,
+            listed: None,
+            is_decided: false,
+            is_out_of_order: false,
+        }
     }
 }
 
-impl Place<'_> {
+impl QueueTicket<'_> {
     /// Queues the request, unless it is queued already or the queue is full.
     pub(super) fn join(&mut self) {
         let own = self.entry();
@@ -86,9 +94,9 @@ impl Place<'_> {
     }
 
     /// Waits for the older queued requests that conflict. Returns false at the request's deadline.
-    pub(super) async fn await_turn(&mut self) -> bool {
+    pub(super) async fn wait_for_older(&mut self) -> bool {
         let deadline = self.request.call.deadline;
-        self.is_out_of_turn = false;
+        self.is_out_of_order = false;
         let mut stall = Deadline::after(STALL_MAX);
         while let Some(ahead) = self.ahead() {
             self.join();
@@ -100,7 +108,7 @@ impl Place<'_> {
             if self.entry().has_advanced.swap(false, Ordering::Relaxed) {
                 stall = Deadline::after(STALL_MAX);
             } else if stall.has_passed() {
-                self.is_out_of_turn = self.ahead().is_some();
+                self.is_out_of_order = self.ahead().is_some();
                 break;
             }
         }
@@ -117,7 +125,7 @@ impl Place<'_> {
         let mut state = self.queue.0.lock();
         state.queued.remove(&(self.request.age_ms, ticket));
         if self.is_decided {
-            let advances = |other: &&Arc<Queued>| !self.is_out_of_turn && other.conflicts(&own);
+            let advances = |other: &&Arc<Queued>| !self.is_out_of_order && other.conflicts(&own);
             for other in state.queued.values().filter(advances) {
                 other.has_advanced.store(true, Ordering::Relaxed);
             }
@@ -163,7 +171,7 @@ impl Queued {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueTicket<'_> {
     fn drop(&mut self) {
         self.leave();
     }

@@ -1,7 +1,11 @@
-//! The completion of transactions by the leaders of their ranges, even without a coordinator.
+//! The *resolver*: a background task that completes transactions, even if their coordinator died.
 //!
-//! A range has a resolver only while it is led here and stores parts or decisions. The resolver
-//! finishes the decisions that it finds, deletes finished ones, and asks the homes of old parts.
+//! In two-phase commit, one range (the *home*) stores the *decision*, and every other range stores
+//! a *part*, which locks its keys until it learns the decision. The leader of a range runs a
+//! resolver while the range stores parts or decisions. The resolver has three jobs:
+//! * `Resolve`: ask the home of an old part for the decision, and finish or abort the part.
+//! * `Finish`: send a stored decision to all its parts.
+//! * `Forget`: delete the decisions that all parts have confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -23,7 +27,7 @@ use crate::router::Coordinated;
 use crate::topology::Locator;
 use crate::types::{Answer, Call};
 
-/// Time between two rounds of a resolver, for which finished decisions are collected.
+/// Interval between the rounds of a resolver. Finished decisions are batched for this long.
 const ROUND: Duration = Duration::from_millis(100);
 /// Age from which a part asks its home.
 const RESOLVE_AFTER: Duration = Duration::from_millis(200);
@@ -65,7 +69,7 @@ enum Job {
     Forget,
 }
 
-/// The history of a job that is still needed.
+/// The age and last failure of a job that is still needed.
 #[derive(Default)]
 struct Progress {
     age: Duration,
@@ -151,13 +155,13 @@ impl TxnService {
         let Some(config) = replica.reader().range_config() else { return (job, None) };
         match job {
             Job::Resolve { attempt, home } => {
-                let place = Locator::Span { keyspace: config.keyspace, position: home };
+                let locator = Locator::Span { keyspace: config.keyspace, position: home };
                 let finish = Finish { attempt, position: config.span.start, branch: None };
                 let wait = age.clamp(REQUEST_WAIT_MIN, REQUEST_WAIT_MAX);
                 let resolving =
-                    self.resolve(replica, place, Resolve { attempt, home }, finish, wait);
+                    self.resolve(replica, locator, Resolve { attempt, home }, finish, wait);
                 if let Err(cause) = resolving.await {
-                    let home = self.topology.resolve(place).ok().map(|target| target.range);
+                    let home = self.topology.resolve(locator).ok().map(|target| target.range);
                     return (job, Some(BlockedPart { home, age, cause }));
                 }
             }
@@ -183,7 +187,8 @@ impl TxnService {
         (job, None)
     }
 
-    /// Asks the `home` for the decision, and finishes the part accordingly. Returns why it stays.
+    /// Asks the `home` for the decision, and finishes the part accordingly. The error explains why
+    /// the part remains.
     async fn resolve(
         self: &Arc<Self>,
         replica: &Replica,
@@ -193,8 +198,9 @@ impl TxnService {
         wait: Duration,
     ) -> Result<(), String> {
         stall_point("part asks its home").await;
-        let asked = self.ask(&system_call(wait), home, &kv::Command::single(resolve)).await;
-        let kv::Outcome::Resolved(branch) = asked.map_err(|error| error.to_string())?.value else {
+        let response = self.ask(&system_call(wait), home, &kv::Command::single(resolve)).await;
+        let kv::Outcome::Resolved(branch) = response.map_err(|error| error.to_string())?.value
+        else {
             return Err("its coordinator has not decided yet".into());
         };
         sometimes!(TXN_RESOLVED);

@@ -1,4 +1,9 @@
-//! The response to a decided transaction, from the results of its shares.
+//! Builds the response to a committed transaction by merging the results of its *shares*, the steps
+//! that each range ran.
+//!
+//! The results of a share are missing if an earlier attempt or a background task finished it. They
+//! are then *replayed*: rebuilt from the range's history at the share's *base*, the revision and
+//! time on which it ran. The *home* is the range that decided the transaction.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;

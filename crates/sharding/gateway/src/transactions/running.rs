@@ -1,4 +1,7 @@
-//! The attempts that this node coordinates.
+//! The registry of the *attempts* (runs of two-phase commit) that this node coordinates.
+//!
+//! A range that has voted and asks for the outcome must not be told to abort while the attempt can
+//! still commit. This registry, and not a timeout, determines whether it can.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +18,7 @@ const ATTEMPTS_MAX: usize = 16_384;
 /// Time that a caller should wait when that limit is reached.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 
-/// The attempts of a node, by ID. The lock is needed because all reactors coordinate.
+/// The attempts of a node, by ID. The lock is needed because every thread coordinates requests.
 #[derive(Default)]
 pub(crate) struct RunningAttempts(Mutex<BTreeMap<u64, Phase>>);
 
@@ -27,15 +30,15 @@ enum Phase {
     Ending,
 }
 
-/// Lists an attempt until it is dropped.
-pub(super) struct Listed {
+/// Keeps an attempt in the registry until this is dropped.
+pub(super) struct Registration {
     attempts: Arc<RunningAttempts>,
     id: u64,
 }
 
 impl RunningAttempts {
-    /// Lists an attempt as running.
-    pub(super) fn begin(self: &Arc<Self>, id: u64) -> Result<Listed, ApiError> {
+    /// Registers an attempt as running.
+    pub(super) fn begin(self: &Arc<Self>, id: u64) -> Result<Registration, ApiError> {
         let expiry = defect!(ATTEMPT_ENDS_BY_CLOCK).then_some(Duration::from_secs(1));
         let mut attempts = self.0.lock();
         if attempts.len() >= ATTEMPTS_MAX {
@@ -43,7 +46,7 @@ impl RunningAttempts {
             return Err(ApiError::Overloaded { what, retry_after: FULL_RETRY });
         }
         attempts.insert(id, Phase::Running(expiry.map(Deadline::after)));
-        Ok(Listed { attempts: self.clone(), id })
+        Ok(Registration { attempts: self.clone(), id })
     }
 
     /// Whether an attempt may still decide.
@@ -58,14 +61,14 @@ impl RunningAttempts {
     }
 }
 
-impl Listed {
+impl Registration {
     /// Records that the attempt can no longer decide.
     pub(super) fn stop_running(&self) {
         self.attempts.0.lock().insert(self.id, Phase::Ending);
     }
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.attempts.0.lock().remove(&self.id);
     }

@@ -1,7 +1,9 @@
-//! Sessions that a client has opened at a written key instead of the home.
+//! Supports SDKs that open the session of a transaction in the wrong range.
 //!
-//! Up to 0.2.0, the SDK for Python uses the first written key, and the one for Go the last. The
-//! home cannot follow the session, since a retry could then find another home and run again.
+//! A *session* lets a range recognize a retried write. A transaction needs it at its *home*, the
+//! range of its first key. Up to 0.2.0, the Python SDK opens it at the first written key, and the
+//! Go SDK at the last. The coordinator then opens it at the home too. Choosing the session's range
+//! as the home would be unsafe, since a retry could find another home and run again.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -27,10 +29,10 @@ impl TxnService {
             return Ok(());
         }
         let mut open_at = Vec::new();
-        for place in written(&request.txn).map(|position| request.at(position)) {
+        for locator in written(&request.txn).map(|position| request.at(position)) {
             let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
-            match self.execute(call, place, keep.into()).await {
-                Ok(_) => open_at.push(place),
+            match self.execute(call, locator, keep.into()).await {
+                Ok(_) => open_at.push(locator),
                 Err(ApiError::SessionExpired) => {}
                 Err(error) => return Err(not_committed(error)),
             }
@@ -47,9 +49,9 @@ impl TxnService {
         }
         if opened == Err(ApiError::SessionExpired) && !defect!(END_NOT_PASSED_ON) {
             // The client draws a new ID only if it cannot open the session at its key.
-            for place in open_at {
+            for locator in open_at {
                 let close = SessionClose { client: client.clone() };
-                self.execute(call, place, close.into()).await.map_err(not_committed)?;
+                self.execute(call, locator, close.into()).await.map_err(not_committed)?;
             }
         }
         opened.map(drop).map_err(not_committed)

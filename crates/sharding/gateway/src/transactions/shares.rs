@@ -1,4 +1,8 @@
-//! The positions of a transaction, and its division into one share for each range.
+//! Divides a transaction into *shares*: the compares and steps that concern each range.
+//!
+//! Each key hashes to a *position* on the ring, which determines its range. An interval has one
+//! position only if it lies within one hash tag (`{tag}`). The *home* is the position of the first
+//! key, and its range coordinates the commit.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +56,7 @@ impl Extent {
         Ok(Self { home, low: low.min(home), high: high.max(home), has_intervals })
     }
 
-    /// Returns the place at which one range can run the whole transaction.
+    /// Returns the locator for running the whole transaction in one range.
     pub(crate) fn together(self, keyspace: &str) -> Locator<'_> {
         let Self { low, high, has_intervals, .. } = self;
         Locator::Together { keyspace, low, high, is_planned: has_intervals }

@@ -1,8 +1,9 @@
-//! Reads of intervals that cover all ranges, within a transaction.
+//! *Wide reads*: the steps of a transaction that read an interval with keys in all ranges.
 //!
-//! The ranges only claim such an interval, since each could return as much as the whole response
-//! may hold. The coordinator reads it afterwards from the states on which the shares ran, and
-//! overlays what the earlier steps of the branch have written.
+//! During the commit, the ranges only lock such an interval, since each could return enough to fill
+//! the whole response. The coordinator reads it afterwards at the *bases*, the revision and time on
+//! which each range ran its steps. It then overlays what the earlier steps of the same branch have
+//! written.
 
 use std::collections::BTreeSet;
 
@@ -116,8 +117,8 @@ impl TxnService {
     ) -> Result<kv::Entry, ApiError> {
         let at = Some(Point { revision, clock_ms: 0 });
         let spec = ReadSpec { at, is_admitted: true, ..ReadSpec::default() };
-        let (place, query) = (request.at(position(key)), Query::Get(key.clone()));
-        match self.router.read(&request.call, place, &spec, &query).await?.reply {
+        let (locator, query) = (request.at(position(key)), Query::Get(key.clone()));
+        match self.router.read(&request.call, locator, &spec, &query).await?.reply {
             Reply::Get(Some(entry)) => Ok(entry),
             other => Err(ApiError::unexpected("get", &other)),
         }

@@ -1,8 +1,9 @@
 //! Transactions below cluster version 6, whose keys must all be in one range. This module can be
 //! deleted once no older version is supported.
 //!
-//! A keyspace that may split accepts what one with eight ranges accepts, also while it has fewer.
-//! So a transaction does not work only because the keyspace is still small.
+//! A keyspace that may split accepts only transactions whose keys lie in one *eighth* of the hash
+//! ring, even while it has fewer than eight ranges. Otherwise a transaction could work only as long
+//! as the keyspace is small.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation, tag_position};
@@ -34,10 +35,10 @@ impl TxnService {
     pub(super) fn runs_as_before(&self, keyspace: &str, txn: &Txn) -> bool {
         self.topology.local.common_version() < TRANSACTIONS_VERSION
             && !txn.covers_all()
-            && self.place_of_txn(keyspace, txn).is_ok()
+            && self.locator_of_txn(keyspace, txn).is_ok()
     }
 
-    /// Runs a transaction that the caller is permitted.
+    /// Runs an authorized transaction in the one range that holds all its keys.
     pub(crate) async fn run_in_eighth(
         &self,
         call: &Call,
@@ -46,28 +47,28 @@ impl TxnService {
         session: Option<SessionTag>,
     ) -> Result<Answer<kv::Outcome>, ApiError> {
         let mut refused = None;
-        // It is sent again only to a narrower place, which bounds the number of attempts.
+        // It is resent only with a narrower locator, which bounds the number of attempts.
         let unplaced = loop {
-            let place = match self.place_of_txn(keyspace, txn) {
-                Ok(place) => place,
+            let locator = match self.locator_of_txn(keyspace, txn) {
+                Ok(locator) => locator,
                 Err(unplaced) => break unplaced,
             };
             if let Some((earlier, error)) = refused.take()
-                && (earlier == place || call.deadline.has_passed())
+                && (earlier == locator || call.deadline.has_passed())
             {
                 return Err(error);
             }
-            match self.router.execute_operation(call, place, session, txn.clone()).await {
+            match self.router.execute_operation(call, locator, session, txn.clone()).await {
                 Ok((header, value)) => return Ok(Answer { header, value }),
-                Err(error) if error.is_split() => refused = Some((place, error)),
+                Err(error) if error.is_split() => refused = Some((locator, error)),
                 Err(error) => return Err(error),
             }
         };
         if let (Some(session), Some(position)) = (session, unplaced.accepted_at) {
-            let place = Locator::Position { keyspace, position };
+            let locator = Locator::Position { keyspace, position };
             // An attempt may have run before the range split, or before it was allowed to.
             let operation = txn.clone().into();
-            let recalled = Box::pin(self.router.recall(call, place, session, operation)).await?;
+            let recalled = Box::pin(self.router.recall(call, locator, session, operation)).await?;
             if let Some((header, value)) = recalled {
                 return Ok(Answer { header, value });
             }
@@ -75,8 +76,8 @@ impl TxnService {
         Err(unplaced.error)
     }
 
-    /// Returns the place of a transaction. All of its keys must be in the range of the first one.
-    fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
+    /// Returns the locator of a transaction. All of its keys must be in the range of the first one.
+    fn locator_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
         let mut named = Named { eighths: kv::KeyEighths::of(txn), ..Named::default() };
         named.collect(txn);
         // An interval covers only the keys of the transaction's own range; it determines the range
@@ -110,7 +111,7 @@ impl TxnService {
         if let Some(range) = range
             && named.tagged.iter().any(|start| !(low..=high).contains(&position(start)))
         {
-            // Any split may make the range refuse that tag, so the place has to be chosen again.
+            // Any split may make the range reject that tag, so the locator has to be chosen again.
             (low, high) = (range.span.start, range.span.end.wrapping_sub(1));
         }
         visit(txn, &mut |verb, keys| {

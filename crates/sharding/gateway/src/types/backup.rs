@@ -1,4 +1,5 @@
-//! Backups: pages of a span, and the commands that fill a range.
+//! The types of backup requests: a page of a range's data, and the steps that *fill* a range with
+//! restored data.
 
 use holdfast_kv as kv;
 use holdfast_model::RangeId;

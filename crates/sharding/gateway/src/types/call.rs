@@ -1,4 +1,7 @@
-//! The context of every call and the header of every answer.
+//! The context of every request, the header of every response, and the options of reads.
+//!
+//! A *range* is one shard of a keyspace. It counts its changes as *revisions* and its splits as
+//! *epochs*, and has a replicated *range clock* by which keys, leases and locks expire.
 
 use std::time::Duration;
 
@@ -9,18 +12,17 @@ use holdfast_runtime::Deadline;
 
 use crate::auth::Identity;
 
-/// The context of a call: its caller, its deadline, and whether only this node may answer.
+/// The context of a request: its caller, its deadline, and whether only this node may serve it.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The caller.
     pub identity: Identity,
-    /// The time at which the answer is due; only a refusal may come later.
+    /// The time at which the response is due. Only a rejection may come later.
     pub deadline: Deadline,
-    /// Whether to answer from this node's own replica or refuse, without routing.
+    /// Whether the request must be served by a local replica or be rejected, without forwarding.
     pub direct: bool,
 }
 
-/// The role that a call about a whole etcd keyspace requires if authentication is enabled.
+/// The role that a request about a whole etcd keyspace requires if authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredRole {
     /// Any authenticated user.
@@ -29,24 +31,23 @@ pub enum RequiredRole {
     Administrator,
 }
 
-/// The header of every answer.
+/// The header of every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node whose replica answered.
+    /// The node whose replica responded.
     pub node: NodeId,
-    /// The range that was asked; 0 if several were.
+    /// The range that served the request; 0 if several did.
     pub range: RangeId,
-    /// Epoch of its span.
+    /// The range's epoch.
     pub epoch: RangeEpoch,
-    /// Its revision when the answer was formed (reads), or that of the change (writes).
+    /// The revision that was read, or that of the change for a write.
     pub revision: Revision,
     /// Its range clock, milliseconds.
     pub clock_ms: u64,
     /// Raft term.
     pub term: Term,
-    /// Its leader, as far as the answering node knows.
+    /// The range's leader, as far as the responding node knows.
     pub leader: Option<NodeId>,
 }
 
@@ -72,16 +73,14 @@ pub struct KeyspaceStatus {
 pub struct Usage {
     /// Maximum number of bytes; 0 = no limit.
     pub quota_bytes: u64,
-    /// Bytes.
     pub used_bytes: u64,
     /// Maximum number of keys; 0 = no limit.
     pub quota_keys: u64,
-    /// Keys.
     pub used_keys: u64,
 }
 
 impl Usage {
-    /// Whether growth is refused.
+    /// Whether writes that add data are rejected.
     pub fn is_used_up(&self) -> bool {
         self.used_up().is_some()
     }
@@ -94,12 +93,11 @@ impl Usage {
     }
 }
 
-/// An answer with its header.
+/// A response with its header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer<T> {
-    /// The place and time at which the answer was formed.
+    /// The range, node and revision that produced the response.
     pub header: Header,
-    /// The result.
     pub value: T,
 }
 
@@ -118,7 +116,7 @@ pub struct ReadOptions {
     /// Follower level only: the highest staleness that is accepted. A replica that cannot prove it
     /// refuses the read. `None` = any.
     pub max_staleness: Option<Duration>,
-    /// Points that a replica must have reached to answer, each of one range (range 0 = any range).
+    /// Points that a replica must have reached to respond, each of one range (range 0 = any range).
     pub min_points: Vec<(RangeId, Point)>,
     /// Whether the read continues one that the keyspace's rate has admitted. It is charged, but not
     /// refused. Never set for a read that a client requests.
@@ -153,10 +151,10 @@ impl Point {
     }
 }
 
-/// The highest possible age of a follower's answer.
+/// The highest possible age of a follower's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Staleness {
-    /// The answer contains every write that was acknowledged longer ago than this.
+    /// The response contains every write that was acknowledged longer ago than this.
     pub bound: Duration,
     /// Whether the bound relies on clocks being within the configured offset.
     pub clock_based: bool,

@@ -191,6 +191,6 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()>;
 
     /// Changes the users of the cluster. Calls `change` again if they were changed meanwhile.
-    /// Returns once all nodes that answer act by it, or after some seconds.
+    /// Returns once all reachable nodes enforce the change, or after some seconds.
     fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()>;
 }

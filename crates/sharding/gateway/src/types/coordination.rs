@@ -1,4 +1,7 @@
-//! Sessions, leases and locks.
+//! The requests, responses and service traits of sessions, leases and locks.
+//!
+//! A *session* lets a range recognize a retried write. A *lease* is a renewable TTL that several
+//! keys share. *Range time* is the replicated clock by which leases and locks expire.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -11,11 +14,9 @@ use super::{Answer, AnswerHeld, Call, ReadOptions, Reply, SessionTag};
 pub struct SessionOf {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
-    /// The range.
     pub range: RangeId,
-    /// The client.
     pub client: ClientId,
-    /// Keep-alive: lowest number still unanswered; 0 = unchanged.
+    /// For a keep-alive: the lowest sequence number that has no response yet; 0 = unchanged.
     pub watermark: u64,
 }
 
@@ -26,7 +27,6 @@ pub struct SessionFor {
     pub keyspace: String,
     /// The key or lease that selects the range.
     pub subject: SessionSubject,
-    /// The client.
     pub client: ClientId,
 }
 
@@ -54,7 +54,7 @@ pub trait Session: Send + Sync + 'static {
     /// Opens a session; returns how long it may stay idle, milliseconds of range time. Idempotent.
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;
 
-    /// Like [`Session::open`]; the header of the answer has the range.
+    /// Like [`Session::open`]; the header of the response has the range.
     fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, Answer<u64>>;
 
     /// Keeps an idle session from ending.
@@ -73,7 +73,7 @@ pub struct LeaseGrant {
     pub ttl_ms: u64,
     /// The lease is placed in the range of this key; may be empty if the keyspace has one range.
     pub key: Bytes,
-    /// The wanted id; 0 = the node chooses.
+    /// The requested id; 0 = the node chooses.
     pub id: LeaseId,
     /// Makes the grant happen exactly once.
     pub session: Option<SessionTag>,
@@ -106,12 +106,12 @@ pub struct ListedLease {
 pub struct LeaseState {
     /// The time to live it was granted with, milliseconds.
     pub ttl_ms: u64,
-    /// Range time of its expiry, milliseconds; the remaining time is this minus the clock in the
-    /// answer's header.
+    /// Range time of its expiry, in milliseconds. The remaining time is this minus the clock in the
+    /// response's header.
     pub expires_at_ms: u64,
     /// Its keys, if they were requested.
     pub keys: Vec<Bytes>,
-    /// The room that many keys take until they have been sent.
+    /// The memory reservation for many keys, held until they have been sent.
     pub held: Option<AnswerHeld>,
 }
 
@@ -170,7 +170,7 @@ pub trait Lease: Send + Sync + 'static {
     ) -> Reply<'a, Answer<(Vec<LeaseRemaining>, bool)>>;
 }
 
-/// A lock and the owner that a call acts for.
+/// A lock and the owner that a request acts for.
 #[derive(Clone, Debug)]
 pub struct LockName {
     /// Keyspace; empty = `default`.
@@ -184,12 +184,12 @@ pub struct LockName {
 /// Takes a lock, or waits for it.
 #[derive(Clone, Debug)]
 pub struct LockAcquire {
-    /// The lock and its future owner; the same owner gets the same answer if it asks again.
+    /// The lock and its future owner. A retry by the same owner gets the same response.
     pub lock: LockName,
-    /// Time to live without keep-alive, of the lock and of a place in the queue, milliseconds.
+    /// TTL in milliseconds of the lock and of the queue entry, without a keep-alive.
     pub ttl_ms: u64,
-    /// Whether to stay in the queue until the lock is granted or the deadline passes. The place is
-    /// kept alive while the call lasts and given up when the call is dropped.
+    /// Whether to stay in the queue until the lock is granted or the deadline passes. The entry is
+    /// kept alive while the request is open, and removed when the request is dropped.
     pub wait: bool,
     /// Text that clients see when they inspect the lock.
     pub value: Bytes,
@@ -204,7 +204,7 @@ pub struct LockAcquired {
     pub state: kv::LockState,
 }
 
-/// Keeps a held lock.
+/// Renews a held lock.
 #[derive(Clone, Debug)]
 pub struct LockKeepAlive {
     /// The lock and its owner.
@@ -213,12 +213,12 @@ pub struct LockKeepAlive {
     pub token: u64,
 }
 
-/// Gives a lock back.
+/// Releases a lock.
 #[derive(Clone, Debug)]
 pub struct LockRelease {
     /// The lock and its owner, which holds it or waits for it.
     pub lock: LockName,
-    /// The token of the grant; 0 = also give up a place in the queue.
+    /// The token of the grant; 0 = also leave the queue.
     pub token: u64,
 }
 
@@ -238,9 +238,7 @@ pub struct LockList {
 /// A lock in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedLock {
-    /// Its name.
     pub name: Bytes,
-    /// Its state.
     pub state: kv::LockState,
     /// The remaining time of its holder, milliseconds.
     pub ttl_ms: u64,
@@ -279,6 +277,6 @@ pub trait Lock: Send + Sync + 'static {
         read: ReadOptions,
     ) -> Reply<'a, Answer<kv::LockState>>;
 
-    /// Lists held locks. All nodes that may answer must offer it.
+    /// Lists held locks. All nodes that may serve the request must support it.
     fn list<'a>(&'a self, call: &'a Call, request: LockList) -> Reply<'a, Answer<ListedLocks>>;
 }

@@ -1,4 +1,8 @@
-//! Keys and values.
+//! The requests, responses and service traits for keys and values: reads, writes, scans and
+//! watches.
+//!
+//! A *range* is one shard of a keyspace, and counts its own *revisions*. A *point* is a revision
+//! with a time of the range's clock. A *session* lets a range recognize a retried write.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -12,11 +16,10 @@ use super::{
 /// The operation number and session of a mutation that happens exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionTag {
-    /// The client.
     pub client: ClientId,
     /// Number of the operation, unique for the client. Unused for a batch: items have their own.
     pub seq: u64,
-    /// Lowest number still unanswered among the client's operations in the range.
+    /// The lowest sequence number of the client's operations in the range that has no response yet.
     pub watermark: u64,
 }
 
@@ -25,7 +28,6 @@ pub struct SessionTag {
 pub struct Get {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
-    /// The key.
     pub key: Bytes,
     /// The required freshness.
     pub read: ReadOptions,
@@ -38,12 +40,12 @@ pub struct Get {
 pub struct GetResult {
     /// The entry; `None` if the key does not exist.
     pub entry: Option<kv::Entry>,
-    /// The time that the key's range has told, for [`crate::api::Gateway::range_time_ms`].
+    /// The time that the key's range has reported, for [`crate::api::Gateway::range_time_ms`].
     pub now_ms: u64,
     /// Follower reads only.
     pub staleness: Option<Staleness>,
-    /// The room that a long value takes until it has been sent. Among the results of a batch, the
-    /// first entry has the room of all.
+    /// The memory reservation for a long value, held until it has been sent. Among the results of a
+    /// batch, the first entry has the reservation for all.
     pub held: Option<AnswerHeld>,
 }
 
@@ -58,14 +60,14 @@ pub type ItemWritten = Result<Answer<kv::Outcome>, ApiError>;
 pub struct Write {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
-    /// `Put`, `Delete`, `Increment`, `Txn`; in a keyspace of one range also `Compact`, and in one
-    /// of etcd's kind `Etcd`, `EtcdAuth` and `EtcdAlarm`. Others are refused.
+    /// `Put`, `Delete`, `Increment`, `Txn`; in a keyspace of one range also `Compact`, and in an
+    /// etcd keyspace `Etcd`, `EtcdAuth` and `EtcdAlarm`. Others are rejected.
     pub operation: kv::Operation,
     /// With a session the write happens exactly once, without one at most once.
     pub session: Option<SessionTag>,
 }
 
-/// A read with etcd's semantics: a transaction of range reads, in a keyspace of etcd's kind.
+/// A read with etcd's semantics: a transaction of range reads, in an etcd keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdRead {
     /// Keyspace; empty = `default`.
@@ -92,7 +94,7 @@ pub struct DeletePrefix {
 pub struct Deleted {
     /// The number of deleted keys.
     pub count: u64,
-    /// Whether a range had more keys than one call may delete; call again.
+    /// Whether a range had more keys than one request may delete. If so, repeat the request.
     pub more: bool,
     /// The point of the deletion in each range that lost keys.
     pub points: Vec<(RangeId, Point)>,
@@ -103,7 +105,6 @@ pub struct Deleted {
 pub struct BatchGet {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
-    /// The keys.
     pub keys: Vec<Bytes>,
     /// The required freshness.
     pub read: ReadOptions,
@@ -114,7 +115,6 @@ pub struct BatchGet {
 pub struct History {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
-    /// The key.
     pub key: Bytes,
     /// Maximum number of versions, the newest first; fewer are returned if they are long.
     pub limit: usize,
@@ -125,7 +125,6 @@ pub struct History {
 /// One independent write of a batch: `Put`, `Delete` or `Increment`.
 #[derive(Clone, Debug)]
 pub struct BatchWriteItem {
-    /// The operation.
     pub operation: kv::Operation,
     /// Its number under the batch's session.
     pub seq: u64,
@@ -180,7 +179,6 @@ pub struct Scan {
 pub struct ScanPage {
     /// Header of the range if there is one; otherwise only the cluster and the node are set.
     pub header: Header,
-    /// The entries.
     pub entries: Vec<kv::Entry>,
     /// Folded keys, each up to and including the first delimiter; in the order of the scan.
     pub prefixes: Vec<Bytes>,
@@ -280,13 +278,13 @@ pub trait Kv: Send + Sync + 'static {
     fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>>;
 
     /// Returns the versions of one key; the clock in the header is the present one. All nodes that
-    /// may answer must offer it.
+    /// may serve the request must support it.
     fn history<'a>(&'a self, call: &'a Call, request: History) -> Reply<'a, Answer<kv::Versions>>;
 
-    /// Carries out one mutation or transaction. A condition that does not hold is not an error.
+    /// Executes one mutation or transaction. A condition that does not hold is not an error.
     fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>>;
 
-    /// Reads with etcd's semantics. The whole answer is from one revision, that of the header.
+    /// Reads with etcd's semantics. The whole response is from one revision, that of the header.
     fn etcd_read<'a>(
         &'a self,
         call: &'a Call,
@@ -307,7 +305,7 @@ pub trait Kv: Send + Sync + 'static {
         request: BatchGet,
     ) -> Reply<'a, Answer<Vec<ItemFound>>>;
 
-    /// Carries out many writes; one result each, in their order. A slow range delays the answer
+    /// Executes many writes, and returns their results in order. A slow range delays the response
     /// until the deadline at most.
     fn batch_write<'a>(
         &'a self,
@@ -315,9 +313,9 @@ pub trait Kv: Send + Sync + 'static {
         request: BatchWrite,
     ) -> Reply<'a, Answer<Vec<ItemWritten>>>;
 
-    /// Carries out an operation of the cluster itself on a range, at its leader. Only
+    /// Executes an operation of the cluster itself on a range, at its leader. Only
     /// [`Identity::system`](crate::auth::Identity::system) may call it, and must have checked the
-    /// cluster version. It is not repeated after an unknown outcome.
+    /// cluster version. It is not retried after an unknown outcome.
     fn command_range<'a>(
         &'a self,
         call: &'a Call,
@@ -331,7 +329,7 @@ pub trait Kv: Send + Sync + 'static {
     /// not be below 2^53.
     fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError>;
 
-    /// Reads keys in order. Each page may take the call's whole time; the stream has no deadline.
+    /// Reads keys in order. The request's timeout applies to each page; the stream has no deadline.
     fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage>;
 
     /// Follows changes, until the stream is dropped.

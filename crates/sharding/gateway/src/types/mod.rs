@@ -31,7 +31,7 @@ pub use crate::errors::{ApiError, LeaderHint};
 pub use crate::memory::{AnswerHeld, AnswerRoom, NoRoom};
 pub use crate::users::{Password, note_open_password};
 
-/// A boxed future of an API call.
+/// The boxed future of a request.
 pub type Reply<'a, T> = futures_util::future::BoxFuture<'a, Result<T, ApiError>>;
-/// A boxed stream of an API call.
+/// The boxed stream of a request.
 pub type Items<T> = futures_util::stream::BoxStream<'static, Result<T, ApiError>>;

@@ -1,4 +1,4 @@
-//! Observation of finished calls: the interface to metrics.
+//! The interface through which the gateway reports finished requests to metrics.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::monitoring::{Activities, HostFigures};
 
-/// Kinds of calls, as metrics and logs name them.
+/// The kinds of requests that metrics and logs distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
     Get,
@@ -29,7 +29,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Every kind, for registering metrics before the first call.
+    /// Every kind, for registering metrics before the first request.
     pub const ALL: [Self; 13] = [
         Self::Get,
         Self::Put,
@@ -92,9 +92,10 @@ pub enum TxnEvent {
     SnapshotCut,
 }
 
-/// Receives every finished call on the thread that served it, so it must only count and return.
+/// Receives every finished request on the thread that served it, so it must only count and return.
 pub trait Observer: Send + Sync + Debug + 'static {
-    /// A call ended. `level` is set for reads. Streams report each page or cancelled watch.
+    /// Reports a finished request. `level` is set for reads. Streams report each page or cancelled
+    /// watch.
     fn finished(
         &self,
         operation: Operation,

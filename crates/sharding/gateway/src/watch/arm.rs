@@ -1,6 +1,14 @@
-//! One range of a watch: its source is opened, followed, and opened again when it breaks.
+//! An *arm*: the state of a watch for one range.
 //!
-//! If the range splits, the arm ends and each half gets one that continues at the same revision.
+//! An arm reads a *source*, which is a stream of the range's events from a replica on this node
+//! (local) or on another (remote). It remembers the next revision to deliver. If the source breaks,
+//! the arm opens another one at that revision, so the client sees no gap and no duplicate.
+//!
+//! An arm prefers a local voter. It moves to another node while that replica is *stalled* (it
+//! applies nothing, or waits for its disk) or *distrusted* (its data differs from the others').
+//!
+//! A *part* is a range with its span of the hash ring. If the range splits, the arm is replaced by
+//! one arm for each half, and both continue at the same revision.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -28,37 +36,37 @@ use crate::topology::{Locator, Part, Target, not_hosted};
 use crate::types::{ApiError, Call, Header};
 use crate::watch_budget::WatchCharge;
 
-/// Time limit for opening a broken source again. After that, its range counts as one without a
-/// leader, and further attempts follow.
+/// Time limit for reopening a broken source. After that, its range is reported as leaderless, and
+/// further attempts follow.
 const REOPEN_MAX: Duration = Duration::from_secs(10);
 /// Time limit for another node to continue the watch of a range that has no leader here.
 const ELSEWHERE_MAX: Duration = Duration::from_secs(1);
-/// Time for which a watch waits for this node's replica to get on, although the others no longer
-/// have the history that it continues with.
+/// Time that a watch waits for the local replica to make progress, if the other replicas have
+/// already compacted the history that the watch needs.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
-/// Interval at which a watch that waits for a read checks whether the disk of this node answers.
-const DISK_LOOK: Duration = Duration::from_millis(500);
-/// Time for which a watch stays at a node whose disk does not answer, after no other node could go
-/// on with it.
+/// Interval at which a watch that waits for a disk read checks whether the disk is responding.
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a watch stays on a node with an unresponsive disk, after no other node could take
+/// it over.
 const DISK_STAY: Duration = Duration::from_secs(10);
 /// Pause before the next attempt to open a source that could not be opened for [`REOPEN_MAX`].
 const BROKEN_PAUSE: Duration = Duration::from_millis(200);
-/// Delays before a source is opened again that has delivered nothing since the last time. With
-/// [`REOPEN_MAX`], the longest stays below [`UNLED_AGAIN_MAX`].
+/// Delays before reopening a source that has delivered nothing since it was last opened. The
+/// longest delay plus [`REOPEN_MAX`] stays below [`LEADERLESS_REPEAT_MAX`].
 const FRUITLESS_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(50), Duration::from_secs(4)).immediate_first();
-/// A range without a leader reports that again within this time.
-pub(super) const UNLED_AGAIN_MAX: Duration = Duration::from_secs(15);
+/// Maximum interval between the reports that a range has no leader.
+pub(super) const LEADERLESS_REPEAT_MAX: Duration = Duration::from_secs(15);
 /// Interval of the progress reports that keep the token of a quiet watch ahead of compaction.
 pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(60);
-/// Maximum number of revisions that are passed on together if they are ready at the same time.
-pub(super) const REVISIONS_TOGETHER_MAX: usize = 100;
-/// Bytes of events after which no more revisions are passed on together.
-pub(super) const BYTES_TOGETHER: usize = 256 * 1024;
+/// Maximum number of ready revisions that are batched into one item.
+pub(super) const BATCH_REVISIONS_MAX: usize = 100;
+/// Bytes of events at which such a batch is full.
+pub(super) const BATCH_BYTES: usize = 256 * 1024;
 /// Memory of an arm with its stream and a source at a replica of this node.
 pub(super) const ARM_BYTES: usize = 2_816;
 
-/// The changes that a watch asks for.
+/// Selects the changes that a watch delivers.
 #[derive(Clone, Debug)]
 pub(super) struct Filter {
     pub interval: Interval,
@@ -90,10 +98,10 @@ pub(super) enum ArmItem {
     Events { header: Header, revisions: Vec<kv::RevisionEvents> },
     /// Everything up to the header's revision has been delivered.
     Progress { header: Header },
-    /// The same, but it only advances the token of the next response.
+    /// Progress that is not sent to the client. It only advances the token of the next response.
     Passed { header: Header },
-    /// The range has no known leader. Repeated until it has one; then the watch may go on.
-    Unled { range: RangeId, error: ApiError },
+    /// The range has no known leader. This is repeated until it has one, and is not fatal.
+    Leaderless { range: RangeId, error: ApiError },
     /// The range has split, and the items of these parts follow.
     Divided { range: RangeId, halves: Vec<Part> },
     /// The range cannot be followed any further. Always the last item.
@@ -123,18 +131,19 @@ pub(super) struct Arm {
     /// First revision that was not delivered.
     next: Revision,
     source: Source,
-    /// The users under which the watch began. A source knows only those under which it was opened.
+    /// Whose users authorized the watch when it began: the cluster's or the keyspace's. A source
+    /// knows this only for the moment at which it was opened.
     began_under: AllowedBy,
     /// Whether the source is not the first one.
     is_reopened: bool,
-    /// Whether this node knows no leader, or waits for its disk, so that another node has to be
-    /// tried.
-    is_unled: bool,
-    /// The end of the wait for this node's replica; set once another node could not continue, since
-    /// it has compacted what the watch has not seen.
+    /// Whether another node has to be tried, because this one knows no leader or waits for its
+    /// disk.
+    needs_other_node: bool,
+    /// Deadline for the local replica to make progress. It is set once another node could not take
+    /// over, because that node has compacted events that the watch has not delivered.
     left_behind: Option<Deadline>,
-    /// The pause before the source is opened again; none after an item. Without it, a replica that
-    /// can open a watch but not read its history would be asked without end.
+    /// The delay before the source is reopened, which each item resets. Without it, a replica that
+    /// can open a watch but cannot read its history would be retried in a busy loop.
     backoff: Backoff,
     _charge: WatchCharge,
 }
@@ -153,7 +162,8 @@ impl Arm {
         let (source, next, header) = opened;
         let began_under = match &source {
             Source::Local(local) => local.allowed_by,
-            // Other nodes do not report it. A token shows whose user the caller is.
+            // Other nodes do not report this. If the caller has an auth token, that identifies
+            // whose user it is.
             _ if call.identity.token().is_none()
                 && service.authorizer.roles.are_enabled()
                 && permit(service, call, keyspace, filter).is_ok() =>
@@ -186,7 +196,7 @@ impl Arm {
             source: Source::Unopened { is_child },
             began_under: AllowedBy::Cluster,
             is_reopened: true,
-            is_unled: false,
+            needs_other_node: false,
             left_behind: None,
             backoff: FRUITLESS_BACKOFF,
             _charge: service.budget.charge_anyway(ARM_BYTES),
@@ -235,8 +245,8 @@ impl Arm {
     }
 
     fn into_items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
-        // In a box, because the state is moved several times for each item. The halves get the
-        // unread receiver, so that they report if the range was ever asked to.
+        // Boxed, because the state is moved several times for each item. The halves get the unread
+        // receiver, so that they report progress if it was ever requested for the range.
         let state = Box::new((self, progress.clone(), progress, interval(PROGRESS_EVERY)));
         let own = stream::unfold(state, |mut state| async move {
             let (arm, progress, unread, beat) = &mut *state;
@@ -266,23 +276,23 @@ impl Arm {
     /// Returns the next item. The rare steps are in boxes, so that this future stays small.
     pub async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
         loop {
-            self.come_home();
-            if std::mem::take(&mut self.is_unled) {
-                if let Err(error) = Box::pin(self.look_elsewhere()).await {
+            self.return_to_local();
+            if std::mem::take(&mut self.needs_other_node) {
+                if let Err(error) = Box::pin(self.try_other_node()).await {
                     return ArmItem::Failed(error);
                 }
                 let is_here = matches!(self.source, Source::Local(_));
                 if is_here && self.filter.needs_leader && self.is_stalled() {
-                    // This was not reported yet, since another node might have gone on.
+                    // This was not reported earlier, since another node might have taken over.
                     let range = self.part.range;
-                    return ArmItem::Unled { range, error: leader_lost(range) };
+                    return ArmItem::Leaderless { range, error: leader_lost(range) };
                 }
             }
             let found = match &mut self.source {
                 Source::Local(local) => local.next(&self.service, progress, beat).await,
                 Source::Remote(remote) => tokio::select! {
                     biased;
-                    () = asked(progress), if remote.backlog == Backlog::Unknown => {
+                    () = progress_requested(progress), if remote.backlog == Backlog::Unknown => {
                         // After a failure, the present source continues until the next request.
                         let _ = Box::pin(self.open_elsewhere()).await;
                         continue;
@@ -297,26 +307,26 @@ impl Arm {
             };
             match found {
                 Ok(item) => {
-                    return self.refusal().map_or_else(|| self.passed_on(item), ArmItem::Failed);
+                    return self.refusal().map_or_else(|| self.advance(item), ArmItem::Failed);
                 }
-                // The client has to go on at a node that knows who may watch.
+                // This node does not know the access rules, so the client must resume on another.
                 Err(error) if self.service.authorizer.known_rules(&self.call.identity).is_err() => {
                     return ArmItem::Failed(error);
                 }
-                // It waits for the disk. If no other node can be reached, this one continues.
+                // The source waits for the disk. If no other node is reachable, this one continues.
                 Err(ApiError::NotReady(_)) if matches!(self.source, Source::Local(_)) => {
-                    self.is_unled = true;
+                    self.needs_other_node = true;
                 }
                 // If it were opened again, the same replica would serve it.
                 Err(error @ ApiError::NoQuorum(_)) if matches!(self.source, Source::Local(_)) => {
-                    // A watch that needs no leader stays at a voter, whatever that hears, unless
-                    // the voter does not get on by itself.
+                    // A watch that needs no leader stays at a local voter even without a leader,
+                    // unless that voter is stalled.
                     let needs_leader = self.filter.needs_leader;
                     let is_stalled = self.is_stalled();
                     let is_voter = self.service.topology.voter(self.part.range).is_some();
-                    self.is_unled = needs_leader || is_stalled || !is_voter;
+                    self.needs_other_node = needs_leader || is_stalled || !is_voter;
                     if needs_leader && !is_stalled {
-                        return ArmItem::Unled { range: self.part.range, error };
+                        return ArmItem::Leaderless { range: self.part.range, error };
                     }
                 }
                 Err(error) if error.is_elsewhere() && !self.call.direct => {
@@ -341,8 +351,8 @@ impl Arm {
             return ArmItem::Divided { range: self.part.range, halves };
         }
         match error {
-            // The token was valid when the watch began. A client that opens another watch gets
-            // another one; this one would lack the events of the range.
+            // The auth token was valid when the watch began. The client gets a new one when it
+            // reopens the watch. Continuing here would lose the events of this range.
             error if error.is_unauthenticated() => {
                 let why = "cannot resume the watch: its token has expired";
                 ArmItem::Failed(ApiError::NotHere(why.into()))
@@ -354,7 +364,7 @@ impl Arm {
                     && self.is_serving() =>
             {
                 self.source = Source::Broken;
-                ArmItem::Unled { range: self.part.range, error }
+                ArmItem::Leaderless { range: self.part.range, error }
             }
             error => ArmItem::Failed(error),
         }
@@ -374,8 +384,8 @@ impl Arm {
         Self { began_under: self.began_under, ..half }
     }
 
-    /// Returns why the rules of the cluster no longer allow a watch that began under them. A later
-    /// source does not check them if the keyspace has got its own user of the same name.
+    /// Returns an error if the cluster's access rules authorized this watch and no longer do. A
+    /// reopened source does not check them if the keyspace now has its own user of the same name.
     fn refusal(&self) -> Option<ApiError> {
         if !self.is_reopened || self.began_under == AllowedBy::Keyspace {
             return None;
@@ -388,7 +398,7 @@ impl Arm {
         (self.source, self.is_reopened) = (source, true);
     }
 
-    /// Whether this node's replica votes and does not get on by itself.
+    /// Whether this node has a voter of the range, and that voter is stalled.
     fn is_stalled(&self) -> bool {
         self.service.topology.voter(self.part.range).is_some_and(|replica| is_stalled(&replica))
     }
@@ -397,9 +407,9 @@ impl Arm {
     /// leader either, its stream ends, and this node's replica serves the watch again.
     ///
     /// # Errors
-    /// The others have compacted what the watch has not seen, and this node's replica was removed,
-    /// or has not got on for [`HISTORY_WAIT`].
-    async fn look_elsewhere(&mut self) -> Result<(), ApiError> {
+    /// The other replicas have compacted undelivered events, and the local replica was removed or
+    /// has made no progress for [`HISTORY_WAIT`].
+    async fn try_other_node(&mut self) -> Result<(), ApiError> {
         if self.call.direct {
             return Ok(());
         }
@@ -431,9 +441,9 @@ impl Arm {
         self.service.topology.resolve(Locator::Part { keyspace: &self.keyspace, part: self.part })
     }
 
-    /// Continues at this node's replica if it votes and hears its leader, and the disk answers.
+    /// Switches back to the local replica if it is a current voter and the disk is responding.
     /// Checked before each item, so a quiet watch moves only after its next progress report.
-    fn come_home(&mut self) {
+    fn return_to_local(&mut self) {
         if !self.is_remote() || self.service.topology.local.is_disk_silent() {
             return;
         }
@@ -444,8 +454,8 @@ impl Arm {
         let Ok(Target { planned, .. }) = self.target() else { return };
         let who = &self.call.identity;
         let from = Some(self.next);
-        // If the watch is refused here, since its token has ended for example, the other node
-        // serves it as before.
+        // If the watch is rejected here, for example because its auth token has expired, the other
+        // node continues to serve it.
         if let Ok(local) = Local::open(&self.service, replica, planned, who, from, &self.filter) {
             self.continue_with(Source::Local(Box::new(local)));
         }
@@ -455,7 +465,7 @@ impl Arm {
     /// newest revision that its source has applied, because this node has already shown its clients
     /// a newer one. Until the source has caught up, progress is reported at the beginning of the
     /// watch, never before it.
-    fn passed_on(&mut self, mut item: ArmItem) -> ArmItem {
+    fn advance(&mut self, mut item: ArmItem) -> ArmItem {
         self.backoff = FRUITLESS_BACKOFF;
         if let ArmItem::Events { header, .. } | ArmItem::Progress { header } = &mut item {
             if header.revision > self.delivered() {
@@ -500,7 +510,7 @@ impl Arm {
     }
 }
 
-/// Checks a watch by the rules of the cluster alone.
+/// Authorizes a watch by the cluster's access rules alone, ignoring the keyspace's own users.
 pub(super) fn permit(
     service: &WatchService,
     call: &Call,
@@ -511,12 +521,12 @@ pub(super) fn permit(
     service.authorizer.permit(&call.identity, Access::In { keyspace, verb: Verb::Watch, keys })
 }
 
-/// Whether a replica that votes does not get on by itself.
+/// Whether a voter has stopped applying entries, or waits for its disk.
 pub(super) fn is_stalled(replica: &Replica) -> bool {
     replica.replication_state() == ReplicationState::Stalled || replica.waits_for_disk()
 }
 
-/// Opens a source at any node that may host the range, until the call's deadline.
+/// Opens a source at any node that may host the range, retrying until the request's deadline.
 ///
 /// # Errors
 /// [`ApiError::Split`] at once if the routes have the halves of `part`.
@@ -564,7 +574,7 @@ async fn open_once(
     })?;
     let host = if call.direct { None } else { service.router.any_host(target).ok() };
     let voter = service.topology.voter(range);
-    // The newest revision of a replica that does not get on may be long past for the others.
+    // The newest revision of a stalled replica may be far behind that of the others.
     if let (None, Some(node), true) = (from, host, voter.as_ref().is_some_and(is_stalled)) {
         let deadline = call.deadline.min(Deadline::after(ELSEWHERE_MAX));
         let call = Call { deadline, ..call.clone() };
@@ -606,9 +616,9 @@ async fn open_there(
 ) -> Result<(Source, Revision, Header), ApiError> {
     let range = target.range;
     let opened = forwarded::open(service, call, node, target, from, filter).await?;
-    // "Now" is after everything that this node has shown its clients, which the other may lack.
-    // In this order: what this node's replica reaches is no longer among the revisions seen, until
-    // the replica leaves.
+    // "Now" must follow every revision that this node has returned to clients, and the other node
+    // may be behind that. The order of these reads matters: a revision that the local replica has
+    // reached is dropped from the seen revisions, and returns to them only when the replica leaves.
     let seen = service.router.seen_revision(range);
     let here = service.topology.voter(range).map(|replica| replica.reader().point().revision);
     let shown = seen.max(here.unwrap_or_else(|| service.router.seen_revision(range)));
@@ -668,11 +678,11 @@ pub(super) struct Local {
     allowed_by: AllowedBy,
     stream: WatchStream,
     leadership: Leadership,
-    /// Signals changes of what the users of the cluster may do.
+    /// Signals changes to the permissions of the cluster's users.
     roles: Receiver<u64>,
-    /// The time until which it waits for the disk of this node, even if that does not answer.
+    /// The time until which it waits for the local disk, even if that is unresponsive.
     stays: Option<Deadline>,
-    /// Taken from the stream while looking for more events, not returned yet.
+    /// An item that was taken from the stream while batching events, and is returned next.
     held: Option<HubItem>,
     /// Whether an item was dropped because the replica is distrusted.
     has_dropped: bool,
@@ -734,9 +744,9 @@ impl Local {
         Header { epoch, revision, clock_ms, ..service.topology.header_of(&self.replica) }
     }
 
-    /// Returns the next item, with the events that are ready after it. Asks the replica for
-    /// progress at every beat without an item, and when the caller does. Fails once the caller may
-    /// no longer watch, or the replica is distrusted.
+    /// Returns the next item, batched with the events that are ready after it. Requests progress
+    /// from the replica when `beat` ticks without an item, and when `progress` changes. Fails once
+    /// the caller loses its permission, or the replica is distrusted.
     pub async fn next(
         &mut self,
         service: &WatchService,
@@ -757,7 +767,7 @@ impl Local {
         beat.reset();
         match found {
             Some(HubItem::Events(events)) => {
-                let revisions = self.together(events);
+                let revisions = self.batch(events);
                 let header = self.header(service, last_revision(&revisions));
                 Ok(ArmItem::Events { header, revisions })
             }
@@ -782,11 +792,12 @@ impl Local {
         loop {
             // In a box, because it is polled only during a read from the disk.
             let stays = self.stays;
-            let silence = async move { Box::pin(disk_falls_silent(service, range, stays)).await };
+            let silence =
+                async move { Box::pin(disk_stops_responding(service, range, stays)).await };
             tokio::select! {
                 found = self.stream.next_within(silence) => {
                     if found.is_err() {
-                        // If no other node can go on, this one does.
+                        // If no other node can take over, this one continues.
                         self.stays = Some(Deadline::after(DISK_STAY));
                     }
                     return found;
@@ -797,7 +808,7 @@ impl Local {
                     service.authorizer.still_allow_watch(replica, who, interval, *allowed_by)?;
                     continue;
                 }
-                () = asked(progress) => {}
+                () = progress_requested(progress) => {}
                 () = beat.tick() => {}
             }
             self.stream.request_progress();
@@ -805,10 +816,10 @@ impl Local {
     }
 
     /// Returns `first` and the revisions that are ready after it, up to a bound.
-    fn together(&mut self, first: kv::RevisionEvents) -> Vec<kv::RevisionEvents> {
+    fn batch(&mut self, first: kv::RevisionEvents) -> Vec<kv::RevisionEvents> {
         let mut bytes = first.weight();
         let mut revisions = vec![first];
-        while revisions.len() < REVISIONS_TOGETHER_MAX && bytes < BYTES_TOGETHER {
+        while revisions.len() < BATCH_REVISIONS_MAX && bytes < BATCH_BYTES {
             match self.stream.next_ready() {
                 Some(HubItem::Events(events)) => {
                     bytes += events.weight();
@@ -824,9 +835,9 @@ impl Local {
     }
 }
 
-/// Waits until the disk of this node does not answer although the time to stay is over, if another
-/// node hosts the range. Returns the error of a watch that needs the disk.
-async fn disk_falls_silent(
+/// Waits until `stays` has passed, the local disk is unresponsive, and another node hosts the
+/// range. Returns the error for a watch that needs the disk.
+async fn disk_stops_responding(
     service: &WatchService,
     range: RangeId,
     stays: Option<Deadline>,
@@ -836,7 +847,7 @@ async fn disk_falls_silent(
     }
     let anyone = Target::anywhere(range);
     while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
-        holdfast_runtime::sleep(DISK_LOOK).await;
+        holdfast_runtime::sleep(DISK_POLL_INTERVAL).await;
     }
     ApiError::NotReady(format!(
         "cannot watch range {}: the disk of this node is not responding",
@@ -844,8 +855,8 @@ async fn disk_falls_silent(
     ))
 }
 
-/// Waits until the caller asks for progress; forever if it cannot ask any more.
-async fn asked(progress: &mut Option<Receiver<u64>>) {
+/// Waits until the caller requests progress. Never returns if it can no longer do so.
+async fn progress_requested(progress: &mut Option<Receiver<u64>>) {
     if let Some(receiver) = progress
         && receiver.changed().await.is_ok()
     {

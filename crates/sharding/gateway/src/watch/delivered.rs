@@ -1,4 +1,5 @@
-//! The revision up to which every range of a watch has been delivered.
+//! Tracks the last revision that a watch has delivered from each range, and encodes these revisions
+//! as the resume token with which the client can continue after a disconnect.
 
 use bytes::Bytes;
 use holdfast_model::{RangeId, Revision, Span};

@@ -1,4 +1,9 @@
-//! Both ends of a watch on a range that another node hosts.
+//! Both ends of a *remote source*: the stream that carries a range's events from a node that hosts
+//! the range (the serving node) to the node that the client is connected to.
+//!
+//! The first response confirms the start revision. Each later one has events, or none if it is a
+//! progress report. A large revision is sent in several responses, with `more` set in all but the
+//! last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,25 +29,25 @@ use crate::watch_budget::WatchCharge;
 
 /// Interval at which the serving node reports the progress of a range without events.
 const FORWARDED_PROGRESS_EVERY: Duration = Duration::from_secs(10);
-/// Bytes of events of one answer; a single event may be larger.
-const ANSWER_BYTES: usize = 1024 * 1024;
+/// Maximum bytes of events in one response. A single event may be larger.
+const RESPONSE_BYTES: usize = 1024 * 1024;
 /// Memory of the stream between the nodes, at each end.
 const STREAM_BYTES: usize = 4_096;
 
-/// The end at the node that the client asked.
+/// The receiving end, on the node that the client is connected to.
 pub(super) struct Remote {
     range: RangeId,
-    answers: BoxStream<'static, ForwardWatchResponse>,
+    responses: BoxStream<'static, ForwardWatchResponse>,
     /// Events of a revision whose last part has not arrived yet.
     parts: kv::EventPacker,
-    /// The last change of the cluster's users that the other node has reported.
+    /// The revision of the cluster's users and roles, as last reported by the serving node.
     pub users_revision: u64,
     pub backlog: Backlog,
     _charge: WatchCharge,
 }
 
-/// The events that the other node has yet to send. That node cannot be asked for progress, and
-/// reports it only when it has caught up after a resumption, or has no events.
+/// Whether the serving node has older events left to send. Progress cannot be requested from that
+/// node. It reports progress only when it has caught up after a resumption, or has no events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backlog {
     None,
@@ -79,25 +84,25 @@ pub(super) async fn open(
     };
     let opening = async {
         let opened = service.forward.watch(node, request).await;
-        let mut answers = opened.map_err(|error| ApiError::NotHere(error.to_string()))?;
-        let first = answers.next().await.ok_or_else(|| broken(range))?;
-        Ok((answers, header_of(first)?))
+        let mut responses = opened.map_err(|error| ApiError::NotHere(error.to_string()))?;
+        let first = responses.next().await.ok_or_else(|| broken(range))?;
+        Ok((responses, header_of(first)?))
     };
     let opened = call.deadline.limit(opening).await;
     let late = |_| ApiError::NotHere(format!("node {} did not open the watch in time", node.0));
-    let (answers, header) = opened.map_err(late)??;
+    let (responses, header) = opened.map_err(late)??;
     let _charge = service.budget.charge_anyway(STREAM_BYTES);
     let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
     Ok((
-        Remote { range, answers, parts: <_>::default(), users_revision: 0, backlog, _charge },
+        Remote { range, responses, parts: <_>::default(), users_revision: 0, backlog, _charge },
         header,
     ))
 }
 
-fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
-    match answer.error {
+fn header_of(response: ForwardWatchResponse) -> Result<Header, ApiError> {
+    match response.error {
         Some(info) => Err(ApiError::from_info(info)),
-        None => Ok(answer.header.as_ref().map(convert::header_from).unwrap_or_default()),
+        None => Ok(response.header.as_ref().map(convert::header_from).unwrap_or_default()),
     }
 }
 
@@ -109,11 +114,11 @@ impl Remote {
     /// Returns the next item. After an error, the watch can be continued after the last item.
     pub async fn next(&mut self) -> Result<ArmItem, ApiError> {
         loop {
-            let mut answer = self.answers.next().await.ok_or_else(|| broken(self.range))?;
-            let events = std::mem::take(&mut answer.events);
-            let more = answer.more;
-            self.users_revision = answer.users_revision;
-            let header = header_of(answer)?;
+            let mut response = self.responses.next().await.ok_or_else(|| broken(self.range))?;
+            let events = std::mem::take(&mut response.events);
+            let more = response.more;
+            self.users_revision = response.users_revision;
+            let header = header_of(response)?;
             for event in events {
                 self.parts.push(convert::event_from(event).ok_or_else(|| broken(self.range))?);
             }
@@ -132,8 +137,8 @@ impl Remote {
     }
 }
 
-/// The end at the serving node: streams answers from a replica of this node until the watch breaks
-/// or the stream is dropped.
+/// The serving end: streams responses from a local replica until the watch breaks or the stream is
+/// dropped.
 pub(crate) fn serve_forwarded(
     service: &Arc<WatchService>,
     request: ForwardWatchRequest,
@@ -156,13 +161,14 @@ pub(crate) fn serve_forwarded(
     let (first, state) = match opened {
         Ok((mut local, charge)) => {
             if is_resumed {
-                // The other node cannot ask, and its client may wait to hear that the past is over.
+                // The other node cannot request progress, and its client may be waiting to learn
+                // that it has caught up.
                 local.request_progress();
             }
             let delivered = Revision(local.resume().0.saturating_sub(1));
             let header = local.header(&service, delivered);
             (
-                vec![answer(&header, Vec::new(), false)],
+                vec![response(&header, Vec::new(), false)],
                 Some(Box::new((service, local, beat, charge))),
             )
         }
@@ -171,28 +177,29 @@ pub(crate) fn serve_forwarded(
     let rest = stream::unfold(state, |state| async move {
         let mut state = state?;
         let (service, local, beat, _) = &mut *state;
-        let few = |answers: Vec<_>| Right(stream::iter(answers));
-        let answers = match local.next(service, &mut None, beat).await {
+        let few = |responses: Vec<_>| Right(stream::iter(responses));
+        let responses = match local.next(service, &mut None, beat).await {
             Ok(ArmItem::Events { header, revisions }) => Left(parts_of(header, revisions)),
             Ok(ArmItem::Progress { header } | ArmItem::Passed { header }) => {
-                few(vec![answer(&header, Vec::new(), false)])
+                few(vec![response(&header, Vec::new(), false)])
             }
             Err(error) if error.is_split() && !local.is_distrusted() => {
                 // Otherwise the halves of a quiet watch would need history that may be compacted.
                 let delivered = Revision(local.resume().0.saturating_sub(1));
-                let progress = answer(&local.header(service, delivered), Vec::new(), false);
+                let progress = response(&local.header(service, delivered), Vec::new(), false);
                 return Some((few(vec![progress, failed(&error)]), None));
             }
             // Only an arm is divided, and this is a source.
             Ok(ArmItem::Divided { .. }) => return None,
-            Ok(ArmItem::Unled { error, .. } | ArmItem::Failed(error)) | Err(error) => {
+            Ok(ArmItem::Leaderless { error, .. } | ArmItem::Failed(error)) | Err(error) => {
                 return Some((few(vec![failed(&error)]), None));
             }
         };
-        Some((answers, Some(state)))
+        Some((responses, Some(state)))
     });
-    let answers = stream::iter(first).chain(rest.flatten());
-    answers.map(move |answer| ForwardWatchResponse { users_revision: roles.revision(), ..answer })
+    let responses = stream::iter(first).chain(rest.flatten());
+    responses
+        .map(move |response| ForwardWatchResponse { users_revision: roles.revision(), ..response })
 }
 
 fn filter_of(request: ForwardWatchRequest) -> Filter {
@@ -201,7 +208,7 @@ fn filter_of(request: ForwardWatchRequest) -> Filter {
         previous: request.previous,
         no_puts: request.no_puts,
         no_deletes: request.no_deletes,
-        // The source ends if its replica hears no leader; the node that the client asked goes on.
+        // The source fails if its replica has no leader. The client's node then opens another one.
         needs_leader: true,
     }
 }
@@ -213,9 +220,9 @@ fn parts_of(
 ) -> BoxStream<'static, ForwardWatchResponse> {
     let parts = revisions.into_iter().flat_map(move |changes| {
         let header = Header { revision: changes.revision, ..header };
-        let bytes_max = if changes.has_runs() { convert::BULK_PART_BYTES } else { ANSWER_BYTES };
+        let bytes_max = if changes.has_runs() { convert::BULK_PART_BYTES } else { RESPONSE_BYTES };
         convert::event_parts(changes.unpack(), bytes_max)
-            .map(move |(events, more)| answer(&header, events, more))
+            .map(move |(events, more)| response(&header, events, more))
     });
     let paced = stream::iter(parts).then(|part| async move {
         if part.more {
@@ -226,7 +233,7 @@ fn parts_of(
     paced.boxed()
 }
 
-fn answer(header: &Header, events: Vec<v1::WatchEvent>, more: bool) -> ForwardWatchResponse {
+fn response(header: &Header, events: Vec<v1::WatchEvent>, more: bool) -> ForwardWatchResponse {
     ForwardWatchResponse {
         header: Some(convert::header(header)),
         events,
@@ -254,12 +261,12 @@ mod tests {
         }
     }
 
-    async fn received(answers: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
-        let answers = stream::iter(answers).boxed();
+    async fn received(responses: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
+        let responses = stream::iter(responses).boxed();
         let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
         let (range, backlog) = (RangeId(1), Backlog::None);
         let mut remote =
-            Remote { range, answers, parts: <_>::default(), users_revision: 0, backlog, _charge };
+            Remote { range, responses, parts: <_>::default(), users_revision: 0, backlog, _charge };
         let mut revisions = Vec::new();
         while let Ok(ArmItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);
@@ -274,22 +281,22 @@ mod tests {
         let revisions = vec![
             revision(5, vec![event(1, 10)]),
             revision(6, (0..5).map(|key| event(key, 700 * 1024)).collect()),
-            revision(9, vec![event(1, 3 * ANSWER_BYTES), event(2, 1)]),
+            revision(9, vec![event(1, 3 * RESPONSE_BYTES), event(2, 1)]),
         ];
-        let answers: Vec<_> = parts_of(Header::default(), revisions.clone()).collect().await;
-        assert!(answers.len() > revisions.len());
-        assert!(answers.iter().all(|answer| answer.events.len() <= 2));
-        assert_eq!(received(answers).await, revisions);
+        let responses: Vec<_> = parts_of(Header::default(), revisions.clone()).collect().await;
+        assert!(responses.len() > revisions.len());
+        assert!(responses.iter().all(|response| response.events.len() <= 2));
+        assert_eq!(received(responses).await, revisions);
     }
 
     #[tokio::test]
     async fn a_revision_whose_last_part_never_came_is_not_delivered() {
         let revisions = vec![kv::RevisionEvents {
             revision: Revision(6),
-            events: vec![event(1, 1), event(2, 2 * ANSWER_BYTES)],
+            events: vec![event(1, 1), event(2, 2 * RESPONSE_BYTES)],
         }];
-        let mut answers: Vec<_> = parts_of(Header::default(), revisions).collect().await;
-        answers.pop();
-        assert!(received(answers).await.is_empty());
+        let mut responses: Vec<_> = parts_of(Header::default(), revisions).collect().await;
+        responses.pop();
+        assert!(received(responses).await.is_empty());
     }
 }

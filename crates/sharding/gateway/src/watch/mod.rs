@@ -1,18 +1,31 @@
-//! Watches: one source per range, merged, with a token that records what has been delivered.
+//! Watches across ranges: one event stream per range, merged into one for the client.
 //!
-//! Every range is followed at a replica of this node, or through a node that hosts it. A source
-//! that breaks is opened again where the last one stopped, so that the caller sees neither a gap
-//! nor an event twice. The watch ends only if a gap cannot be avoided (compacted history, a range
-//! that is gone), with a token if that helps. Events are ordered only within a range.
+//! A watch delivers every change to its keys exactly once, and in order within each range, while
+//! leaders change, ranges split and nodes fail. Each range numbers its changes with revisions, so a
+//! broken stream is simply reopened at the next revision.
 //!
-//! If a range splits, both halves continue at its revision. A revision from before the split that
-//! was not delivered yet then arrives in two items, one for each half.
+//! Terms:
+//! * A *span* is the arc of the hash ring that a range owns. A *part* is a range with its span.
+//! * A *source* streams the events of one range, from a replica on this node or on another.
+//! * An *arm* is the state for one range of a watch: a source, and the next revision to deliver.
+//! * The *resume token* holds the last delivered revision of each span. The client keeps it.
+//! * A *progress report* has no events. It states that everything up to a revision was delivered.
 //!
-//! A range without a leader is silent and does not affect the others. The watch ends only if all
-//! ranges on this node are without a leader and no other node has sent anything recently: then this
-//! node itself is cut off.
+//! Example: a client watches a prefix in a keyspace whose only range is at revision 40.
+//! 1. One arm opens at revision 41, and the client receives the token `{ring: 40}`.
+//! 2. A put becomes revision 41, and arrives with the token `{ring: 41}`.
+//! 3. The range splits. Each half gets an arm that starts at 42: `{lower: 41, upper: 41}`.
+//! 4. The client reconnects to another node with that token, where both halves resume at 42.
 //!
-//! Equal watches read the same sources; see [`shared`].
+//! An undelivered revision from before a split arrives as two items, one for each half.
+//!
+//! A watch is canceled if a gap is unavoidable (compacted history, a deleted range), with a token
+//! if resuming can help. A range without a leader delivers nothing, and does not affect the others.
+//! But if no range on this node has a leader, and no other node has sent events recently, this node
+//! is cut off from the cluster, and cancels the watch.
+//!
+//! Equal watches read the same sources; see [`shared`]. `docs/internals/watches.md` has the whole
+//! path of a watch.
 
 mod arm;
 mod delivered;
@@ -45,18 +58,18 @@ use crate::topology::{Part, Topology, position_of_prefix};
 use crate::types::{ApiError, Call, Header, Items, Watch, WatchItem};
 use crate::validation::Validator;
 use crate::watch_budget::WatchBudget;
-use arm::{ARM_BYTES, Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
+use arm::{ARM_BYTES, Arm, ArmItem, Filter, LEADERLESS_REPEAT_MAX};
 use delivered::Delivered;
 
 pub(crate) use forwarded::serve_forwarded;
 pub(crate) use shared::Sharing;
 
-/// A node that has sent something within this time counts as reachable.
-const HEARD_MAX: Duration = Duration::from_secs(3);
-/// Memory of a watch here and in its adapter, without its keys and sources.
+/// Another node counts as reachable for this long after it has sent events.
+const REACHABLE_FOR: Duration = Duration::from_secs(3);
+/// Memory of a watch here and in its protocol adapter, without its keys and sources.
 const WATCH_BYTES: usize = 1_280;
 
-/// Serves watches, of clients and of other nodes.
+/// Serves the watches of clients, and those that other nodes forward.
 pub(crate) struct WatchService {
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
@@ -79,15 +92,15 @@ impl WatchService {
     }
 }
 
-/// The beginning of a watch in one range.
+/// The start of a watch in one range. Without `from`, it starts after the current revision.
 #[derive(Clone, Copy)]
 struct Begin {
     part: Part,
     from: Option<Revision>,
 }
 
-/// A watch request that was checked.
-struct Question {
+/// A watch request that has passed validation and authorization, with its start in each range.
+struct CheckedWatch {
     filter: Filter,
     fingerprint: u64,
     begins: Vec<Begin>,
@@ -110,18 +123,19 @@ async fn open(
         let (keyspace, range) = (&request.keyspace, request.range);
         service.admission.find_range(&call, keyspace, range, ApiError::Invalid).await?;
     }
-    let question = question(&service, &call, &request).await?;
-    let Interval { start, end } = &question.filter.interval;
+    let checked = check_request(&service, &call, &request).await?;
+    let Interval { start, end } = &checked.filter.interval;
     let admit = || service.budget.admit(&service.topology.map.peek(), &request.keyspace);
-    let place = (!call.identity.is_system()).then(admit).transpose()?;
+    let slot = (!call.identity.is_system()).then(admit).transpose()?;
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
-    let counted = shared::Counted::new(&service.sharing, question.fingerprint);
-    let fingerprint = (!request.no_tokens).then_some(question.fingerprint);
-    let opened = open_sources(&service, &call, &request, question, counted.has_equal).await;
+    let counted = shared::Counted::new(&service.sharing, checked.fingerprint);
+    let fingerprint = (!request.no_tokens).then_some(checked.fingerprint);
+    let opened = open_sources(&service, &call, &request, checked, counted.has_equal).await;
     let mut header = service.topology.plain_header();
     let Opened { begun, items } = match opened {
         Ok(opened) => opened,
-        // A caller that is not admitted has no watch that could be cancelled.
+        // A watch that is rejected for load or permissions was never created, so it is not
+        // canceled.
         Err(error @ ApiError::Overloaded { .. }) => return Err(error),
         Err(error) if error.is_about_caller() => return Err(error),
         Err(error) => return Ok(refused(header, error, &request)),
@@ -140,31 +154,31 @@ async fn open(
     let is_here = move |range| service.topology.voter(range).is_some();
     let items = stream::iter([created]).chain(merged(items, delivered, is_here));
     Ok(Box::pin(items.map(move |item| {
-        let _held_while_open = (&place, &charge, &counted);
+        let _held_while_open = (&slot, &charge, &counted);
         Ok(item)
     })))
 }
 
-/// Opens the sources of a watch, which it shares if it `has_equal` ones and may.
+/// Opens the sources of a watch. They are shared if an equal watch is open and sharing is allowed.
 async fn open_sources(
     service: &Arc<WatchService>,
     call: &Call,
     request: &Watch,
-    question: Question,
+    checked: CheckedWatch,
     has_equal: bool,
 ) -> Result<Opened, ApiError> {
-    let (filter, fingerprint) = (question.filter.clone(), question.fingerprint);
-    let opened = if has_equal && shared::may_share(service, call, request, &question) {
-        shared::subscribe(service, call, request, question).await?
+    let (filter, fingerprint) = (checked.filter.clone(), checked.fingerprint);
+    let opened = if has_equal && shared::may_share(service, call, request, &checked) {
+        shared::subscribe(service, call, request, checked).await?
     } else {
-        open_alone(service, call, request, question).await?
+        open_alone(service, call, request, checked).await?
     };
     let parts = opened.begun.iter().map(|(part, _)| *part).collect();
     match skipping::check_first_revision(service, call, request, &filter, parts).await? {
         None => Ok(opened),
         Some(begins) => {
             drop(opened);
-            open_alone(service, call, request, Question { filter, fingerprint, begins }).await
+            open_alone(service, call, request, CheckedWatch { filter, fingerprint, begins }).await
         }
     }
 }
@@ -174,7 +188,7 @@ async fn open_alone(
     service: &Arc<WatchService>,
     call: &Call,
     request: &Watch,
-    Question { begins, filter, .. }: Question,
+    CheckedWatch { begins, filter, .. }: CheckedWatch,
 ) -> Result<Opened, ApiError> {
     let arms = open_arms(service, call, &request.keyspace.as_str().into(), begins, &filter).await?;
     let begun = arms.iter().map(|(arm, header)| (arm.part(), *header)).collect();
@@ -215,19 +229,20 @@ async fn open_arms(
     Ok(arms)
 }
 
-/// The stream of a watch that cannot begin although its request is valid. It is created and then
-/// cancelled, so that the caller learns of it in the same way as if it had ended later.
+/// Returns the stream of a valid watch that cannot start. The watch is created and then canceled,
+/// so that the client sees the same items as after a later failure.
 fn refused(header: Header, error: ApiError, request: &Watch) -> Items<WatchItem> {
     let resume_token = request.resume_token.clone();
     let created = WatchItem::Created { header, resume_token: resume_token.clone() };
     stream::iter([created, WatchItem::Canceled { error, resume_token }]).map(Ok).boxed()
 }
 
-async fn question(
+/// Validates and authorizes `request`, and lists the ranges that can hold its keys.
+async fn check_request(
     service: &WatchService,
     call: &Call,
     request: &Watch,
-) -> Result<Question, ApiError> {
+) -> Result<CheckedWatch, ApiError> {
     let limits = &service.validator.limits;
     let interval = interval_of(limits, request)?;
     let keys = Keys::Interval { start: &interval.start, end: &interval.end };
@@ -252,7 +267,7 @@ async fn question(
         no_deletes: request.no_deletes,
         needs_leader: request.needs_leader,
     };
-    Ok(Question { filter, fingerprint, begins })
+    Ok(CheckedWatch { filter, fingerprint, begins })
 }
 
 /// Returns the fingerprint of all watches of `prefix` in `range`, whatever their options are.
@@ -285,12 +300,11 @@ fn interval_of(limits: &Limits, request: &Watch) -> Result<Interval, ApiError> {
     limits.bound("start key size in bytes", &request.key)?;
     limits.bound("end key size in bytes", end)?;
     let interval = Interval { start: request.key.clone(), end: end.clone() };
-    match interval.is_empty() {
-        true => Err(ApiError::Invalid(
-            "the end key of a watch must be greater than its start key".into(),
-        )),
-        false => Ok(interval),
+    if interval.is_empty() {
+        let text = "the end key of a watch must be greater than its start key";
+        return Err(ApiError::Invalid(text.into()));
     }
+    Ok(interval)
 }
 
 /// The first revision for the watch of a span; `None` = now.
@@ -308,21 +322,21 @@ fn first_revision(from: Revision, token: Option<&Token>, span: Span) -> Option<R
 
 /// The ranges of a watch that have no known leader.
 #[derive(Default)]
-struct Unled {
-    /// The ranges that have reported this, with the time until which the report counts.
+struct Leaderless {
+    /// The ranges that have reported this, with the expiry of each report.
     ranges: BTreeMap<RangeId, Deadline>,
-    /// The time until which the last message of another node counts.
+    /// The time until which another node counts as reachable.
     heard: Option<Deadline>,
     /// A range of this node that had a leader at the last check, which saves checking all again.
     led: Option<RangeId>,
 }
 
-impl Unled {
+impl Leaderless {
     /// Records that `range` has sent something.
     fn remove(&mut self, range: RangeId, is_here: impl Fn(RangeId) -> bool) {
         self.ranges.remove(&range);
         if !is_here(range) {
-            self.heard = Some(Deadline::after(HEARD_MAX));
+            self.heard = Some(Deadline::after(REACHABLE_FOR));
         }
     }
 
@@ -335,7 +349,7 @@ impl Unled {
         ranges: impl Iterator<Item = &'a RangeId> + Clone,
         is_here: impl Fn(RangeId) -> bool,
     ) -> bool {
-        self.ranges.insert(range, Deadline::after(UNLED_AGAIN_MAX));
+        self.ranges.insert(range, Deadline::after(LEADERLESS_REPEAT_MAX));
         if self.heard.is_some_and(|until| !until.has_passed()) {
             return false;
         }
@@ -353,14 +367,14 @@ impl Unled {
     }
 }
 
-/// Merges the items of all ranges into one stream, which ends with the first range that cannot go
-/// on. `is_here` returns whether this node hosts a range.
+/// Merges the items of all ranges into one stream, which is canceled as soon as one range fails.
+/// `is_here` returns whether this node hosts a range.
 fn merged(
     sources: BoxStream<'static, ArmItem>,
     mut delivered: Delivered,
     is_here: impl Fn(RangeId) -> bool + Send + Sync,
 ) -> impl Stream<Item = WatchItem> + Send {
-    let (mut sources, mut unled) = (Some(sources), Unled::default());
+    let (mut sources, mut leaderless) = (Some(sources), Leaderless::default());
     stream::poll_fn(move |context| {
         let Some(items) = &mut sources else { return Poll::Ready(None) };
         let error = loop {
@@ -369,7 +383,7 @@ fn merged(
             };
             match item {
                 ArmItem::Events { header, revisions } => {
-                    unled.remove(header.range, &is_here);
+                    leaderless.remove(header.range, &is_here);
                     delivered.advance(header.range, header.revision);
                     let resume_token = delivered.token();
                     return Some(WatchItem::Events { header, revisions, resume_token }).into();
@@ -380,8 +394,8 @@ fn merged(
                     return Some(WatchItem::Progress { header, resume_token }).into();
                 }
                 ArmItem::Passed { header } => delivered.advance(header.range, header.revision),
-                ArmItem::Unled { range, error } => {
-                    if unled.add(range, delivered.ranges(), &is_here) {
+                ArmItem::Leaderless { range, error } => {
+                    if leaderless.add(range, delivered.ranges(), &is_here) {
                         break error;
                     }
                 }
@@ -617,11 +631,11 @@ mod tests {
     }
 
     /// A range without a leader, which reports that every second.
-    fn unled(range: u64) -> BoxStream<'static, ArmItem> {
+    fn leaderless(range: u64) -> BoxStream<'static, ArmItem> {
         let says = move |()| async move {
             sleep(Duration::from_secs(1)).await;
             let range = RangeId(range);
-            Some((ArmItem::Unled { range, error: leader_lost(range) }, ()))
+            Some((ArmItem::Leaderless { range, error: leader_lost(range) }, ()))
         };
         stream::unfold((), says).boxed()
     }
@@ -640,7 +654,7 @@ mod tests {
             ArmItem::Events { header, revisions: Vec::new() }
         });
         let led = events.chain(stream::pending()).boxed();
-        let sources = stream::select_all([unled(1), led]).boxed();
+        let sources = stream::select_all([leaderless(1), led]).boxed();
         let mut items = std::pin::pin!(merged(sources, delivered(), |_| true));
         let first = items.next().await.unwrap();
         assert!(matches!(first, WatchItem::Events { header, .. } if header.range == RangeId(2)));
@@ -655,7 +669,7 @@ mod tests {
             let header = Header { range: RangeId(2), revision, ..Header::default() };
             Some((ArmItem::Events { header, revisions: Vec::new() }, revision.0))
         };
-        let sources = stream::select_all([stream::unfold(10, told).boxed(), unled(1)]).boxed();
+        let sources = stream::select_all([stream::unfold(10, told).boxed(), leaderless(1)]).boxed();
         let hosted_here = |range| range == RangeId(1);
         let mut items = std::pin::pin!(merged(sources, delivered(), hosted_here));
         for _ in 0..10 {
@@ -667,7 +681,7 @@ mod tests {
     async fn a_watch_ends_where_no_range_of_this_node_has_a_leader() {
         let hosted: [fn(RangeId) -> bool; 3] = [|_| true, |range| range == RangeId(1), |_| false];
         for is_here in hosted {
-            let sources = stream::select_all([unled(1), unled(2)]).boxed();
+            let sources = stream::select_all([leaderless(1), leaderless(2)]).boxed();
             let mut items = std::pin::pin!(merged(sources, delivered(), is_here));
             let end = items.next().await.unwrap();
             assert!(matches!(end, WatchItem::Canceled { error: ApiError::NoQuorum(_), .. }));

@@ -1,4 +1,4 @@
-//! The end of a watch whose keyspace has lost its name to another one.
+//! Cancels a watch whose keyspace was replaced, which means that another keyspace took its name.
 
 use bytes::Bytes;
 use futures_util::future::pending;
@@ -26,10 +26,10 @@ pub(super) async fn replaced(
         return pending().await;
     }
     let call = Call { identity: Identity::system(), deadline, direct: false };
-    let place = Locator::Position { keyspace, position: 0 };
+    let locator = Locator::Position { keyspace, position: 0 };
     let spec = ReadSpec { level: ReadLevel::Linearizable, ..ReadSpec::default() };
-    match service.router.read(&call, place, &spec, &Query::GetMany(Vec::<Bytes>::new())).await {
-        Ok(answer) => ApiError::Compacted { oldest: answer.header.revision.0 },
+    match service.router.read(&call, locator, &spec, &Query::GetMany(Vec::<Bytes>::new())).await {
+        Ok(response) => ApiError::Compacted { oldest: response.header.revision.0 },
         Err(error) => error,
     }
 }

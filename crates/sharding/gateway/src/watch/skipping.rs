@@ -1,10 +1,13 @@
-//! Watches of several ranges from one revision, which must not skip events.
+//! Checks that a watch of several ranges with one start revision skips no events.
 //!
-//! One number applies to all ranges, so a range that is behind would drop its events until it gets
-//! there. A range that has passed the number since the client chose it cannot be detected.
+//! Each range counts its own revisions. If a watch starts at revision 100 and one range is only at
+//! 40, that range would drop its next 59 revisions. Such a watch is rejected. The opposite case, a
+//! range that has passed the revision since the client chose it, cannot be detected.
 //!
-//! Such a watch is refused, unless it is the watch of one key: `holdfast watch KEY` asks for a
-//! prefix, but its revision is that of the key's range.
+//! The exception serves `holdfast watch KEY`, which requests a prefix with the revision of one key.
+//! It is accepted if the ranges that are behind have neither keys nor events under the prefix.
+//!
+//! A *part* is a range with its span of the hash ring, and an *arm* streams the events of one part.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ use crate::types::{ApiError, Call, ReadLevel, Watch};
 
 /// Size of the page that shows whether a range has a key of the watch.
 const FIRST_KEY_BYTES_MAX: u64 = 4 << 10;
-/// Pause before a replica that is still catching up is asked for its progress again.
+/// Pause before progress is requested again from a replica that is still catching up.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(20);
 
 /// A part that has not reached the revision before the first one of the watch.
@@ -33,8 +36,8 @@ struct Behind {
     has_keys: bool,
 }
 
-/// Checks the first revision of a watch of `parts`. If ranges are behind but have nothing to
-/// skip, returns the beginnings with which to open it instead, so that no later event is lost.
+/// Checks the start revision of a watch of `parts`. If ranges are behind but have nothing to skip,
+/// returns the start revisions with which to reopen the watch, so that no later event is lost.
 ///
 /// # Errors
 /// [`ApiError::SkipsEvents`], or that of a read.
@@ -89,9 +92,9 @@ async fn behind(
 ) -> Result<Option<Behind>, ApiError> {
     let (keyspace, needed) = (&request.keyspace, Revision(request.from.0 - 1));
     // Any replica can show that the range is far enough, so a valid watch needs no quorum.
-    let (place, nothing) = (Locator::Part { keyspace, part }, Query::GetMany(Vec::new()));
+    let (locator, nothing) = (Locator::Part { keyspace, part }, Query::GetMany(Vec::new()));
     let any = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
-    let seen = service.router.read(call, place, &any, &nothing).await;
+    let seen = service.router.read(call, locator, &any, &nothing).await;
     if seen.is_ok_and(|seen| seen.header.revision >= needed) {
         return Ok(None);
     }
@@ -143,19 +146,19 @@ async fn has_events(
 
 /// Whether one of `arms` may deliver an event up to `newest`.
 async fn delivers(arms: Vec<Arm>, newest: Revision) -> Result<bool, ApiError> {
-    let (ask, asked) = watch::channel(0_u64);
-    let (mut asked, mut beat) = (Some(asked), interval(PROGRESS_EVERY));
+    let (progress_sender, progress) = watch::channel(0_u64);
+    let (mut progress, mut beat) = (Some(progress), interval(PROGRESS_EVERY));
     for mut arm in arms {
         while arm.delivered() < newest {
-            ask.send_replace(0);
-            match arm.next(&mut asked, &mut beat).await {
+            progress_sender.send_replace(0);
+            match arm.next(&mut progress, &mut beat).await {
                 ArmItem::Events { revisions, .. }
                     if revisions.iter().any(|events| events.revision <= newest) =>
                 {
                     return Ok(true);
                 }
                 ArmItem::Divided { .. } => return Ok(true),
-                ArmItem::Unled { error, .. } | ArmItem::Failed(error) => return Err(error),
+                ArmItem::Leaderless { error, .. } | ArmItem::Failed(error) => return Err(error),
                 _ if arm.delivered() < newest => sleep(PROGRESS_PAUSE).await,
                 _ => {}
             }
@@ -175,9 +178,10 @@ async fn is_of_one_key(
     if service.validator.limits.key(&request.key).is_err() {
         return Ok(false);
     }
-    let place = Locator::Position { keyspace: &request.keyspace, position: position(&request.key) };
+    let locator =
+        Locator::Position { keyspace: &request.keyspace, position: position(&request.key) };
     let query = Query::Versions(VersionsQuery { key: request.key.clone(), limit: 1 });
-    let served = service.router.read(call, place, &ReadSpec::default(), &query).await?;
+    let served = service.router.read(call, locator, &ReadSpec::default(), &query).await?;
     let is_key = matches!(&served.reply, Reply::Versions(versions) if !versions.events.is_empty());
     Ok(is_key && served.header.revision.0 + 1 >= request.from.0)
 }

@@ -1,4 +1,11 @@
-//! The recent revisions of one range, and the position of each watch that reads them.
+//! A *feed*: a short log of one range's recent revisions, which equal watches share.
+//!
+//! One task appends to the log from a *source*, the range's event stream. Each watch is a *reader*
+//! with its own position. The feed pauses if even its fastest reader is too far behind. It evicts
+//! old revisions, and a reader that still needs them is *displaced* to another feed.
+//!
+//! A *progress report* tells a reader that it has everything up to a revision. A feed is *crowded*
+//! if it has too many readers to send every report to each of them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::topology::Part;
 use crate::types::{ApiError, Header};
-use crate::watch::arm::{BYTES_TOGETHER, REVISIONS_TOGETHER_MAX};
+use crate::watch::arm::{BATCH_BYTES, BATCH_REVISIONS_MAX};
 use crate::watch_budget::WatchCharge;
 
 /// Bytes that the fastest reader may leave unread before the feed pauses.
@@ -18,7 +25,7 @@ const AHEAD_BYTES_MAX: usize = 32 << 10;
 const HISTORY_BYTES_PER_READER: usize = 128;
 /// Revisions that a joining reader may have to wait for while the feed catches up.
 const SKIPPED_REVISIONS_MAX: u64 = 256;
-/// Readers of a feed that get each progress report as its own response.
+/// Maximum number of readers that get each progress report as a separate response.
 const REPORTED_READERS_MAX: usize = 16;
 
 /// A revision in the log.
@@ -36,27 +43,27 @@ pub(super) struct Reader {
     /// The revision up to which nothing is left to deliver.
     pub position: Revision,
     /// The revision that a requested progress report has to reach.
-    pub owed: Option<Revision>,
-    /// Whether the range has reported progress, or the lack of a leader, since it last read.
+    pub progress_owed: Option<Revision>,
+    /// Whether the range has reported progress, or the lack of a leader, since the last read.
     pub has_report: bool,
-    /// Whether the feed is in the queue of its watch.
+    /// Whether the feed is in the watch's queue of feeds to poll.
     pub is_queued: bool,
 }
 
 /// The reason why a reader cannot stay in a feed.
 #[derive(Clone)]
 pub(super) enum End {
-    /// It needs another feed of the same part.
+    /// Its position was evicted, so it needs another feed of the same range and span.
     Displaced,
     Divided(Vec<Part>),
     Failed(ApiError),
 }
 
-/// The next thing that a feed has for a reader.
+/// The result of polling a feed for one reader.
 pub(super) enum Read {
     Events { header: Header, revisions: Vec<Arc<RevisionEvents>>, bytes: usize },
     Progress { header: Header, may_wait: bool },
-    Unled(ApiError),
+    Leaderless(ApiError),
     Left(Reader, End),
 }
 
@@ -80,12 +87,12 @@ pub(super) struct Feed {
     /// Whether the source has no backlog.
     pub is_current: bool,
     pub is_paused: bool,
-    pub unled: Option<ApiError>,
+    pub leaderless: Option<ApiError>,
     pub end: Option<End>,
     /// The highest revision that a progress report was requested for.
     pub wanted: Revision,
-    /// Asks the source for progress.
-    pub asks: watch::Sender<u64>,
+    /// Requests a progress report from the source.
+    pub progress_requests: watch::Sender<u64>,
     /// Signals the end of a pause.
     pub resumes: watch::Sender<()>,
 }
@@ -106,16 +113,16 @@ impl Feed {
             is_reached: false,
             is_current: false,
             is_paused: false,
-            unled: None,
+            leaderless: None,
             end: None,
             wanted: Revision(0),
-            asks: watch::Sender::new(0),
+            progress_requests: watch::Sender::new(0),
             resumes: watch::Sender::new(()),
         }
     }
 
     pub fn is_healthy(&self) -> bool {
-        self.is_open && self.end.is_none() && self.unled.is_none()
+        self.is_open && self.end.is_none() && self.leaderless.is_none()
     }
 
     pub fn is_crowded(&self) -> bool {
@@ -136,10 +143,10 @@ impl Feed {
     }
 
     /// Requests a progress report of at least `revision`, unless the feed can give one already.
-    pub fn ask(&mut self, revision: Revision) {
+    pub fn request_progress(&mut self, revision: Revision) {
         self.wanted = self.wanted.max(revision);
         if !self.is_current || self.header.revision < self.wanted {
-            self.asks.send_modify(|count| *count += 1);
+            self.progress_requests.send_modify(|count| *count += 1);
         }
     }
 
@@ -157,7 +164,7 @@ impl Feed {
             self.lagging = self.readers.values().filter(lags).count();
         }
         self.is_reached |= header.revision > self.header.revision;
-        (self.header, self.is_open, self.unled) = (header, true, None);
+        (self.header, self.is_open, self.leaderless) = (header, true, None);
         self.bytes += revisions.iter().map(|logged| logged.bytes).sum::<usize>();
         self.log.extend(revisions);
         self.trim(if is_short { 0 } else { bytes_max });
@@ -197,7 +204,7 @@ impl Feed {
         if position < self.floor {
             return Some(Read::Left(self.readers.remove(&id)?, End::Displaced));
         }
-        let (revisions, bytes) = together(&self.log, position);
+        let (revisions, bytes) = batch(&self.log, position);
         if let Some(revision) = revisions.last().map(|last| last.revision) {
             reader.position = revision;
             self.note_position(revision);
@@ -220,15 +227,19 @@ impl Feed {
             return Some(Read::Left(self.readers.remove(&id)?, end));
         }
         let has_report = std::mem::take(&mut reader.has_report);
-        if let (true, Some(error)) = (has_report, &self.unled) {
-            return Some(Read::Unled(error.clone()));
+        if let (true, Some(error)) = (has_report, &self.leaderless) {
+            return Some(Read::Leaderless(error.clone()));
         }
         let header = Header { revision: reader.position, ..self.header };
-        if reader.owed.take_if(|owed| self.is_current && *owed <= head).is_some() {
+        if reader
+            .progress_owed
+            .take_if(|progress_owed| self.is_current && *progress_owed <= head)
+            .is_some()
+        {
             return Some(Read::Progress { header, may_wait: false });
         }
-        // The caller would take an earlier report for the one that it has requested.
-        let is_due = has_report && self.is_current && reader.owed.is_none();
+        // The caller would mistake an earlier report for the one that it has requested.
+        let is_due = has_report && self.is_current && reader.progress_owed.is_none();
         is_due.then_some(Read::Progress { header, may_wait: is_crowded })
     }
 
@@ -269,13 +280,13 @@ impl Feed {
 }
 
 /// Returns the first revisions after `position` that make one item, and their bytes.
-fn together(log: &VecDeque<Logged>, position: Revision) -> (Vec<Arc<RevisionEvents>>, usize) {
+fn batch(log: &VecDeque<Logged>, position: Revision) -> (Vec<Arc<RevisionEvents>>, usize) {
     let first = log.partition_point(|logged| logged.events.revision <= position);
     let (mut revisions, mut bytes) = (Vec::new(), 0);
-    for logged in log.range(first..).take(REVISIONS_TOGETHER_MAX) {
+    for logged in log.range(first..).take(BATCH_REVISIONS_MAX) {
         revisions.push(logged.events.clone());
         bytes += logged.bytes;
-        if bytes >= BYTES_TOGETHER {
+        if bytes >= BATCH_BYTES {
             break;
         }
     }

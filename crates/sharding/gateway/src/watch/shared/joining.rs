@@ -1,4 +1,8 @@
-//! The choice of a feed for each range of a watch, which opens one only if none has its position.
+//! Subscribes a watch to the feeds that it shares with equal watches.
+//!
+//! A *feed* is a log of one range's recent revisions, and a *topic* holds the feeds of equal
+//! watches. For each range, the watch joins a feed that covers its start revision, or else opens a
+//! new one. Only one watch of a topic opens feeds at a time, so that the others can join them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +21,15 @@ use crate::auth::Identity;
 use crate::topology::{Locator, Part};
 use crate::types::{ApiError, Call, Header, Watch};
 use crate::watch::arm::{Arm, is_stalled, open_here};
-use crate::watch::{Begin, Opened, Question, WatchService, open_arms};
+use crate::watch::{Begin, CheckedWatch, Opened, WatchService, open_arms};
 use crate::watch_budget::WatchCharge;
 
 /// Memory of a subscription without its readers.
 const SUBSCRIPTION_BYTES: usize = 1_024;
-/// Memory of a watch for each range: its reader, its place in the queue and its part of the token.
+/// Memory of a watch for each range: its reader, its queue entry and its span in the resume token.
 const READER_BYTES: usize = 192;
-/// The part of its time for which a watch waits for the feeds that others are opening. It then
-/// fails, since a node would only get slower if all waiting watches opened their own.
+/// The fraction of its remaining time for which a watch waits for feeds that others are opening. It
+/// then fails, since the node would only get slower if all waiting watches opened their own.
 const WAITING_SHARE: f32 = 0.75;
 /// Time for which feeds stay open although the client that needed them has stopped waiting. On a
 /// busy node, each of its retries would otherwise start from scratch.
@@ -41,7 +45,7 @@ pub(super) struct Member {
 /// A watch that is being opened.
 struct Joining {
     member: Member,
-    /// The call of the feeds.
+    /// The identity and deadline with which feeds are opened.
     call: Call,
     missing: Vec<Begin>,
     begun: Vec<(Part, Header)>,
@@ -52,11 +56,11 @@ pub(in crate::watch) async fn subscribe(
     service: &Arc<WatchService>,
     call: &Call,
     request: &Watch,
-    question: Question,
+    checked: CheckedWatch,
 ) -> Result<Opened, ApiError> {
-    let missing = question.begins;
+    let missing = checked.begins;
     let _charge = service.budget.charge(SUBSCRIPTION_BYTES + missing.len() * READER_BYTES)?;
-    let topic = Topic::of(service, &request.keyspace, &question.filter);
+    let topic = Topic::of(service, &request.keyspace, &checked.filter);
     let member = Member { id: topic.with(|state| state.add_watch()), topic, _charge };
     let mut joining = Joining { member, call: own_call(call.deadline), missing, begun: Vec::new() };
     joining.join_existing();
@@ -125,24 +129,24 @@ impl Joining {
         })
     }
 
-    /// Waits for its turn, and opens the feeds that are still missing then.
+    /// Waits for the topic's permit to open feeds, and opens those that are still missing then.
     async fn finish(mut self, mut done: oneshot::Sender<Result<Self, ApiError>>) {
         let topic = self.member.topic.clone();
         let patience = self.call.deadline.remaining().mul_f32(WAITING_SHARE);
-        let turn = tokio::select! {
+        let open_permit = tokio::select! {
             biased;
             () = done.closed() => return,
-            turn = timeout(patience, topic.opening.acquire()) => turn,
+            open_permit = timeout(patience, topic.opening.acquire()) => open_permit,
         };
         self.join_existing();
         let opened = match self.missing.first().map(|begin| begin.part.range.0) {
             None => Ok(self),
-            Some(_) if turn.is_ok() => self.open_missing().await,
+            Some(_) if open_permit.is_ok() => self.open_missing().await,
             Some(range) => {
                 Err(ApiError::NotHere(format!("the watch on range {range} did not open in time")))
             }
         };
-        drop(turn);
+        drop(open_permit);
         if let Err(Ok(_abandoned)) = done.send(opened) {
             sleep(ABANDONED_STAY).await;
         }
@@ -169,7 +173,11 @@ impl Joining {
 /// Returns a reader at the revision of `header`. If `reports`, it gets a progress report once it
 /// has caught up, as a resumed watch does from another node.
 fn reader_at(header: &Header, reports: bool) -> Reader {
-    Reader { position: header.revision, owed: reports.then_some(Revision(0)), ..Reader::default() }
+    Reader {
+        position: header.revision,
+        progress_owed: reports.then_some(Revision(0)),
+        ..Reader::default()
+    }
 }
 
 impl Member {

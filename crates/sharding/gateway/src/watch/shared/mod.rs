@@ -1,17 +1,24 @@
-//! One source per range for all equal watches of a node.
+//! Shared watches: equal watches on one node read each range only once.
 //!
-//! A watch without an equal has its own arms. Each further one subscribes to a *topic*, which has a
-//! *feed* for every range: an arm, a task that reads it, and a short log of its revisions. The
-//! subscription keeps only a position in each feed.
+//! Watches are *equal* if they have the same keyspace, keys and options. The first such watch has
+//! its own *arms*, each of which streams the events of one range. Further ones share arms.
 //!
-//! A feed advances with its fastest reader. A reader whose position is not in the log, because it
-//! is slow or resumes from an old token, gets another feed. Feeds merge when their logs meet.
+//! Terms:
+//! * A *topic* is everything that equal watches share.
+//! * A *feed* is a short log of one range's recent revisions. A topic has at least one per range.
+//! * A *pump* is the task that fills a feed from an arm.
+//! * A *subscription* is one watch in a topic. Its position in a feed is a *reader*.
+//!
+//! Example: A and B subscribe at revision 40, and read the same feed. B's client stops reading. The
+//! feed advances with its fastest reader, A, and eventually evicts revision 41. When B reads again,
+//! its position is no longer in the log, so it gets a second feed that starts at 41. A watch that
+//! resumes from an old token does the same. When the logs of the two feeds meet, they merge.
 //!
 //! Invariants:
 //! * A reader gets every revision after its position once and in order, whichever feeds it uses.
-//! * Nothing that others wait for runs in the stream of a watch, since that may never be polled.
-//! * Feeds read as the cluster itself. Each subscription checks its own caller for every item, by
-//!   rules that are at least as recent as those of the node that sent the item.
+//! * No shared work runs in the stream of a watch, because that stream may never be polled.
+//! * Feeds read with the cluster's own identity. Each subscription authorizes its own caller for
+//!   every item, by rules that are at least as recent as those of the node that sent the item.
 
 mod feed;
 mod joining;
@@ -29,7 +36,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_replica::MemorySlots;
 use tokio::sync::Semaphore;
 
-use super::{Question, WatchService};
+use super::{CheckedWatch, WatchService};
 use crate::permissions::AllowedBy;
 use crate::types::{Call, Watch};
 pub(super) use joining::subscribe;
@@ -40,7 +47,7 @@ pub(super) const SHARING_VERSION: u32 = 6;
 /// Bytes of events that all feeds of a node keep for readers other than their fastest.
 const NODE_LOG_BYTES_MAX: usize = 64 << 20;
 
-/// The watches of a node that others can share with.
+/// The open watches and topics of a node.
 pub(crate) struct Sharing {
     /// The number of open watches by fingerprint. Watches open and close on all threads.
     counts: Mutex<BTreeMap<u64, usize>>,
@@ -89,24 +96,25 @@ impl Drop for Counted {
     }
 }
 
-/// Whether a watch accepts any source, and the rules of the cluster alone decide what it may see.
+/// Whether a watch may use shared feeds: it must accept any source, and only the cluster's access
+/// rules may apply to it.
 pub(super) fn may_share(
     service: &WatchService,
     call: &Call,
     request: &Watch,
-    question: &Question,
+    checked: &CheckedWatch,
 ) -> bool {
     let (topology, who) = (&service.topology, &call.identity);
-    // The users themselves come with a watch of the cluster, which must not wait for them.
+    // Users and roles are themselves loaded by a system watch, which must not wait for them.
     let is_special = call.direct || request.range.0 != 0 || who.is_system();
     if is_special || topology.local.version() < SHARING_VERSION {
         return false;
     }
     // Only a replica knows whether such a keyspace has its own users.
     !topology.is_etcd(&request.keyspace)
-        || question.begins.iter().all(|begin| {
+        || checked.begins.iter().all(|begin| {
             topology.voter(begin.part.range).is_some_and(|replica| {
-                let interval = &question.filter.interval;
+                let interval = &checked.filter.interval;
                 service.authorizer.allow_watch(&replica, who, interval) == Ok(AllowedBy::Cluster)
             })
         })

@@ -1,4 +1,8 @@
-//! The task that fills a feed from its arm.
+//! A *pump*: the task that copies a range's events from an *arm*, which streams them from a
+//! replica, into a *feed*, the log that equal watches read.
+//!
+//! The pump is a separate task because the stream of a client that does not read is never polled.
+//! It also passes on progress reports, and the report that the range has no leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +24,11 @@ const FEED_BYTES: usize = 2_560;
 /// Shortest time between progress reports to readers that have not requested one.
 const REPORT_GAP_MIN: Duration = Duration::from_secs(5);
 /// Pause before progress is requested again from a replica that has yet to publish a revision.
-const ASK_AGAIN: Duration = Duration::from_millis(2);
-/// Time limit for this node to receive a change of the users that the source knows.
+const PROGRESS_RETRY_DELAY: Duration = Duration::from_millis(2);
+/// Time limit for this node to receive a change of users and roles that the source already has.
 const USERS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The writing end of a feed. Dropping it ends the feed, so that no reader waits in vain.
+/// The writing end of a feed. Dropping it closes the feed, so that no reader waits forever.
 struct Pump {
     topic: Arc<Topic>,
     id: FeedId,
@@ -33,9 +37,10 @@ struct Pump {
 
 /// Adds `feed` to `topic` with its first reader, and fills it until it has no readers.
 pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, reader: Reader) {
-    let (asks, resumes) = (feed.asks.subscribe(), feed.resumes.subscribe());
+    let (progress_requests, resumes) =
+        (feed.progress_requests.subscribe(), feed.resumes.subscribe());
     // The report shows that the source has caught up.
-    feed.ask(Revision(0));
+    feed.request_progress(Revision(0));
     let id = topic.with(|state| state.add_feed(feed, watch, reader));
     let mut pump = Pump { topic: topic.clone(), id, next_report: Deadline::after(REPORT_GAP_MIN) };
     let (mut arm, mut dropped) = (Box::new(arm), resumes.clone());
@@ -44,16 +49,21 @@ pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, re
         tokio::select! {
             biased;
             () = async { while dropped.changed().await.is_ok() {} } => {}
-            () = pump.run(&mut arm, asks, resumes) => {}
+            () = pump.run(&mut arm, progress_requests, resumes) => {}
         }
     })));
 }
 
 impl Pump {
-    async fn run(&mut self, arm: &mut Arm, asks: Receiver<u64>, mut resumes: Receiver<()>) {
-        let (mut asks, mut beat) = (Some(asks), interval(PROGRESS_EVERY));
+    async fn run(
+        &mut self,
+        arm: &mut Arm,
+        progress_requests: Receiver<u64>,
+        mut resumes: Receiver<()>,
+    ) {
+        let (mut progress_requests, mut beat) = (Some(progress_requests), interval(PROGRESS_EVERY));
         loop {
-            let item = arm.next(&mut asks, &mut beat).await;
+            let item = arm.next(&mut progress_requests, &mut beat).await;
             if let Err(error) = self.await_users(arm.users_revision()).await {
                 return self.end(End::Failed(error));
             }
@@ -62,11 +72,11 @@ impl Pump {
                 ArmItem::Progress { header } | ArmItem::Passed { header } => {
                     self.append(header, Vec::new());
                     if self.feed(|feed| feed.header.revision < feed.wanted) == Some(true) {
-                        sleep(ASK_AGAIN).await;
+                        sleep(PROGRESS_RETRY_DELAY).await;
                     }
                 }
-                ArmItem::Unled { error, .. } => {
-                    self.note_unled(error);
+                ArmItem::Leaderless { error, .. } => {
+                    self.note_leaderless(error);
                     continue;
                 }
                 ArmItem::Divided { halves, .. } => {
@@ -85,14 +95,16 @@ impl Pump {
                     arm.note_pause();
                 }
                 // A remote source has to be opened again for a report.
-                if !arm.is_remote() || feed.readers.values().any(|reader| reader.owed.is_some()) {
-                    feed.ask(Revision(0));
+                if !arm.is_remote()
+                    || feed.readers.values().any(|reader| reader.progress_owed.is_some())
+                {
+                    feed.request_progress(Revision(0));
                 }
             });
         }
     }
 
-    /// Waits until this node has the rules by which the source would have judged the readers.
+    /// Waits until this node's access rules are as recent as those of the source.
     async fn await_users(&self, revision: u64) -> Result<(), ApiError> {
         let roles = &self.topic.service.authorizer.roles;
         if roles.revision() >= revision {
@@ -114,7 +126,7 @@ impl Pump {
         } else if self.feed(|feed| feed.is_crowded()) == Some(false) && self.take_report() {
             report
         } else {
-            |reader| reader.owed.is_some()
+            |reader| reader.progress_owed.is_some()
         };
         let revisions = revisions.into_iter().map(|events| self.logged(events)).collect();
         self.topic.with(|state| {
@@ -136,10 +148,11 @@ impl Pump {
         is_due
     }
 
-    /// Records that the range has no leader. A crowd is woken only if that can end its watches,
-    /// since the work would keep a busy node from hearing the leaders of further ranges.
-    fn note_unled(&mut self, error: ApiError) {
-        self.feed(|feed| feed.unled = Some(error));
+    /// Records that the range has no leader. The readers of a crowded feed are woken only if that
+    /// can cancel their watches, since the work would keep a busy node from hearing the leaders of
+    /// further ranges.
+    fn note_leaderless(&mut self, error: ApiError) {
+        self.feed(|feed| feed.leaderless = Some(error));
         let is_crowded = self.feed(|feed| feed.is_crowded()) == Some(true);
         if !is_crowded || (self.may_be_cut_off() && self.take_report()) {
             self.topic.with(|state| state.notify(self.id, report));
@@ -151,11 +164,13 @@ impl Pump {
         let mut ranges = BTreeMap::new();
         self.topic.with(|state| {
             for feed in state.feeds.values().filter(|feed| feed.end.is_none()) {
-                *ranges.entry(feed.part.range).or_insert(false) |= feed.unled.is_some();
+                *ranges.entry(feed.part.range).or_insert(false) |= feed.leaderless.is_some();
             }
         });
         let topology = &self.topic.service.topology;
-        ranges.into_iter().all(|(range, is_unled)| is_unled || topology.voter(range).is_none())
+        ranges
+            .into_iter()
+            .all(|(range, is_leaderless)| is_leaderless || topology.voter(range).is_none())
     }
 
     fn logged(&self, events: RevisionEvents) -> Logged {

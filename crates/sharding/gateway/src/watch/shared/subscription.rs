@@ -1,4 +1,8 @@
-//! The stream of one watch that reads feeds, with its own permissions and progress reports.
+//! A *subscription*: the stream of one watch that reads shared feeds.
+//!
+//! A *feed* is a log of one range's recent revisions, and is *crowded* if it has many readers. The
+//! subscription copies events from its feeds, checks its own caller's permission for every item,
+//! and requests and combines progress reports for its client.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,16 +22,16 @@ use super::feed::{End, Read};
 use super::joining::Member;
 use crate::topology::Part;
 use crate::types::{Call, Header, Point};
-use crate::watch::arm::{ArmItem, BYTES_TOGETHER, permit};
+use crate::watch::arm::{ArmItem, BATCH_BYTES, permit};
 use crate::watch::forwarded::broken;
 
 /// Interval at which a watch combines the progress of its crowded feeds into one report. Otherwise
 /// thousands of quiet watches would each get a response for each of hundreds of ranges.
 const COLLECT_EVERY: Duration = Duration::from_secs(30);
-/// Watches are spread over this many moments of that interval, so that Raft runs between them.
+/// Watches are spread over this many offsets in that interval, so that Raft can run between them.
 const COLLECT_PHASES: u32 = 256;
 /// Bytes of events that a watch copies without a memory slot.
-const COPY_BYTES_MAX: usize = 2 * BYTES_TOGETHER;
+const COPY_BYTES_MAX: usize = 2 * BATCH_BYTES;
 
 enum Signal {
     RolesChanged,
@@ -43,8 +47,8 @@ pub(super) struct Subscription {
     /// They are polled only once they have fired.
     signals: SelectAll<BoxStream<'static, Signal>>,
     /// Whether the caller has ever requested progress. The halves of a range then report too.
-    has_asked: bool,
-    /// The last progress that no token has brought to the caller yet.
+    has_requested_progress: bool,
+    /// The latest progress that has not been sent to the caller in a token yet.
     unreported: Option<Header>,
     /// The next item, while it waits for a memory slot.
     copying: Option<BoxFuture<'static, ArmItem>>,
@@ -64,26 +68,27 @@ impl Subscription {
         let first = COLLECT_EVERY + COLLECT_EVERY / COLLECT_PHASES * phase;
         let tick = |pause| sleep(pause).map(|()| Some((Signal::ProgressDue, COLLECT_EVERY)));
         signals.push(stream::unfold(first, tick).boxed());
-        let mut has_asked = false;
+        let mut has_requested_progress = false;
         if let Some(mut progress) = progress {
-            has_asked = progress.borrow_and_update().has_changed();
+            has_requested_progress = progress.borrow_and_update().has_changed();
             let requests = WatchStream::from_changes(progress);
             signals.push(requests.map(|_| Signal::ProgressRequested).boxed());
         }
         let (unreported, copying) = (None, None);
-        let this = Self { member, call, ranges, signals, has_asked, unreported, copying };
-        if has_asked {
-            this.ranges.iter().for_each(|range| this.ask(*range, Revision(0)));
+        let this =
+            Self { member, call, ranges, signals, has_requested_progress, unreported, copying };
+        if has_requested_progress {
+            this.ranges.iter().for_each(|range| this.request_progress(*range, Revision(0)));
         }
         this
     }
 
     /// Requests a report that covers what this node's replica has applied, or else `elsewhere`.
-    fn ask(&self, range: RangeId, elsewhere: Revision) {
+    fn request_progress(&self, range: RangeId, elsewhere: Revision) {
         let Member { topic, id, .. } = &self.member;
         let here = topic.service.topology.voter(range).map(|replica| replica.reader().point());
         let (revision, clock_ms) = here.map_or((elsewhere, 0), |at| (at.revision, at.clock_ms));
-        topic.with(|state| state.ask(*id, range, Point { revision, clock_ms }));
+        topic.with(|state| state.request_progress(*id, range, Point { revision, clock_ms }));
     }
 
     fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<ArmItem> {
@@ -123,20 +128,20 @@ impl Subscription {
                 ArmItem::Passed { header }
             }
             Read::Progress { header, .. } => ArmItem::Progress { header },
-            Read::Unled(error) => ArmItem::Unled { range, error },
+            Read::Leaderless(error) => ArmItem::Leaderless { range, error },
             Read::Left(reader, End::Displaced) => {
                 self.member.rejoin(part, reader, false);
                 return None;
             }
             Read::Left(mut reader, End::Divided(halves)) => {
                 // The upper half may never reach a revision that was taken from the lower one.
-                let reports = reader.owed.take().is_some() || self.has_asked;
+                let reports = reader.progress_owed.take().is_some() || self.has_requested_progress;
                 self.ranges.retain(|other| *other != range);
                 for half in &halves {
                     self.ranges.push(half.range);
                     self.member.rejoin(*half, reader, half.range != range);
                     if reports {
-                        self.ask(half.range, Revision(0));
+                        self.request_progress(half.range, Revision(0));
                     }
                 }
                 ArmItem::Divided { range, halves }
@@ -157,9 +162,9 @@ impl Stream for Subscription {
                 Signal::RolesChanged => {}
                 Signal::ProgressDue => topic.with(|state| state.collect_progress(*id)),
                 Signal::ProgressRequested => {
-                    (this.has_asked, this.unreported) = (true, None);
+                    (this.has_requested_progress, this.unreported) = (true, None);
                     for range in &this.ranges {
-                        this.ask(*range, topic.service.router.seen_revision(*range));
+                        this.request_progress(*range, topic.service.router.seen_revision(*range));
                     }
                 }
             }

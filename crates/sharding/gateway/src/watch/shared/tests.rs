@@ -216,10 +216,10 @@ async fn watch_from_now_is_unaffected_by_equal_ones_in_the_past_or_future() {
 async fn crowd_gets_requested_progress_of_each_range_and_other_progress_combined() {
     let (_host, gateway, _first) = watched().await;
     let mut others = crowd(&gateway, 20).await;
-    let (asks, progress) = watch::channel(0);
+    let (progress_requests, progress) = watch::channel(0);
     let request = Watch { progress: Some(progress), ..Watch::default() };
     let mut asking = Watcher::open(&gateway, request).await;
-    asks.send_replace(1);
+    progress_requests.send_replace(1);
     assert_eq!(asking.expect(0..0).await, RANGES);
     assert_eq!(others[0].expect(0..0).await, 0);
     assert!(matches!(others[0].items.next().await, Some(Ok(WatchItem::Progress { .. }))));
@@ -229,7 +229,7 @@ async fn crowd_gets_requested_progress_of_each_range_and_other_progress_combined
 #[tokio::test(start_paused = true)]
 async fn progress_is_reported_at_once_after_a_burst_has_paused_the_feed() {
     let (host, gateway, _first) = watched().await;
-    let (asks, progress) = watch::channel(0);
+    let (progress_requests, progress) = watch::channel(0);
     let request = Watch { progress: Some(progress), ..Watch::default() };
     let mut asking = Watcher::open(&gateway, request).await;
     for burst in [1..6, 6..11] {
@@ -238,7 +238,7 @@ async fn progress_is_reported_at_once_after_a_burst_has_paused_the_feed() {
         sleep(MOMENT).await;
         assert_eq!(asking.expect(burst).await, 0);
         assert_eq!(host.opened.load(Ordering::Relaxed), opened, "no report is needed yet");
-        asks.send_modify(|count| *count += 1);
+        progress_requests.send_modify(|count| *count += 1);
         assert_eq!(asking.expect(0..0).await, RANGES);
         assert_eq!(host.sources_per_range().await, 2);
     }

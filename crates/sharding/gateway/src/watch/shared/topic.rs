@@ -1,4 +1,7 @@
-//! The feeds of equal watches, and for each watch the feeds that have something for it.
+//! A *topic*: the state that watches with the same keyspace, keys and options share on one node.
+//!
+//! It holds the *feeds*, each a log of one range's recent revisions, and an *inbox* for each watch,
+//! which lists the feeds that may have something new for that watch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -54,7 +57,7 @@ struct Inboxes {
 
 #[derive(Default)]
 struct Inbox {
-    /// The feeds to look at, in turn. It has at most one for each range.
+    /// The feeds to poll, round-robin. It has at most one for each range.
     queue: VecDeque<FeedId>,
     waker: Option<Waker>,
 }
@@ -89,7 +92,7 @@ impl Drop for Topic {
     fn drop(&mut self) {
         let key = key_of(&self.keyspace, &self.filter);
         let mut topics = self.service.sharing.topics.lock();
-        // Another topic may have taken its place already.
+        // Another topic may have replaced it already.
         if topics.get(&key).map(Weak::strong_count) == Some(0) {
             topics.remove(&key);
         }
@@ -137,8 +140,8 @@ impl State {
         let mut reader = Reader { is_queued: false, ..reader };
         self.inboxes.enqueue(id, watch, &mut reader);
         feed.add(watch, reader);
-        if let Some(owed) = reader.owed {
-            feed.ask(owed);
+        if let Some(progress_owed) = reader.progress_owed {
+            feed.request_progress(progress_owed);
         }
     }
 
@@ -174,16 +177,16 @@ impl State {
     }
 
     /// Requests a progress report for `watch` that reaches at least `point` of `range`.
-    pub fn ask(&mut self, watch: u64, range: RangeId, point: Point) {
+    pub fn request_progress(&mut self, watch: u64, range: RangeId, point: Point) {
         for (id, feed) in self.feeds.range_mut((range, 0)..=(range, u64::MAX)) {
             let Some(reader) = feed.readers.get_mut(&watch) else { continue };
             // Repeated requests must not postpone the report.
-            let owed: Revision = *reader.owed.get_or_insert(point.revision);
+            let progress_owed: Revision = *reader.progress_owed.get_or_insert(point.revision);
             self.inboxes.enqueue(*id, watch, reader);
             if feed.header.revision == point.revision {
                 feed.header.clock_ms = feed.header.clock_ms.max(point.clock_ms);
             }
-            feed.ask(owed);
+            feed.request_progress(progress_owed);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A semaphore for each key, so that one keyspace takes only a part of what a node shares.
+//! A semaphore for each key, so that one keyspace or range cannot exhaust a resource of the node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -6,18 +6,18 @@ use std::sync::{Arc, Weak};
 use holdfast_env::lock::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Gives `N` turns at a time for each key. A lock, since all threads take turns.
+/// Grants `N` permits at a time for each key. The lock is needed because all threads acquire them.
 #[derive(Debug, Default)]
-pub(crate) struct Turns<K, const N: usize = 0>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
+pub(crate) struct KeyedSemaphore<K, const N: usize = 0>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
 
-impl<K: Ord, const N: usize> Turns<K, N> {
-    /// Waits for a turn, which lasts until the result is dropped. Cancel safe.
+impl<K: Ord, const N: usize> KeyedSemaphore<K, N> {
+    /// Waits for a permit. Cancel safe.
     pub(crate) async fn take(&self, key: K) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.
         self.semaphore(key, N).acquire_owned().await.ok()
     }
 
-    /// Takes a turn if one is free.
+    /// Takes a permit if one is free.
     pub(crate) fn try_take(&self, key: K) -> Option<OwnedSemaphorePermit> {
         self.semaphore(key, N).try_acquire_owned().ok()
     }
