@@ -1,7 +1,8 @@
-//! Judges the freshness of reads by log indexes, in any range and without knowing its data.
+//! Checks the freshness of reads by Raft log indexes, in any range and without knowing its data.
 //!
 //! An entry that some replica has applied is committed. A read that begins later must therefore
-//! reflect it, or claim a staleness that reaches back before that time.
+//! reflect that entry, or report a staleness that reaches back to before it was applied. All times
+//! are *true time*: the test's own clock, which no fault affects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,6 @@ pub struct Commits {
 pub struct IndexRead {
     /// The node and the read level.
     pub what: String,
-    /// The range.
     pub range: u64,
     /// The time of the request.
     pub call: Duration,
@@ -33,7 +33,7 @@ pub struct IndexRead {
 }
 
 impl Commits {
-    /// Notes that a replica has applied `index` by `now`; returns whether another one is ahead.
+    /// Records that a replica has applied `index` by `now`; returns whether another one is ahead.
     pub fn note(&mut self, range: u64, now: Duration, index: u64) -> bool {
         let applied = self.applied.entry(range).or_default();
         let highest = applied.last().map_or(0, |(_, index)| *index);

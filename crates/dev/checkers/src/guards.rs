@@ -1,8 +1,9 @@
-//! Guarded writes: no write of a holder is applied after the next grant.
+//! Checks guarded writes, which carry the condition that the writer still holds a lock: no such
+//! write may be applied after the lock was granted to the next holder.
 //!
-//! Revisions of different ranges do not compare, so a write cannot be ordered against a grant
-//! directly. Three things show that it came later: it was sent after the next grant was
-//! acknowledged, it follows the version that the next holder read, or it follows a write of the
+//! Revisions of different ranges are not comparable, so a write cannot be ordered against a grant
+//! directly. Any of three things proves that the write came later: it was sent after the next grant
+//! was acknowledged, it follows the version that the next holder read, or it follows a write of the
 //! next holder.
 //!
 //! A history is about one lock or election. Only its holders write to its keys.
@@ -29,7 +30,7 @@ pub struct Tenure {
     pub granted: u64,
     /// Keys that were read after the grant, each with the write that was seen, if any.
     pub reads: Vec<(String, Option<u64>)>,
-    /// The writes that had its guard.
+    /// The writes that were guarded by this grant.
     pub writes: Vec<Write>,
 }
 
@@ -40,7 +41,6 @@ pub struct Write {
     pub id: u64,
     /// The time at which it was sent.
     pub call: u64,
-    /// The keys.
     pub keys: Vec<String>,
     /// The result that the holder got.
     pub outcome: Outcome,

@@ -1,10 +1,11 @@
-//! The store as a workload sees it: simulated, real, or a model.
+//! The interface through which workloads use the store under test, which may be a simulated
+//! cluster, a real one, or a model.
 //!
 //! Owns: the trait.
 //! Must never know: which requests are sent, and why.
 //! Invariants:
 //! * An operation that may have taken effect is never reported as failed.
-//! * Values that an answer did not carry are left out, never guessed.
+//! * Values that a response did not carry are left out, never guessed.
 
 use std::fmt;
 
@@ -22,7 +23,7 @@ pub trait Kv: Send + Sync {
     /// are gets, or none is.
     async fn batch(&self, requests: &[Request]) -> Vec<Outcome>;
 
-    /// Starts a watch, which delivers every change that is called after this returns.
+    /// Starts a watch, which delivers every change that is sent after this returns.
     ///
     /// # Errors
     /// [`WatchEnd`]: the watch could not be started.
@@ -76,11 +77,9 @@ pub trait Watching: Send {
 /// One batch of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delivered {
-    /// The range.
     pub range: u64,
     /// The revision up to which the watch has covered the range.
     pub revision: u64,
-    /// The changes.
     pub events: Vec<Event>,
     /// The token that resumes a watch after this batch.
     pub token: Vec<u8>,

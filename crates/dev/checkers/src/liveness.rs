@@ -1,7 +1,8 @@
-//! The faults under which a cluster must make progress, and the check of its terms.
+//! Rules for liveness checks: when a cluster must keep its Raft leaders and serve requests,
+//! although some nodes or links are faulty.
 //!
-//! * [`Tenure`]: no term rises while a leader has had a quorum for two seconds.
-//! * [`Faults`]: the nodes on which a request can rely.
+//! * [`Tenure`] checks that no new term starts once a leader has had a quorum for two seconds.
+//! * [`Faults`] computes the nodes on which a request can rely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub const STALL_MAX: Duration = Duration::from_secs(5);
 /// pause, and one that succeeds.
 const RECONNECT_MAX: Duration = Duration::from_millis(2_500);
 
-/// The terms of one range.
+/// The current Raft term of one range, and how long its leader has had a quorum.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tenure {
     term: u64,
@@ -67,8 +68,8 @@ impl Faults {
         !self.nodes.contains(&leader) && 2 * reached.count() > voters.len()
     }
 
-    /// Returns those of `nodes` nodes on which requests through `entry` can rely; `None` if they
-    /// need not succeed.
+    /// Returns the nodes, out of `nodes`, on which requests sent to node `entry` can rely; `None`
+    /// if such requests need not succeed.
     ///
     /// Broken links must be a clean partition, or all belong to one other node, which is then left
     /// out. Either end of a single broken link may be the faulty one.

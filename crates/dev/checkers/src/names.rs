@@ -23,7 +23,7 @@ pub struct NameHistory {
 pub struct Served {
     /// The kind of request.
     pub what: &'static str,
-    /// The range that served it.
+    /// The range that served the request.
     pub range: u64,
     /// The time of the request.
     pub call: Duration,

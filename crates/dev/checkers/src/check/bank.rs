@@ -1,12 +1,13 @@
-//! The bank: every consistent view of all accounts has the same sum.
+//! Checks the bank workload, which transfers money between accounts: every consistent view of all
+//! accounts must have the same total.
 //!
-//! A view is a transaction that reads every account, or a scan over them at one point of one range.
-//! Before the accounts are filled a view may be empty, but never partial.
+//! A *view* is a transaction that reads every account, or a scan over them at one revision of one
+//! range. Before the accounts are created a view may be empty, but never partial.
 
 use super::{Checker, Finding, Verdict};
 use crate::history::{Bank, History, Item, Operation, Output, Record, Request, StepOutput};
 
-/// The checker of this module.
+/// Checks that the total of a bank never changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BankTotal;
 
@@ -30,9 +31,9 @@ impl Checker for BankTotal {
                 }
                 let numbers: Result<Vec<i64>, _> =
                     found.iter().map(|item| item.value.parse::<i64>()).collect();
-                let is_whole = found.len() == bank.accounts
+                let is_complete = found.len() == bank.accounts
                     && numbers.is_ok_and(|all| all.iter().sum::<i64>() == bank.total);
-                if !is_whole {
+                if !is_complete {
                     return Err(Finding::Violation(format!(
                         "{bank:?} was seen as {found:?} by {operation:?}"
                     )));
@@ -48,8 +49,8 @@ fn view<'h>(operation: &'h Operation, bank: &Bank) -> Option<Vec<&'h Item>> {
     let is_account = |key: &str| key.starts_with(bank.prefix.as_str());
     match (&operation.request, &operation.answer()?.output) {
         (Request::Scan { prefix, .. }, Output::Scanned { points, entries }) => {
-            let is_whole = *prefix == bank.prefix && points.len() == 1;
-            is_whole.then(|| entries.iter().map(|placed| &placed.item).collect())
+            let is_complete = *prefix == bank.prefix && points.len() == 1;
+            is_complete.then(|| entries.iter().map(|placed| &placed.item).collect())
         }
         (Request::Txn { .. }, Output::Txn { changed: false, .. }) => {
             let (steps, results) = operation.steps()?;

@@ -1,18 +1,19 @@
-//! Cuts respect real time across ranges.
+//! Checks that the cuts of backups respect real time across ranges.
 //!
-//! The content of a cut is recorded as a scan of the process [`CUT_PROCESS`], at the points of the
-//! cut. So the witness compares it with the log of each range, like any other scan. Unlike other
-//! scans, a cut must not have a write without all that was acknowledged or read before it began.
+//! A *cut* is one revision per range; together these must form a consistent state. Its content is
+//! recorded as a scan by the process [`CUT_PROCESS`], so the witness checker compares it with the
+//! log of each range, like any other scan. This checker adds one rule: if a cut contains a write,
+//! it also contains every write that was acknowledged or read before that write was sent.
 
 use super::lineage::flatten;
 use super::log::{Log, changes};
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Operation, Output, Point};
 
-/// The process whose scans are cuts.
+/// The process number under which cuts are recorded as scans.
 pub const CUT_PROCESS: u32 = u32::MAX - 1;
 
-/// The checker of this module.
+/// Checks that each cut is consistent with real time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cuts;
 

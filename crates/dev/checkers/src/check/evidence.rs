@@ -1,4 +1,4 @@
-//! Evidence: checks that a run contains enough to judge.
+//! Checks that a run did enough work for a pass to mean something.
 //!
 //! A run in which hardly any request was sent, every request failed, or the fault never took effect
 //! passes every other checker. It proves nothing, and fails here.
@@ -11,11 +11,11 @@ use crate::history::{History, Record};
 /// The minimum evidence that a run must provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Operations that were answered.
+    /// Operations that got a response.
     pub answered_min: usize,
-    /// Percentage of operations that were answered.
+    /// Percentage of operations that got a response.
     pub answered_percent_min: usize,
-    /// Operations answered during each fault.
+    /// Operations that got a response during each fault.
     pub answered_per_fault_min: usize,
     /// Faults that took effect.
     pub faults_min: usize,
@@ -35,7 +35,7 @@ impl Default for Quota {
     }
 }
 
-/// The checker of this module.
+/// Checks that a history meets a [`Quota`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Evidence(pub Quota);
 
@@ -48,14 +48,14 @@ impl Checker for Evidence {
         let quota = self.0;
         let all = history.operations().count();
         let answered = history.operations().filter(|o| o.answer().is_some()).count();
-        enough("answered operations", answered, quota.answered_min)?;
-        enough(
+        require_at_least("answered operations", answered, quota.answered_min)?;
+        require_at_least(
             "answered operations of a hundred",
             answered * 100 / all.max(1),
             quota.answered_percent_min,
         )?;
         let events = history.batches().map(|batch| batch.events.len()).sum();
-        enough("events", events, quota.events_min)?;
+        require_at_least("events", events, quota.events_min)?;
         let mut faults = 0;
         for record in &history.records {
             let Record::Fault(fault) = record else { continue };
@@ -67,16 +67,16 @@ impl Checker for Evidence {
                     && operation.call >= fault.from
                     && operation.back <= fault.to
             });
-            enough(&fault.name, during.count(), quota.answered_per_fault_min)?;
+            require_at_least(&fault.name, during.count(), quota.answered_per_fault_min)?;
             faults += 1;
         }
-        enough("faults", faults, quota.faults_min)?;
+        require_at_least("faults", faults, quota.faults_min)?;
         processes_are_sequential(history)?;
         Ok(answered)
     }
 }
 
-fn enough(what: &str, found: usize, needed: usize) -> Result<(), Finding> {
+fn require_at_least(what: &str, found: usize, needed: usize) -> Result<(), Finding> {
     if found >= needed {
         return Ok(());
     }
@@ -92,7 +92,7 @@ fn processes_are_sequential(history: &History) -> Result<(), Finding> {
         if span.0 > span.1 {
             return Err(Finding::Undecided(format!("ended before it began: {operation:?}")));
         }
-        // A schedule takes several cuts at a time.
+        // Scheduled backups take several cuts concurrently, all under one process number.
         if operation.process != CUT_PROCESS
             && let Some(known) = last.insert(operation.process, span)
             && known != span

@@ -1,11 +1,11 @@
-//! Hashes: replicas that have applied the same entries have the same state.
+//! Checks that replicas which have applied the same log entries have the same state hash.
 
 use std::collections::BTreeMap;
 
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Record, StateHash};
 
-/// The checker of this module. It judges pairs: a hash from a single replica proves nothing.
+/// Compares pairs of hashes at equal log indexes. A hash from a single replica proves nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaHashes;
 

@@ -1,11 +1,13 @@
-//! Lifetimes: a key ends with its TTL or its lease, neither early nor late.
+//! Checks that a key with a TTL or a lease expires neither early nor late.
 //!
-//! Lifetimes are judged in true time, which no server knows. The time that a grant or renewal
-//! promises began at the call at the earliest, and at the answer at the latest; clocks may drift by
-//! a known fraction. Before the earliest end the key must exist, unless another operation may have
-//! deleted or replaced it. After the latest end, plus a tolerance, it must not. Time for which
-//! clients waited for answers about the key does not count: a range without a leader ends nothing,
-//! and its clock may stand still.
+//! Expiry is checked in *true time*: the test's own clock, which no server can read. A TTL starts
+//! somewhere between the request that sets or renews it (`call`) and the response (`back`), and
+//! clocks may drift by a known fraction. That gives an earliest and a latest expiry.
+//!
+//! Before the earliest expiry the key must exist, unless another operation may have deleted or
+//! replaced it. After the latest expiry, plus a tolerance, it must not exist. Time that clients
+//! spent waiting for responses about the key does not count, because a range without a leader
+//! expires nothing, and its clock may stand still.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +33,13 @@ impl Default for Punctuality {
     }
 }
 
-/// The checker of this module.
+/// Checks expiry times within the given tolerances.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lifetimes(pub Punctuality);
 
-/// The earliest and the latest time at which something may end, in nanoseconds.
+/// The earliest and the latest time at which a key or lease may expire, in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-struct End {
+struct Expiry {
     earliest: u64,
     latest: u64,
 }
@@ -45,10 +47,10 @@ struct End {
 /// The recorded operations on one lease.
 #[derive(Debug, Default)]
 struct Lease {
-    /// For each successful grant or renewal: the time of its answer, and the end it promised.
-    promised: Vec<(u64, End)>,
-    /// Renewals of unknown effect, by the time of their call.
-    doubtful: Vec<u64>,
+    /// For each successful grant or renewal: the time of its response, and the promised expiry.
+    promised: Vec<(u64, Expiry)>,
+    /// The request times of renewals whose effect is unknown.
+    unknown_renewals: Vec<u64>,
     /// Time of the first attempt to revoke the lease.
     revoked: Option<u64>,
 }
@@ -68,10 +70,10 @@ impl Checker for Lifetimes {
                 }
             }
         }
-        keys.retain(|_, writes| writes.iter().any(|write| is_mortal(write)));
+        keys.retain(|_, writes| writes.iter().any(|write| may_expire(write)));
         let mut judged = 0;
         for operation in history.operations() {
-            for (key, seen) in sightings(operation, &keys) {
+            for (key, seen) in observations(operation, &keys) {
                 let Some(writes) = keys.get(key) else { continue };
                 judged += self.judge(seen, operation, writes, &leases, history)?;
             }
@@ -80,16 +82,16 @@ impl Checker for Lifetimes {
     }
 }
 
-fn is_mortal(operation: &Operation) -> bool {
+fn may_expire(operation: &Operation) -> bool {
     matches!(
         &operation.request,
         Request::Put { ttl_ms: Some(_), .. } | Request::Put { lease: Some(_), .. }
     )
 }
 
-/// Returns the keys that a current read covers, each with the entry found. Keys that a scan covers
-/// but did not return count as missing.
-fn sightings<'h>(
+/// Returns the keys that a linearizable or lease read covers, each with the entry found. Keys that
+/// a scan covers but did not return count as missing.
+fn observations<'h>(
     operation: &'h Operation,
     keys: &BTreeMap<&'h str, Vec<&'h Operation>>,
 ) -> Vec<(&'h str, Option<&'h Item>)> {
@@ -111,11 +113,11 @@ fn sightings<'h>(
 }
 
 impl Lifetimes {
-    /// Returns the end of a time of `ttl_ms` that `operation` promised.
-    fn end(&self, operation: &Operation, ttl_ms: u64) -> End {
+    /// Returns the bounds of the expiry if `operation` has set a TTL of `ttl_ms`.
+    fn end(&self, operation: &Operation, ttl_ms: u64) -> Expiry {
         let ttl = ttl_ms * MS;
         let drift = ttl / 1_000 * self.0.drift_permille;
-        End { earliest: operation.call + ttl - drift, latest: operation.back + ttl + drift }
+        Expiry { earliest: operation.call + ttl - drift, latest: operation.back + ttl + drift }
     }
 
     fn leases(&self, history: &History) -> BTreeMap<u64, Lease> {
@@ -136,7 +138,7 @@ impl Lifetimes {
                 }
                 // A renewal that failed may have been committed anyway.
                 (Request::Renew { lease }, _) => {
-                    leases.entry(*lease).or_default().doubtful.push(operation.call);
+                    leases.entry(*lease).or_default().unknown_renewals.push(operation.call);
                 }
                 (Request::Revoke { .. }, Outcome::Failed(_)) => {}
                 (Request::Revoke { lease }, _) => {
@@ -159,11 +161,11 @@ impl Lifetimes {
         leases: &BTreeMap<u64, Lease>,
         history: &History,
     ) -> Result<usize, Finding> {
-        let Some(write) = the_last(writes, read) else { return Ok(0) };
+        let Some(write) = last_write(writes, read) else { return Ok(0) };
         let Request::Put { key, value, ttl_ms, lease, .. } = &write.request else { return Ok(0) };
         let (end, revoked) = match (ttl_ms, lease.and_then(|lease| leases.get(&lease))) {
             (Some(ttl_ms), _) => (self.end(write, *ttl_ms), None),
-            (None, Some(lease)) => match lease_end(lease, read) {
+            (None, Some(lease)) => match lease_expiry(lease, read) {
                 Some(end) => (end, lease.revoked),
                 None => return Ok(0),
             },
@@ -191,8 +193,8 @@ impl Lifetimes {
 }
 
 /// Returns the acknowledged write that a read must see unless it has expired: all other writes
-/// ended before it, and none was in progress or unknown when the read was answered.
-fn the_last<'h>(writes: &[&'h Operation], read: &Operation) -> Option<&'h Operation> {
+/// finished before it, and none was in flight or of unknown outcome when the read returned.
+fn last_write<'h>(writes: &[&'h Operation], read: &Operation) -> Option<&'h Operation> {
     let begun = || writes.iter().filter(|write| write.call < read.back);
     let last = begun().max_by_key(|write| write.call)?;
     let is_clear = begun().all(|write| {
@@ -202,7 +204,7 @@ fn the_last<'h>(writes: &[&'h Operation], read: &Operation) -> Option<&'h Operat
     (is_clear && is_written && last.back < read.call).then_some(last)
 }
 
-/// Returns the time for which clients waited for answers about `key` between two moments, in
+/// Returns the time for which clients waited for responses about `key` between two moments, in
 /// nanoseconds.
 fn waited(history: &History, key: &str, from: u64, to: u64) -> u64 {
     let about = history.operations().filter(|operation| operation.request.key() == Some(key));
@@ -210,12 +212,12 @@ fn waited(history: &History, key: &str, from: u64, to: u64) -> u64 {
     between.map(|operation| operation.back - operation.call).sum()
 }
 
-/// Returns the end of a lease as promised when `read` took place; `None` if that is not known.
-fn lease_end(lease: &Lease, read: &Operation) -> Option<End> {
+/// Returns the expiry of a lease as promised at the time of `read`; `None` if it is unknown.
+fn lease_expiry(lease: &Lease, read: &Operation) -> Option<Expiry> {
     let earliest = lease.promised.iter().filter(|(back, _)| *back < read.call);
     let earliest = earliest.map(|(_, end)| end.earliest).max()?;
     let latest = lease.promised.iter().map(|(_, end)| end.latest).max()?;
-    let is_open = lease.doubtful.iter().any(|call| *call < read.back);
+    let is_open = lease.unknown_renewals.iter().any(|call| *call < read.back);
     let latest = if is_open { u64::MAX / 2 } else { latest };
-    Some(End { earliest, latest })
+    Some(Expiry { earliest, latest })
 }

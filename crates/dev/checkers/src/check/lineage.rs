@@ -1,12 +1,15 @@
-//! The splits of a history, and its translation into one without splits.
+//! Rewrites a history in which ranges split into one without splits, for the other checkers.
 //!
-//! Both halves of a range continue from its revision, so every range that exists at the end has one
-//! linear log: that of its ancestors up to each split, and then its own. A key is in exactly one of
-//! these logs, whichever range reported it. [`flatten`] files every response under that log, so
-//! that the checkers judge a key across splits like one that never moved.
+//! Both halves of a split continue from the parent's revision. So every range that exists at the
+//! end of the run has one linear log: that of its ancestors up to each split, and then its own. A
+//! key belongs to exactly one of these logs, whichever range reported it. [`flatten`] assigns every
+//! response to that log, so that the checkers treat the key as if it had never moved.
 //!
-//! If the history has the revision of a split, the two logs are known to be one up to there, and
-//! the checkers compare them with each other as well.
+//! For example, range 1 writes `k` at revision 5 and then splits, and its child, range 2, writes
+//! `k` at revision 9. After flattening, both writes belong to range 2.
+//!
+//! If the history records the revision of a split, the two logs are known to be identical up to
+//! that revision, and the checkers also compare them with each other.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +23,7 @@ use crate::history::{Batch, History, Operation, Outcome, Output, Point, Range, R
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lineage {
     ranges: BTreeMap<u64, Range>,
-    /// The range that begins at each position.
+    /// The range that begins at each position of the hash ring.
     starts: BTreeMap<u64, u64>,
 }
 
@@ -56,7 +59,7 @@ impl Lineage {
         std::iter::successors(self.ranges.get(&range), parent).take(self.ranges.len())
     }
 
-    /// Returns the revision up to which the logs of two different ranges are known to be one.
+    /// Returns the revision up to which the logs of two different ranges are known to be identical.
     pub fn shared(&self, one: u64, other: u64) -> u64 {
         if self.path(one).chain(self.path(other)).all(|range| range.revision.is_none()) {
             return 0;
@@ -70,8 +73,8 @@ impl Lineage {
         splits.map(|range| range.revision.unwrap_or(0)).min().unwrap_or(0)
     }
 
-    /// Returns the range that made `revision` of the log of `range`. Unless the revisions of all
-    /// splits are known, that is its oldest ancestor, which stands for all of its descendants.
+    /// Returns the range that wrote `revision` of the log of `range`. Unless the revisions of all
+    /// splits are known, that is its oldest ancestor, which represents all of its descendants.
     pub fn maker(&self, range: u64, revision: u64, is_exact: bool) -> u64 {
         let is_later = |one: &Range| is_exact && one.revision.is_some_and(|split| revision > split);
         let maker = self.path(range).find(|one| one.parent.is_none() || is_later(one));
@@ -91,7 +94,7 @@ pub(super) fn routed_by(request: &Request) -> Option<&str> {
     }
 }
 
-/// Returns `history` as if its last ranges had always existed.
+/// Returns `history` as if its final ranges had always existed.
 pub(super) fn flatten(history: &History) -> Cow<'_, History> {
     let lineage = Lineage::of(history);
     if !lineage.has_splits() {
@@ -103,7 +106,7 @@ pub(super) fn flatten(history: &History) -> Cow<'_, History> {
     for record in &history.records {
         match record {
             Record::Operation(operation) => {
-                records.push(Record::Operation(refiled(operation, &lineage, &used)));
+                records.push(Record::Operation(reassigned(operation, &lineage, &used)));
             }
             Record::Batch(batch) => records.extend(divided(batch, &lineage).map(Record::Batch)),
             other => records.push(other.clone()),
@@ -112,8 +115,8 @@ pub(super) fn flatten(history: &History) -> Cow<'_, History> {
     Cow::Owned(History { records, ..*history })
 }
 
-/// Files a response under the last owners of its keys. `used` are the ranges with written keys.
-fn refiled(operation: &Operation, lineage: &Lineage, used: &BTreeSet<u64>) -> Operation {
+/// Assigns a response to the final owners of its keys. `used` are the ranges with written keys.
+fn reassigned(operation: &Operation, lineage: &Lineage, used: &BTreeSet<u64>) -> Operation {
     let mut operation = operation.clone();
     let Outcome::Done(answer) = &mut operation.outcome else { return operation };
     if let Some(key) = routed_by(&operation.request) {
@@ -144,8 +147,8 @@ fn inherited(points: &[Point], ranges: &BTreeSet<u64>, lineage: &Lineage) -> Vec
     ranges.iter().flat_map(of_range).collect()
 }
 
-/// Divides a batch among the last owners of its keys. A bookmark stays with its own range, because
-/// it does not say how wide that was.
+/// Divides a watch batch among the final owners of its keys. A batch without events stays with its
+/// own range, because it does not say which keys that range had at the time.
 fn divided(batch: &Batch, lineage: &Lineage) -> impl Iterator<Item = Batch> + use<> {
     let empty = |range| Batch { range, events: Vec::new(), ..*batch };
     let mut parts = BTreeMap::new();

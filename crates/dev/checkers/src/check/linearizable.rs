@@ -1,8 +1,12 @@
-//! Linearizability of keys, checked with WGL: only values and times count, not revisions.
+//! Checks linearizability from values and times alone, without trusting revisions.
 //!
-//! Keys that occur together in a transaction are judged together, all others alone: a history is
-//! linearizable if each of its independent parts is. The expiry of a key by its TTL or lease is an
-//! operation of unknown outcome; the lifetimes checker judges whether it came in time.
+//! This module translates a history into reads and writes of a plain map, and `wgl` (the algorithm
+//! of Wing, Gong and Lowe) searches for a valid order of them. The history is first divided into
+//! *parts* that share no key: keys that occur together in a transaction form one part, and every
+//! other key is a part by itself. A history is linearizable if each part is.
+//!
+//! The expiry of a key by its TTL or lease is modelled as an operation of unknown outcome. The
+//! lifetimes checker decides whether it happened on time.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +16,16 @@ use crate::history::{
     Compare, History, Operation, Outcome, Output, Request, Step, StepOutput, When,
 };
 
-/// The checker of this module.
+/// Searches for a linearization of each independent part of a history.
 #[derive(Clone, Copy, Debug)]
 pub struct Linearizability {
     /// The budget of each search.
     pub bound: Bound,
-    /// Longer parts are cut to their first operations: the search takes samples, while the witness
-    /// judges everything.
+    /// Longer parts are truncated to their first operations. This checker only takes samples; the
+    /// witness checker covers every operation.
     pub operations_max: usize,
-    /// Parts are also cut before they contain more operations of unknown outcome: if only sums are
-    /// observed, each of them doubles the number of orders.
+    /// Parts are also truncated before they contain more operations of unknown outcome. If only
+    /// sums are observed, each such operation doubles the number of possible orders.
     pub unknown_max: usize,
 }
 
@@ -72,7 +76,7 @@ impl From<&str> for Value {
 
 /// One observation or change. Keys are numbered from 0.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Saw(usize, Option<Value>),
     Holds(usize, Condition),
     Fails(Vec<(usize, Condition)>),
@@ -80,7 +84,7 @@ enum Act {
     Delete(usize),
     Add(usize, i64),
     /// The key expires while it holds this value.
-    End(usize, Value),
+    Expire(usize, Value),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,15 +102,15 @@ impl Condition {
     }
 }
 
-/// The sequential model: keys with their values. One operation is a list of acts that take effect
-/// at once.
+/// The sequential model: keys with their values. One operation is a list of actions that take
+/// effect atomically.
 struct Store {
     keys: usize,
 }
 
 impl Model for Store {
     type State = Vec<Option<Value>>;
-    type Operation = Vec<Act>;
+    type Operation = Vec<Action>;
 
     fn initial(&self) -> Self::State {
         vec![None; self.keys]
@@ -116,36 +120,41 @@ impl Model for Store {
         let mut state = state.clone();
         for act in operation {
             match act {
-                Act::Saw(key, value) if state[*key] != *value => return None,
-                Act::Holds(key, condition) if !condition.holds(state[*key].as_ref()) => {
+                Action::Saw(key, value) if state[*key] != *value => return None,
+                Action::Holds(key, condition) if !condition.holds(state[*key].as_ref()) => {
                     return None;
                 }
-                Act::Fails(all) if all.iter().all(|(key, c)| c.holds(state[*key].as_ref())) => {
+                Action::Fails(all) if all.iter().all(|(key, c)| c.holds(state[*key].as_ref())) => {
                     return None;
                 }
-                Act::Saw(..) | Act::Holds(..) | Act::Fails(_) => {}
-                Act::Put(key, value) => state[*key] = Some(value.clone()),
-                Act::Delete(key) => state[*key] = None,
-                Act::Add(key, delta) => match &state[*key] {
+                Action::Saw(..) | Action::Holds(..) | Action::Fails(_) => {}
+                Action::Put(key, value) => state[*key] = Some(value.clone()),
+                Action::Delete(key) => state[*key] = None,
+                Action::Add(key, delta) => match &state[*key] {
                     None => state[*key] = Some(Value::Number(*delta)),
                     Some(Value::Number(n)) => {
                         state[*key] = Some(Value::Number(n.checked_add(*delta)?));
                     }
                     Some(Value::Text(_)) => return None,
                 },
-                Act::End(key, value) if state[*key].as_ref() == Some(value) => state[*key] = None,
-                Act::End(..) => return None,
+                Action::Expire(key, value) if state[*key].as_ref() == Some(value) => {
+                    state[*key] = None
+                }
+                Action::Expire(..) => return None,
             }
         }
         Some(state)
     }
 
     fn is_read(&self, operation: &Self::Operation) -> bool {
-        operation.iter().all(|act| matches!(act, Act::Saw(..) | Act::Holds(..) | Act::Fails(_)))
+        operation
+            .iter()
+            .all(|act| matches!(act, Action::Saw(..) | Action::Holds(..) | Action::Fails(_)))
     }
 }
 
-type Part = (Vec<String>, Vec<Span<Vec<Act>>>);
+/// The keys of an independent part of a history, and the operations on them.
+type Part = (Vec<String>, Vec<Span<Vec<Action>>>);
 
 /// Returns the keys that an operation names.
 fn keys_of(operation: &Operation) -> Vec<&str> {
@@ -215,11 +224,11 @@ fn number(keys: &mut Vec<String>, key: &str) -> usize {
     })
 }
 
-/// Adds the acts of `operation`, as far as values show them.
-fn translate(operation: &Operation, keys: &mut Vec<String>, spans: &mut Vec<Span<Vec<Act>>>) {
-    let mut add = |back, acts: Vec<Act>| {
-        if !acts.is_empty() {
-            spans.push(Span { call: operation.call, back, operation: acts });
+/// Adds the actions of `operation` to `spans`, ignoring revisions.
+fn translate(operation: &Operation, keys: &mut Vec<String>, spans: &mut Vec<Span<Vec<Action>>>) {
+    let mut add = |back, actions: Vec<Action>| {
+        if !actions.is_empty() {
+            spans.push(Span { call: operation.call, back, operation: actions });
         }
     };
     match &operation.outcome {
@@ -228,19 +237,21 @@ fn translate(operation: &Operation, keys: &mut Vec<String>, spans: &mut Vec<Span
             let is_old =
                 matches!(&operation.request, Request::Get { level, .. } if !level.is_current());
             if !is_old {
-                add(Some(operation.back), answered(operation, &answer.output, keys));
+                add(Some(operation.back), actions_of_response(operation, &answer.output, keys));
             }
         }
         Outcome::Unknown(_) if operation.request.is_read() => {}
         Outcome::Unknown(_) => {
-            let mut ways = possible(&operation.request, keys);
-            if ways.len() > 1 {
-                // At most one of them may happen: each requires that a mark is absent, and sets it.
+            let mut alternatives = possible_actions(&operation.request, keys);
+            if alternatives.len() > 1 {
+                // At most one alternative may happen: each requires that a marker key is absent,
+                // and sets it.
                 let mark = number(keys, &format!("\0{}/{}", operation.process, operation.call));
-                let once = [Act::Holds(mark, Condition::Absent), Act::Put(mark, Value::Number(1))];
-                ways.iter_mut().for_each(|way| way.extend(once.clone()));
+                let once =
+                    [Action::Holds(mark, Condition::Absent), Action::Put(mark, Value::Number(1))];
+                alternatives.iter_mut().for_each(|alternative| alternative.extend(once.clone()));
             }
-            ways.into_iter().for_each(|acts| add(None, acts));
+            alternatives.into_iter().for_each(|actions| add(None, actions));
         }
     }
     if let (Request::Put { key, value, ttl_ms, lease, .. }, true) =
@@ -248,17 +259,17 @@ fn translate(operation: &Operation, keys: &mut Vec<String>, spans: &mut Vec<Span
         && (ttl_ms.is_some() || lease.is_some())
     {
         let key = number(keys, key);
-        let end = vec![Act::End(key, value.as_str().into())];
+        let end = vec![Action::Expire(key, value.as_str().into())];
         spans.push(Span { call: operation.call, back: None, operation: end });
     }
 }
 
-/// Keeps the operations that were called first. One that was still in progress at the cut counts as
-/// unknown.
-fn shorten(spans: &mut Vec<Span<Vec<Act>>>, operations_max: usize, unknown_max: usize) {
+/// Keeps the operations that were sent first. The outcome of one that was still in flight at the
+/// truncation point counts as unknown.
+fn shorten(spans: &mut Vec<Span<Vec<Action>>>, operations_max: usize, unknown_max: usize) {
     spans.sort_by_key(|span| span.call);
-    let is_open = |span: &&Span<Vec<Act>>| {
-        span.back.is_none() && !matches!(span.operation.as_slice(), [Act::End(..)])
+    let is_open = |span: &&Span<Vec<Action>>| {
+        span.back.is_none() && !matches!(span.operation.as_slice(), [Action::Expire(..)])
     };
     let one_too_many = spans.iter().filter(is_open).nth(unknown_max).map(|span| span.call);
     let by_count = spans.get(operations_max).map(|span| span.call);
@@ -273,103 +284,111 @@ fn condition(when: &When) -> Option<Condition> {
     match when {
         When::Absent => Some(Condition::Absent),
         When::Value(value) => Some(Condition::Is(value.as_str().into())),
-        // Revisions are judged by the witness.
+        // The witness checker covers conditions on revisions.
         When::Revision(_) => None,
     }
 }
 
-/// Returns what an answered operation did and saw.
-fn answered(operation: &Operation, output: &Output, keys: &mut Vec<String>) -> Vec<Act> {
+/// Returns what an operation that got a response wrote and read.
+fn actions_of_response(
+    operation: &Operation,
+    output: &Output,
+    keys: &mut Vec<String>,
+) -> Vec<Action> {
     let value = |text: &String| Value::from(text.as_str());
     match (&operation.request, output) {
         (Request::Get { key, .. }, Output::Read(item))
         | (Request::Put { key, .. } | Request::Delete { key, .. }, Output::Refused(item)) => {
-            vec![Act::Saw(number(keys, key), item.as_ref().map(|item| value(&item.value)))]
+            vec![Action::Saw(number(keys, key), item.as_ref().map(|item| value(&item.value)))]
         }
         (Request::Put { key, value: new, when, .. }, Output::Written { .. }) => {
             let key = number(keys, key);
-            let held = when.as_ref().and_then(condition).map(|c| Act::Holds(key, c));
-            held.into_iter().chain([Act::Put(key, value(new))]).collect()
+            let held = when.as_ref().and_then(condition).map(|c| Action::Holds(key, c));
+            held.into_iter().chain([Action::Put(key, value(new))]).collect()
         }
         (Request::Delete { key, .. }, Output::Deleted(0)) => {
-            vec![Act::Saw(number(keys, key), None)]
+            vec![Action::Saw(number(keys, key), None)]
         }
         (Request::Delete { key, when }, Output::Deleted(_)) => {
             let key = number(keys, key);
-            let held = when.as_ref().and_then(condition).map(|c| Act::Holds(key, c));
-            held.into_iter().chain([Act::Delete(key)]).collect()
+            let held = when.as_ref().and_then(condition).map(|c| Action::Holds(key, c));
+            held.into_iter().chain([Action::Delete(key)]).collect()
         }
         (Request::Increment { key, delta }, Output::Number(sum)) => {
             let key = number(keys, key);
-            vec![Act::Add(key, *delta), Act::Saw(key, Some(Value::Number(*sum)))]
+            vec![Action::Add(key, *delta), Action::Saw(key, Some(Value::Number(*sum)))]
         }
         (Request::Txn { compares, .. }, Output::Txn { succeeded, .. }) => {
             let (steps, results) = operation.steps().unwrap_or_default();
-            let mut acts = branch(compares, *succeeded, keys);
+            let mut actions = branch(compares, *succeeded, keys);
             for (step, output) in steps.iter().zip(results) {
-                acts.extend(stepped(step, Some(output), keys));
+                actions.extend(actions_of_step(step, Some(output), keys));
             }
-            acts
+            actions
         }
         _ => Vec::new(),
     }
 }
 
 /// Returns the conditions under which a transaction takes the branch it took.
-fn branch(compares: &[Compare], succeeded: bool, keys: &mut Vec<String>) -> Vec<Act> {
+fn branch(compares: &[Compare], succeeded: bool, keys: &mut Vec<String>) -> Vec<Action> {
     let known = compares.iter().filter_map(|c| Some((number(keys, &c.key), condition(&c.when)?)));
     let known: Vec<(usize, Condition)> = known.collect();
     if succeeded {
-        known.into_iter().map(|(key, condition)| Act::Holds(key, condition)).collect()
+        known.into_iter().map(|(key, condition)| Action::Holds(key, condition)).collect()
     } else if known.len() == compares.len() {
-        vec![Act::Fails(known)]
+        vec![Action::Fails(known)]
     } else {
         Vec::new()
     }
 }
 
-fn stepped(step: &Step, output: Option<&StepOutput>, keys: &mut Vec<String>) -> Vec<Act> {
+fn actions_of_step(
+    step: &Step,
+    output: Option<&StepOutput>,
+    keys: &mut Vec<String>,
+) -> Vec<Action> {
     let key = number(keys, step.key());
     match (step, output) {
         (Step::Get(_), Some(StepOutput::Read(item))) => {
-            vec![Act::Saw(key, item.as_ref().map(|item| item.value.as_str().into()))]
+            vec![Action::Saw(key, item.as_ref().map(|item| item.value.as_str().into()))]
         }
         (Step::Get(_), _) => Vec::new(),
-        (Step::Put(_, value), _) => vec![Act::Put(key, value.as_str().into())],
-        (Step::Delete(_), _) => vec![Act::Delete(key)],
+        (Step::Put(_, value), _) => vec![Action::Put(key, value.as_str().into())],
+        (Step::Delete(_), _) => vec![Action::Delete(key)],
         (Step::Increment(_, delta), Some(StepOutput::Number(sum))) => {
-            vec![Act::Add(key, *delta), Act::Saw(key, Some(Value::Number(*sum)))]
+            vec![Action::Add(key, *delta), Action::Saw(key, Some(Value::Number(*sum)))]
         }
-        (Step::Increment(_, delta), _) => vec![Act::Add(key, *delta)],
+        (Step::Increment(_, delta), _) => vec![Action::Add(key, *delta)],
     }
 }
 
-/// Returns what an unanswered operation may have done: one alternative, or up to two for a
+/// Returns what an operation of unknown outcome may have done: one alternative, or up to two for a
 /// transaction.
-fn possible(request: &Request, keys: &mut Vec<String>) -> Vec<Vec<Act>> {
+fn possible_actions(request: &Request, keys: &mut Vec<String>) -> Vec<Vec<Action>> {
     match request {
         Request::Put { key, value, when, .. } => {
             let key = number(keys, key);
-            let held = when.as_ref().and_then(condition).map(|c| Act::Holds(key, c));
-            vec![held.into_iter().chain([Act::Put(key, value.as_str().into())]).collect()]
+            let held = when.as_ref().and_then(condition).map(|c| Action::Holds(key, c));
+            vec![held.into_iter().chain([Action::Put(key, value.as_str().into())]).collect()]
         }
         Request::Delete { key, when } => {
             let key = number(keys, key);
-            let held = when.as_ref().and_then(condition).map(|c| Act::Holds(key, c));
-            vec![held.into_iter().chain([Act::Delete(key)]).collect()]
+            let held = when.as_ref().and_then(condition).map(|c| Action::Holds(key, c));
+            vec![held.into_iter().chain([Action::Delete(key)]).collect()]
         }
-        Request::Increment { key, delta } => vec![vec![Act::Add(number(keys, key), *delta)]],
+        Request::Increment { key, delta } => vec![vec![Action::Add(number(keys, key), *delta)]],
         Request::Txn { compares, then, otherwise } => {
             let sides = [(true, then), (false, otherwise)];
-            let mut ways = Vec::new();
+            let mut alternatives = Vec::new();
             for (succeeded, steps) in sides {
                 if steps.iter().any(|step| !matches!(step, Step::Get(_))) {
-                    let mut acts = branch(compares, succeeded, keys);
-                    acts.extend(steps.iter().flat_map(|step| stepped(step, None, keys)));
-                    ways.push(acts);
+                    let mut actions = branch(compares, succeeded, keys);
+                    actions.extend(steps.iter().flat_map(|step| actions_of_step(step, None, keys)));
+                    alternatives.push(actions);
                 }
             }
-            ways
+            alternatives
         }
         _ => Vec::new(),
     }

@@ -1,16 +1,17 @@
-//! Fencing: tokens only grow, and a client that lost the lock never overwrites what it protects.
+//! Checks the fencing tokens of locks: tokens only increase, and a client that has lost a lock
+//! never overwrites the resource that the lock protects.
 //!
-//! Two simultaneous holders are possible, because a paused holder does not know that its time is
-//! over; the checker does not judge that. It judges that the resource takes no harm: a token
-//! granted later is greater, the resource follows the greatest token it has seen, and so no
-//! client's update is lost.
+//! Two clients may believe that they hold a lock at the same time, because a paused holder does not
+//! know that its TTL has expired. That is not a violation. The checker requires that the resource
+//! stays correct: a later grant has a greater token, the resource rejects tokens below the greatest
+//! that it has seen, and so no update is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Finding, Verdict};
 use crate::history::{Access, History, Outcome, Output, Record, Request};
 
-/// The checker of this module.
+/// Checks the grants of each lock, and the accesses to its resource.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LockFencing;
 
@@ -30,7 +31,7 @@ impl Checker for LockFencing {
 
     fn check(&self, history: &History) -> Verdict {
         let mut grants: BTreeMap<&str, Vec<Grant>> = BTreeMap::new();
-        let mut doubtful: BTreeSet<(&str, u32)> = BTreeSet::new();
+        let mut unknown_grants: BTreeSet<(&str, u32)> = BTreeSet::new();
         for operation in history.operations() {
             let Request::Lock { name, .. } = &operation.request else { continue };
             let of_lock = grants.entry(name).or_default();
@@ -43,7 +44,7 @@ impl Checker for LockFencing {
                     }
                 }
                 Outcome::Unknown(_) => {
-                    doubtful.insert((name.as_str(), operation.process));
+                    unknown_grants.insert((name.as_str(), operation.process));
                 }
                 Outcome::Failed(_) => {}
             }
@@ -61,7 +62,7 @@ impl Checker for LockFencing {
         }
         for (name, of_lock) in &accesses {
             let grants = grants.get(name).map_or(&[][..], Vec::as_slice);
-            tokens_were_granted(name, of_lock, grants, &doubtful)?;
+            tokens_were_granted(name, of_lock, grants, &unknown_grants)?;
             nothing_is_lost(name, of_lock)?;
             judged += of_lock.len();
         }
@@ -97,7 +98,7 @@ fn tokens_were_granted(
     name: &str,
     accesses: &[&Access],
     grants: &[Grant],
-    doubtful: &BTreeSet<(&str, u32)>,
+    unknown_grants: &BTreeSet<(&str, u32)>,
 ) -> Result<(), Finding> {
     // Tokens are unique: `tokens_grow` has checked it.
     let by_token: BTreeMap<u64, &Grant> = grants.iter().map(|g| (g.token, g)).collect();
@@ -105,15 +106,15 @@ fn tokens_were_granted(
         let granted = by_token
             .get(&access.token)
             .is_some_and(|g| g.process == access.process && g.back <= access.at);
-        if !granted && !doubtful.contains(&(name, access.process)) {
+        if !granted && !unknown_grants.contains(&(name, access.process)) {
             return Err(Finding::Violation(format!("{name}: {access:?} without a grant")));
         }
     }
     Ok(())
 }
 
-/// Checks the resource itself: it refuses tokens below the highest it has seen, and each accepted
-/// write continues the count that the holder of its token read.
+/// Checks the resource, a counter: it rejects tokens below the highest it has seen, and each
+/// accepted write continues the count that the holder of its token read.
 fn nothing_is_lost(name: &str, accesses: &[&Access]) -> Result<(), Finding> {
     let (mut highest, mut count) = (0, 0);
     for access in accesses {

@@ -1,9 +1,12 @@
-//! The log of every range, reconstructed from answers and events.
+//! Reconstructs the log of every range from what clients saw. Several checkers build on it.
 //!
-//! Every answer carries a revision and so describes one place in the log. An acknowledged write
-//! shows which operation is there, an entry that was read shows the key's value there, and a watch
-//! event shows both. Together they give the versions of every key. Two answers about the same place
-//! must agree; that check alone finds split brains and writes that ran twice.
+//! Every response carries a revision, and so describes one position in the log. An acknowledged
+//! write shows which operation is there, an entry that was read shows the key's value there, and a
+//! watch event shows both. Together they give the versions of every key. Two responses about the
+//! same revision must agree; that check alone finds split brains and writes that ran twice.
+//!
+//! Operations are identified by their index in `Log::operations`. An operation of unknown outcome
+//! is *resolved* once a read or an event shows a value that only it can have written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,8 @@ pub(super) struct Version {
     pub maker: Option<usize>,
 }
 
-/// The highest revision known at each moment, as (moment, revision) pairs.
+/// The highest revision that clients knew at each time, as (time, revision) pairs. It is a lower
+/// bound for the revision of any later write or linearizable read.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Floor(Vec<(u64, u64)>);
 
@@ -61,7 +65,7 @@ pub(super) struct RangeLog {
     pub seen: BTreeSet<u64>,
     /// Versions of each key, by revision.
     pub keys: BTreeMap<String, BTreeMap<u64, Version>>,
-    /// Known revisions over time, from every answer and event.
+    /// Known revisions over time, from every response and event.
     pub known: Floor,
     /// Acknowledged revisions over time, from writes alone.
     pub written: Floor,
@@ -76,9 +80,10 @@ pub(super) struct Log<'h> {
     /// Operations of unknown outcome that were not seen to take effect, by the keys they may have
     /// changed.
     pub unresolved: BTreeMap<&'h str, Vec<usize>>,
+    /// The operations that put each (key, value) pair.
     writers: BTreeMap<(&'h str, &'h str), Vec<usize>>,
     /// Keys that increments of unknown outcome may have changed.
-    counted: BTreeSet<&'h str>,
+    incremented: BTreeSet<&'h str>,
 }
 
 /// Returns the steps of `operation` that can change something: those of both branches if it is
@@ -106,7 +111,7 @@ pub(super) fn keys_changed(operation: &Operation) -> Vec<&str> {
 /// Keys with their entries after a change; `None` if the key was removed.
 pub(super) type Changed<'h> = Vec<(&'h str, Option<Item>)>;
 
-/// Returns the effect of an acknowledged change on its keys, at the revision of its answer.
+/// Returns the effect of an acknowledged change on its keys, at the revision of its response.
 pub(super) fn changes(operation: &Operation) -> Option<(Point, Changed<'_>)> {
     let answer = operation.answer()?;
     let point = answer.point;
@@ -147,7 +152,7 @@ pub(super) fn changes(operation: &Operation) -> Option<(Point, Changed<'_>)> {
     Some((point, changed))
 }
 
-/// Returns every entry that an answer showed, as range, key and entry.
+/// Returns every entry that a response showed, as range, key and entry.
 pub(super) fn shown(operation: &Operation) -> Vec<(u64, &str, &Item)> {
     let Some(answer) = operation.answer() else { return Vec::new() };
     let range = answer.point.range;
@@ -174,16 +179,16 @@ impl<'h> Log<'h> {
     /// Reconstructs the logs from `history`, which must be [flat](super::lineage::flatten).
     ///
     /// # Errors
-    /// Two answers contradict each other, an entry has no writer, or a write ran twice.
+    /// Two responses contradict each other, an entry has no writer, or a write ran twice.
     pub fn of(history: &'h History) -> Result<Self, Finding> {
         let mut log = Self::of_nothing();
         log.operations = history.operations().collect();
-        log.note_writers();
+        log.index_writers();
         log.set_floors(history);
-        log.place_acknowledged()?;
+        log.insert_acknowledged()?;
         log.join_halves(&Lineage::of(history))?;
-        log.place_shown(history)?;
-        log.note_unresolved();
+        log.insert_observed(history)?;
+        log.index_unresolved();
         Ok(log)
     }
 
@@ -195,26 +200,28 @@ impl<'h> Log<'h> {
             resolved: BTreeMap::new(),
             unresolved: BTreeMap::new(),
             writers: BTreeMap::new(),
-            counted: BTreeSet::new(),
+            incremented: BTreeSet::new(),
         }
     }
 
-    fn note_writers(&mut self) {
+    fn index_writers(&mut self) {
         for (index, operation) in self.operations.iter().enumerate() {
             if let Request::Put { key, value, .. } = &operation.request {
                 self.writers.entry((key, value)).or_default().push(index);
             }
-            let is_open = operation.outcome.is_unknown();
-            if let (Request::Increment { key, .. }, true) = (&operation.request, is_open) {
-                self.counted.insert(key);
+            let has_unknown_outcome = operation.outcome.is_unknown();
+            if let (Request::Increment { key, .. }, true) =
+                (&operation.request, has_unknown_outcome)
+            {
+                self.incremented.insert(key);
             }
             for step in changing_steps(operation) {
                 match step {
                     Step::Put(key, value) => {
                         self.writers.entry((key, value)).or_default().push(index);
                     }
-                    Step::Increment(key, _) if is_open => {
-                        self.counted.insert(key);
+                    Step::Increment(key, _) if has_unknown_outcome => {
+                        self.incremented.insert(key);
                     }
                     _ => {}
                 }
@@ -248,7 +255,7 @@ impl<'h> Log<'h> {
         }
     }
 
-    fn place_acknowledged(&mut self) -> Result<(), Finding> {
+    fn insert_acknowledged(&mut self) -> Result<(), Finding> {
         for index in 0..self.operations.len() {
             let Some((point, changed)) = changes(self.operations[index]) else { continue };
             let range = self.ranges.entry(point.range).or_default();
@@ -264,7 +271,7 @@ impl<'h> Log<'h> {
         Ok(())
     }
 
-    /// Tells every range what its relatives know of the revisions before they parted.
+    /// Copies into every range what related ranges know of the revisions before their split.
     fn join_halves(&mut self, lineage: &Lineage) -> Result<(), Finding> {
         if !lineage.has_splits() {
             return Ok(());
@@ -296,7 +303,7 @@ impl<'h> Log<'h> {
         Ok(())
     }
 
-    fn place_shown(&mut self, history: &'h History) -> Result<(), Finding> {
+    fn insert_observed(&mut self, history: &'h History) -> Result<(), Finding> {
         for index in 0..self.operations.len() {
             let operation = self.operations[index];
             for (range, key, item) in shown(operation) {
@@ -353,7 +360,7 @@ impl<'h> Log<'h> {
         Ok(())
     }
 
-    /// Returns the unanswered operation that wrote `item`; `None` if several may have done so.
+    /// Returns the operation of unknown outcome that wrote `item`; `None` if several may have.
     fn writer(
         &mut self,
         range: u64,
@@ -362,8 +369,8 @@ impl<'h> Log<'h> {
         source: &dyn Fn() -> String,
     ) -> Result<Option<usize>, Finding> {
         let all = self.writers.get(&(key, item.value.as_str())).cloned().unwrap_or_default();
-        let is_open = |index: &&usize| self.operations[**index].outcome.is_unknown();
-        let open: Vec<usize> = all.iter().filter(is_open).copied().collect();
+        let has_unknown_outcome = |index: &&usize| self.operations[**index].outcome.is_unknown();
+        let open: Vec<usize> = all.iter().filter(has_unknown_outcome).copied().collect();
         if let ([only], 1) = (open.as_slice(), all.len()) {
             let place = (range, item.revision);
             if let Some(other) = self.resolved.insert(*only, place) {
@@ -375,7 +382,7 @@ impl<'h> Log<'h> {
             }
             return Ok(Some(*only));
         }
-        if !open.is_empty() || self.may_count(key, &item.value) {
+        if !open.is_empty() || self.may_be_sum(key, &item.value) {
             return Ok(None);
         }
         let acknowledged = all.iter().find(|index| self.operations[**index].answer().is_some());
@@ -394,11 +401,11 @@ impl<'h> Log<'h> {
     }
 
     /// Whether an increment of unknown outcome may have produced `value`.
-    fn may_count(&self, key: &str, value: &str) -> bool {
-        self.counted.contains(key) && value.parse::<i64>().is_ok()
+    fn may_be_sum(&self, key: &str, value: &str) -> bool {
+        self.incremented.contains(key) && value.parse::<i64>().is_ok()
     }
 
-    fn note_unresolved(&mut self) {
+    fn index_unresolved(&mut self) {
         for (index, operation) in self.operations.iter().enumerate() {
             if operation.outcome.is_unknown() && !self.resolved.contains_key(&index) {
                 for key in keys_changed(operation) {

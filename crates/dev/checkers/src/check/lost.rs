@@ -1,8 +1,8 @@
-//! No acknowledged write is lost.
+//! Checks that no acknowledged write is lost.
 //!
 //! This checker looks at the end of a history and ignores revisions. A key that was written must be
-//! read after all its writes have ended. The value found must not have been overwritten, that is,
-//! no acknowledged write was called after the write of that value had ended.
+//! read after all its writes have finished. The value found must not have been overwritten: no
+//! acknowledged write may have been sent after the write of that value had finished.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::log::keys_changed;
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Item, Operation, Outcome, Output, Request, Step, StepOutput};
 
-/// The checker of this module.
+/// Checks the final value of every key that was written.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NothingLost;
 
@@ -19,7 +19,7 @@ pub struct NothingLost;
 struct Key<'h> {
     /// Operations that changed the key, or may have.
     writes: Vec<&'h Operation>,
-    /// The current read that was called last: time of its call, and the entry found.
+    /// The linearizable or lease read that was sent last: its request time, and the entry found.
     read: Option<(u64, Option<&'h Item>)>,
 }
 
@@ -87,33 +87,34 @@ impl<'h> Key<'h> {
 }
 
 /// Returns the state in which `operation` left `key`.
-fn left<'h>(operation: &'h Operation, key: &str) -> Left<'h> {
+fn state_after<'h>(operation: &'h Operation, key: &str) -> StateAfter<'h> {
     match (&operation.request, operation.answer().map(|answer| &answer.output)) {
-        (Request::Put { value, .. }, _) => Left::Value(value),
-        (Request::Delete { .. }, _) => Left::Nothing,
-        (Request::Increment { .. }, Some(Output::Number(sum))) => Left::Number(*sum),
+        (Request::Put { value, .. }, _) => StateAfter::Value(value),
+        (Request::Delete { .. }, _) => StateAfter::Nothing,
+        (Request::Increment { .. }, Some(Output::Number(sum))) => StateAfter::Number(*sum),
         (Request::Txn { .. }, Some(Output::Txn { .. })) => {
             let (steps, results) = operation.steps().unwrap_or_default();
             let mut of_key = steps.iter().zip(results).filter(|(step, _)| step.key() == key);
             match of_key.rfind(|(step, _)| !matches!(step, Step::Get(_))) {
-                Some((Step::Put(_, value), _)) => Left::Value(value),
-                Some((Step::Delete(_), _)) => Left::Nothing,
-                Some((_, StepOutput::Number(sum))) => Left::Number(*sum),
-                _ => Left::Anything,
+                Some((Step::Put(_, value), _)) => StateAfter::Value(value),
+                Some((Step::Delete(_), _)) => StateAfter::Nothing,
+                Some((_, StepOutput::Number(sum))) => StateAfter::Number(*sum),
+                _ => StateAfter::Anything,
             }
         }
-        _ => Left::Anything,
+        _ => StateAfter::Anything,
     }
 }
 
-enum Left<'h> {
+/// The state of a key after a write.
+enum StateAfter<'h> {
     Value(&'h str),
     Number(i64),
     Nothing,
     Anything,
 }
 
-impl Left<'_> {
+impl StateAfter<'_> {
     fn is(&self, item: Option<&Item>) -> bool {
         match (self, item) {
             (Self::Value(value), Some(item)) => item.value == **value,
@@ -124,7 +125,7 @@ impl Left<'_> {
     }
 }
 
-fn is_mortal(operation: &Operation) -> bool {
+fn may_expire(operation: &Operation) -> bool {
     matches!(
         &operation.request,
         Request::Put { ttl_ms: Some(_), .. } | Request::Put { lease: Some(_), .. }
@@ -147,8 +148,8 @@ fn judge(name: &str, key: &Key<'_>) -> Result<usize, Finding> {
         !write.outcome.is_unknown() && acknowledged().any(|later| later.call > write.back)
     };
     let explains = |write: &&&Operation| {
-        let is_end = found.is_none() && is_mortal(write);
-        (is_end || left(write, name).is(found)) && !is_overwritten(write)
+        let has_expired = found.is_none() && may_expire(write);
+        (has_expired || state_after(write, name).is(found)) && !is_overwritten(write)
     };
     if key.writes.iter().any(|write| explains(&write)) {
         return Ok(count);

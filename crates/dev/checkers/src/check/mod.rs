@@ -1,19 +1,22 @@
-//! Checkers that judge histories, one file each.
+//! Checkers that decide whether a history, the record of all requests and responses of a run, is
+//! correct. Each has its own file.
 //!
-//! There are three kinds, ordered by how much they rely on the server. The *witness* takes the
-//! revisions in the answers as the order of all changes and replays it: it judges every operation,
-//! in O(n log n). *WGL* (Wing, Gong, Lowe) relies on nothing but values and times, and searches for
-//! a valid order, key by key. *Invariants* each state one thing that must never happen.
+//! There are three kinds, ordered by how much they trust the server:
+//! * The *witness* checker takes the revisions in the responses as the order of all changes, and
+//!   replays that order. It checks every operation, in O(n log n).
+//! * *WGL* (Wing, Gong, Lowe) trusts only values and times, and searches for a valid order, key by
+//!   key.
+//! * Each *invariant* checker looks for one thing that must never happen.
 //!
-//! A history in which ranges split must say so ([`Range`](crate::history::Range)).
+//! A history in which ranges split must list its final ranges ([`Range`](crate::history::Range)).
 //!
 //! Owns: the definition of "correct", as far as clients can see it.
 //! Must never know: how a history came about.
 //! Invariants:
-//! * A checker reports how many facts it judged. Zero facts are no evidence, and callers that need
-//!   some must ask for them ([`Report::demand`]).
+//! * A checker reports how many facts it checked. A pass with zero facts proves nothing, so callers
+//!   can require a minimum ([`Report::demand`]).
 //! * "Undecided" is a failure of the run, never a pass.
-//! * The effect of an unknown operation is never guessed in the server's favour if an answer
+//! * The effect of an unknown operation is never guessed in the server's favour if a response
 //!   contradicts the guess.
 //! Source: Lowe, "Testing for linearizability" (2017); Horn and
 //! Kroening, "Faster linearizability checking via P-compositionality" (2015).
@@ -61,7 +64,7 @@ use crate::history::{History, Operation};
 /// The reasons why a history does not pass.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
-    /// The history cannot come from a store that keeps its promises.
+    /// The history is impossible for a store that keeps its guarantees.
     #[error("violation: {0}")]
     Violation(String),
     /// The checker could not decide; the run proves nothing.
@@ -96,7 +99,7 @@ pub fn keys_changed(operation: &Operation) -> Vec<&str> {
     log::keys_changed(operation)
 }
 
-/// Returns every checker, for runs with the given `punctuality`.
+/// Returns every checker, with `punctuality` as the tolerance for expiry times.
 pub fn everything(punctuality: Punctuality) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(Witness),

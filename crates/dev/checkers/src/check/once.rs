@@ -1,28 +1,29 @@
-//! Exactly once: a counter is the sum of its increments, each counted once.
+//! Checks that increments are applied exactly once, even if the client retries them.
 //!
-//! The checker covers keys that are only ever incremented, and by positive numbers. Every current
-//! read and every answer must be between the sum of the increments acknowledged before its call and
-//! the sum of all increments called before its end. So an increment that ran twice shows as soon as
-//! the others are known, and a dropped one at the next read.
+//! The checker covers keys that are only ever incremented, and by positive numbers. Every value
+//! that a linearizable read, a lease read or an increment returns has two bounds. It is at least
+//! the sum of the increments acknowledged before its request, and at most the sum of all increments
+//! sent before its response. So an increment that ran twice is detected as soon as the others are
+//! known, and a dropped one at the next read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Operation, Outcome, Output, Request, Step};
 
-/// The checker of this module.
+/// Checks that each counter is the sum of its increments.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ExactlyOnce;
 
 #[derive(Default)]
 struct Counter<'h> {
     added: Vec<&'h Operation>,
-    /// Observed values: time of the call, time of the answer, the number, and whether an increment
-    /// returned it.
+    /// Observed values: request time, response time, the number, and whether an increment returned
+    /// it.
     seen: Vec<(u64, u64, i64, bool)>,
 }
 
-/// Sums of deltas by time.
+/// Running sums of deltas, as (time, sum) pairs.
 struct Sums(Vec<(u64, i64)>);
 
 impl Sums {

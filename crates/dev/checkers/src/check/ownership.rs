@@ -1,14 +1,14 @@
-//! At every revision of a key, one range owns it.
+//! Checks that exactly one range owns a key at every revision, across splits.
 //!
-//! A response or an event about a key comes from the range that owns the key at the end, or from
-//! one of its ancestors. An ancestor reports nothing from after the split in which it gave the key
-//! up. A child may report earlier revisions, because it has the history of its parent.
+//! A response or an event about a key must come from the range that owns the key at the end of the
+//! run, or from one of its ancestors. An ancestor must report no revision after the split that took
+//! the key from it. A child may report earlier revisions, because it inherits its parent's history.
 
 use super::lineage::{Lineage, routed_by};
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Request};
 
-/// The checker of this module, which is part of the witness.
+/// Checks which range reported each key. The witness checker runs it first.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ownership;
 

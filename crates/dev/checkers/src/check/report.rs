@@ -1,4 +1,4 @@
-//! The verdicts of all checkers on one history.
+//! Runs a list of checkers on one history, and collects their results in a printable report.
 
 use std::fmt;
 

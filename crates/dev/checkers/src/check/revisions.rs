@@ -1,10 +1,10 @@
-//! Revisions are dense and never used twice.
+//! Checks that the revisions of a range have no unexplained gaps.
 //!
-//! The witness checks that no revision is used twice and that revisions agree with time. This
-//! checker counts them. Every revision between the first and the last one seen must have a cause:
-//! an operation that was seen, or one of the others that may use up revisions. Those are operations
-//! of unknown outcome, keys that expire, and grants of locks that never reached a client. It
-//! applies only to exclusive histories.
+//! The witness checker ensures that no revision is used twice and that revisions agree with time.
+//! This checker counts them. Every revision between the first and the last one seen must have a
+//! cause. That is either an operation that was seen, or something that may consume a revision
+//! unseen: an operation of unknown outcome, a key that expires, or a lock grant that never reached
+//! a client. The check applies only if the recorded clients were the only writers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::log::{Log, keys_changed};
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Outcome, Output, Request};
 
-/// The checker of this module.
+/// Checks that every revision has a cause.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Revisions;
 
@@ -28,7 +28,7 @@ impl Checker for Revisions {
         }
         let history = &*flatten(history);
         let log = Log::of(history)?;
-        let (spare, endless) = spare(&log);
+        let (spare, is_unbounded) = spare(&log);
         let mut judged = 0;
         let mut missing: BTreeMap<u64, u64> = BTreeMap::new();
         for (range, seen) in by_maker(&log, &Lineage::of(history)) {
@@ -37,7 +37,7 @@ impl Checker for Revisions {
             missing.insert(range, last - first + 1 - seen.len() as u64);
         }
         let all: u64 = missing.values().sum();
-        if !endless && all > spare {
+        if !is_unbounded && all > spare {
             return Err(Finding::Violation(format!(
                 "revisions without an operation, by range: {missing:?}; {spare} could be explained"
             )));
@@ -62,7 +62,7 @@ fn by_maker(log: &Log<'_>, lineage: &Lineage) -> BTreeMap<u64, BTreeSet<u64>> {
 /// unbounded.
 fn spare(log: &Log<'_>) -> (u64, bool) {
     let mut spare = 0;
-    let mut endless = false;
+    let mut is_unbounded = false;
     for (index, operation) in log.operations.iter().enumerate() {
         let is_seen = log.resolved.contains_key(&index);
         match (&operation.request, &operation.outcome) {
@@ -73,7 +73,7 @@ fn spare(log: &Log<'_>) -> (u64, bool) {
             (Request::Revoke { .. }, _) => spare += 1,
             (Request::Put { ttl_ms, lease, .. }, outcome) => {
                 spare += u64::from(outcome.is_unknown() && !is_seen);
-                // The key expires once, or ends with others through its lease.
+                // The key expires once, by its TTL or together with the other keys of its lease.
                 spare += u64::from(ttl_ms.is_some() || lease.is_some());
             }
             (_, outcome) if outcome.is_unknown() && !is_seen => {
@@ -81,11 +81,11 @@ fn spare(log: &Log<'_>) -> (u64, bool) {
             }
             _ => {}
         }
-        // An answer without a revision uses up one that cannot be identified.
+        // A write whose response has no revision consumes one that cannot be identified.
         if let Some(answer) = operation.answer() {
-            endless |= answer.point.revision == 0
+            is_unbounded |= answer.point.revision == 0
                 && matches!(answer.output, Output::Written { .. } | Output::Number(_));
         }
     }
-    (spare, endless)
+    (spare, is_unbounded)
 }

@@ -1,10 +1,12 @@
-//! Availability: no client waits for long in vain, no event arrives late, and no refusal names a
-//! cause that does not exist.
+//! Checks availability: requests succeed in time, watch events arrive in time, and no request is
+//! rejected for a full disk unless a disk was full.
 //!
-//! The other checkers look for wrong answers. A store that refuses everything, or whose watches
-//! fall silent, gives none. These limits apply to runs in which one fault at a time strikes a
-//! minority: a majority is then left to serve, and clients can reach it. The one for puts applies
-//! to runs without faults.
+//! The other checkers look for wrong responses. A store that rejects everything, or whose watches
+//! stall, returns none. The limits here apply to runs in which one fault at a time affects a
+//! minority of the nodes, so that clients can still reach a majority. The latency limit for puts
+//! applies to runs without faults.
+//!
+//! A *silence* is a period in which a client keeps sending requests about a key and none succeeds.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +20,14 @@ const NANOS_PER_MS: u64 = 1_000_000;
 /// milliseconds.
 const GAP_MAX_MS: u64 = 5_000;
 
-/// The checker of this module.
+/// The availability limits of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
-    /// Longest time that a process may go without an answer about a key, in milliseconds.
+    /// Longest time that a process may go without a response about a key, in milliseconds.
     pub silence_max_ms: u64,
-    /// Longest time until a put is answered, in milliseconds.
+    /// Highest latency of a put, in milliseconds.
     pub put_max_ms: u64,
-    /// Longest time between the answer to a change and its delivery by a watch, in milliseconds.
+    /// Longest time between the response to a change and its delivery by a watch, in milliseconds.
     pub event_late_max_ms: u64,
     /// Whether a disk may have been full during the run.
     pub had_full_disk: bool,
@@ -72,9 +74,9 @@ impl Service {
         }
     }
 
-    /// Checks that a process that keeps asking about a key gets an answer in time.
+    /// Checks that a process that keeps sending requests about a key gets a response in time.
     fn check_silence(&self, history: &History) -> Verdict {
-        // Start and end of the time without an answer, by process and key.
+        // Start and end of the time without a response, by process and key.
         let mut silences: BTreeMap<(u32, &str), (u64, u64)> = BTreeMap::new();
         let mut judged = 0;
         for operation in history.operations() {
@@ -83,13 +85,14 @@ impl Service {
                 continue;
             }
             let Some(key) = operation.request.key() else { continue };
-            let place = (operation.process, key);
+            let process_and_key = (operation.process, key);
             if operation.answer().is_some() {
-                silences.remove(&place);
+                silences.remove(&process_and_key);
                 judged += 1;
                 continue;
             }
-            let silence = silences.entry(place).or_insert((operation.call, operation.call));
+            let silence =
+                silences.entry(process_and_key).or_insert((operation.call, operation.call));
             if operation.call.saturating_sub(silence.1) > GAP_MAX_MS * NANOS_PER_MS {
                 silence.0 = operation.call;
             }
@@ -105,8 +108,8 @@ impl Service {
         Ok(judged)
     }
 
-    /// Checks that an event arrives in time after its change was answered, or after its watch
-    /// began.
+    /// Checks that an event arrives in time after its change was acknowledged, or after its watch
+    /// started.
     fn check_events(&self, history: &History) -> Verdict {
         let history = &*flatten(history);
         let log = Log::of(history)?;

@@ -1,20 +1,21 @@
-//! Sets: each added element is present once, and all clients see the same order.
+//! Checks the set workload: each added element is present once, and all clients see one order.
 //!
-//! A set is a key whose value is a list of numbers separated by spaces. A client adds an element
-//! with a CAS that writes the whole list with the element at its end. Every current view must be a
-//! prefix of every longer one, without duplicates. The last view holds all acknowledged elements
-//! and none that was refused.
+//! A set is a key whose value is a list of elements separated by spaces. A client adds an element
+//! with a compare-and-swap that writes the whole list with the element at its end. A *view* is the
+//! list that a write, a linearizable read or a lease read shows. Every view must be a prefix of
+//! every longer one, without duplicates. The last view must hold all acknowledged elements, and
+//! none that was rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Item, Operation, Outcome, Output, Request, When};
 
-/// The checker of this module.
+/// Checks all views of each set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sets;
 
-/// The start of every set's key, after the tag.
+/// The text that identifies a key as a set.
 pub const SET_MARK: &str = "set/";
 
 #[derive(Default)]
@@ -55,7 +56,7 @@ fn text(item: Option<&Item>) -> &str {
     item.map_or("", |item| item.value.as_str())
 }
 
-/// Returns the list that an answer shows: the one it read, or the one that an acknowledged write
+/// Returns the list that a response shows: the one it read, or the one that an acknowledged write
 /// stored.
 fn view(operation: &Operation) -> Option<&str> {
     match (&operation.request, &operation.answer()?.output) {
@@ -70,7 +71,7 @@ fn view(operation: &Operation) -> Option<&str> {
     }
 }
 
-fn is_beginning(short: &str, long: &str) -> bool {
+fn is_prefix(short: &str, long: &str) -> bool {
     short.is_empty()
         || short == long
         || long.strip_prefix(short).is_some_and(|r| r.starts_with(' '))
@@ -81,7 +82,7 @@ fn judge(key: &str, set: &Set<'_>) -> Result<usize, Finding> {
     views.sort_by_key(|(_, view)| view.len());
     for pair in views.windows(2) {
         if let [(_, short), (by, long)] = pair
-            && !is_beginning(short, long)
+            && !is_prefix(short, long)
         {
             return Err(Finding::Violation(format!("{key}: {by:?} does not continue {short:?}")));
         }
@@ -116,7 +117,7 @@ fn judge(key: &str, set: &Set<'_>) -> Result<usize, Finding> {
     Ok(set.views.len())
 }
 
-/// Checks that a view is no shorter than any that was answered before its call.
+/// Checks that a view is no shorter than any that was returned before its request.
 fn later_views_are_longer(key: &str, set: &Set<'_>) -> Result<(), Finding> {
     let mut ended: Vec<(u64, usize)> = set.views.iter().map(|(o, v)| (o.back, v.len())).collect();
     ended.sort_unstable();

@@ -1,9 +1,8 @@
-//! Follower reads: no staler than the answer claims.
+//! Checks that a follower read is no staler than its response claims.
 //!
-//! An answer with an age bound contains every write that was acknowledged longer before the call
-//! than the bound, and the bound never exceeds the one requested. The witness judges whether the
-//! answer shows a single point of the log. Follower reads whose answers carry no bound are no
-//! evidence.
+//! A response with a staleness bound of 1 s must reflect every write that was acknowledged more
+//! than 1 s before the request. The bound must not exceed the requested maximum. Responses without
+//! a bound are skipped. The witness checker ensures that the data matches one revision of the log.
 
 use super::lineage::flatten;
 use super::log::Log;
@@ -12,7 +11,7 @@ use crate::history::{History, Level, Output, Request};
 
 const MS: u64 = 1_000_000;
 
-/// The checker of this module.
+/// Checks the staleness bounds of follower reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Staleness;
 

@@ -1,6 +1,10 @@
-//! Watches: the nine promises, each with its validator.
+//! Checks the nine guarantees of watches, each with one validator function.
 //!
-//! | promise | what must hold |
+//! A watch delivers *batches*, each with events of one range. The revision up to which a batch
+//! covers that range is its *bookmark*. A *chain* is a watch together with the earlier watches that
+//! it resumes; the guarantees hold across the whole chain.
+//!
+//! | guarantee | what must hold |
 //! |---|---|
 //! | filter | only events that the client asked for |
 //! | ordered | revisions of a range never decrease |
@@ -26,7 +30,7 @@ const HISTORY_MIN_NANOS: u64 = 1_000_000_000;
 /// Longest chain of watches that resume one another.
 const RESUMPTIONS_MAX: usize = 10_000;
 
-/// The checker of this module.
+/// Runs all validators on every watch.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Watches;
 
@@ -283,9 +287,9 @@ fn previous(chain: &Chain<'_>, log: &Log<'_>) -> Result<(), String> {
             let before = versions.and_then(|v| v.range(..event.revision()).next_back());
             let stood = before.and_then(|(_, version)| version.item.as_ref());
             // The change that removed the entry before may have been shown to no client.
-            let stood = stood.filter(|_| !is_first(&event.change));
+            let stood = stood.filter(|_| !creates_key(&event.change));
             let shown = event.previous.as_ref().map(|item| item.revision);
-            let is_lost = shown.is_none() && is_overdue(batch, event, log);
+            let is_lost = shown.is_none() && may_be_compacted(batch, event, log);
             if shown != stood.map(|item| item.revision) && !is_lost {
                 return Err(format!("{event:?}, where {stood:?} stood"));
             }
@@ -295,14 +299,14 @@ fn previous(chain: &Chain<'_>, log: &Log<'_>) -> Result<(), String> {
 }
 
 /// Whether a put has created its key.
-fn is_first(change: &Change) -> bool {
+fn creates_key(change: &Change) -> bool {
     matches!(change, Change::Put(item) if item.version == 1)
 }
 
 /// Whether the entry before an event may have been compacted before the event was delivered.
-fn is_overdue(batch: &Batch, event: &Event, log: &Log<'_>) -> bool {
+fn may_be_compacted(batch: &Batch, event: &Event, log: &Log<'_>) -> bool {
     let versions = log.ranges.get(&batch.range).and_then(|range| range.keys.get(&event.key));
-    // The end of a life has no maker, but it is later than the last write of the key.
+    // An expiry has no operation that caused it, but it is later than the last write of the key.
     let maker = versions.and_then(|versions| {
         versions.range(..=event.revision()).rev().find_map(|(_, version)| version.maker)
     });

@@ -1,16 +1,17 @@
-//! The search of Wing and Gong with Lowe's memoisation: looks for an order of operations that fits
-//! real time and a sequential model.
+//! The linearizability search of Wing and Gong, with Lowe's memoisation. It looks for an order of
+//! operations that fits both real time and a sequential model.
 //!
-//! Calls and returns form a list in the order of time. An operation may come next if no return
-//! stands before its call. Removing it removes both from the list, and the search goes on with the
-//! rest. Naive enumeration is factorial; these rules keep the search small:
+//! The calls (requests) and returns (responses) of all operations form a list in the order of time.
+//! An operation may be linearized next if no return precedes its call. The search then *lifts* it,
+//! that is, removes its call and its return from the list, and continues with the rest. At a dead
+//! end it backtracks. Naive enumeration is factorial; these rules keep the search small:
 //!
-//! * A read that fits the state comes next at once: it changes nothing, so no order is lost. Reads
-//!   that wait through hundreds of writes, as those of a paused node do, cost nothing this way.
-//! * Operations of unknown outcome have no return: they may be removed at any point after their
-//!   call, or never. They are tried last, and the search ends when all others have been removed.
-//! * What led nowhere is remembered. The same answered operations, the same state and no fewer of
-//!   unknown outcome used up lead nowhere either.
+//! * A read that fits the state is lifted immediately: it changes nothing, so no order is lost.
+//!   This makes reads cheap that overlap hundreds of writes, as those of a paused node do.
+//! * Operations of unknown outcome have no return: they may be lifted at any point after their
+//!   call, or never. They are tried last, and the search succeeds when all others have been lifted.
+//! * Dead ends are cached. A later point is a dead end too if it has the same state and the same
+//!   lifted operations of known outcome, and has lifted at least the same ones of unknown outcome.
 //!
 //! The search is bounded in steps and in memory, and reports when it gives up.
 
@@ -21,13 +22,13 @@ use std::hash::Hash;
 pub trait Model {
     /// The store's contents.
     type State: Clone + Eq + Hash;
-    /// A request together with its answer.
+    /// A request together with its response.
     type Operation;
 
     /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// Returns the state after `operation`; `None` if the store would have answered differently.
+    /// Returns the state after `operation`; `None` if the store would have responded differently.
     fn step(&self, state: &Self::State, operation: &Self::Operation) -> Option<Self::State>;
 
     /// Returns whether `operation` changes no state at all, whatever it is.
@@ -39,9 +40,8 @@ pub trait Model {
 pub struct Span<O> {
     /// Time of the call.
     pub call: u64,
-    /// Time of the answer; `None` if the outcome is unknown.
+    /// Time of the response; `None` if the outcome is unknown.
     pub back: Option<u64>,
-    /// The operation.
     pub operation: O,
 }
 
@@ -168,8 +168,8 @@ impl Lifted {
     }
 }
 
-/// The points that were visited: the answered operations that were removed and the state, each with
-/// the smallest sets of operations of unknown outcome that had been removed.
+/// The cache of visited search points: the lifted operations of known outcome and the state, each
+/// with the smallest sets of operations of unknown outcome that had been lifted.
 struct Visited<S> {
     points: HashMap<(Lifted, S), Vec<Lifted>>,
     count: usize,
@@ -177,8 +177,8 @@ struct Visited<S> {
 
 impl<S: Eq + Hash> Visited<S> {
     /// Adds a point; returns whether it can lead anywhere that earlier ones do not.
-    fn add(&mut self, answered: &Lifted, unknown: &Lifted, state: S) -> bool {
-        let known = self.points.entry((answered.clone(), state)).or_default();
+    fn add(&mut self, completed: &Lifted, unknown: &Lifted, state: S) -> bool {
+        let known = self.points.entry((completed.clone(), state)).or_default();
         if known.iter().any(|less| less.is_within(unknown)) {
             return false;
         }
@@ -191,16 +191,16 @@ impl<S: Eq + Hash> Visited<S> {
 }
 
 /// One order of operations, as far as it has been tried.
-struct Walk<'a, M: Model> {
+struct PartialOrder<'a, M: Model> {
     model: &'a M,
     spans: &'a [Span<M::Operation>],
     events: Events,
     state: M::State,
-    answered: Lifted,
+    completed: Lifted,
     unknown: Lifted,
     /// Calls that were removed, in this order.
     path: Vec<usize>,
-    /// Number of answered operations that remain.
+    /// Number of operations of known outcome that remain.
     left: usize,
     steps: u64,
 }
@@ -213,7 +213,7 @@ struct Choice<S> {
     calls: Vec<(usize, S)>,
 }
 
-impl<'a, M: Model> Walk<'a, M> {
+impl<'a, M: Model> PartialOrder<'a, M> {
     fn new(model: &'a M, spans: &'a [Span<M::Operation>]) -> Self {
         let none = Lifted(vec![0; spans.len().div_ceil(64)].into());
         Self {
@@ -221,7 +221,7 @@ impl<'a, M: Model> Walk<'a, M> {
             spans,
             events: Events::of(spans),
             state: model.initial(),
-            answered: none.clone(),
+            completed: none.clone(),
             unknown: none,
             path: Vec::new(),
             left: spans.iter().filter(|span| span.back.is_some()).count(),
@@ -231,7 +231,7 @@ impl<'a, M: Model> Walk<'a, M> {
 
     fn flip(&mut self, call: usize) {
         let Node { operation, back, .. } = self.events.nodes[call];
-        if back == NONE { &mut self.unknown } else { &mut self.answered }.flip(operation);
+        if back == NONE { &mut self.unknown } else { &mut self.completed }.flip(operation);
     }
 
     fn lift(&mut self, call: usize) {
@@ -241,8 +241,8 @@ impl<'a, M: Model> Walk<'a, M> {
         self.path.push(call);
     }
 
-    /// Puts back what was removed since the path had this length.
-    fn back_to(&mut self, depth: usize) {
+    /// Restores the operations that were lifted since the path had this length.
+    fn backtrack_to(&mut self, depth: usize) {
         while self.path.len() > depth {
             let Some(call) = self.path.pop() else { return };
             self.events.unlift(call);
@@ -272,20 +272,20 @@ impl<'a, M: Model> Walk<'a, M> {
 
     /// Returns the operations that may come next, those of unknown outcome first.
     fn calls(&mut self) -> Vec<(usize, M::State)> {
-        let (mut unknown, mut answered) = (Vec::new(), Vec::new());
+        let (mut unknown, mut completed) = (Vec::new(), Vec::new());
         let mut at = self.events.first();
-        // As long as an answered operation remains, its return is in the list.
+        // As long as an operation of known outcome remains, its return is in the list.
         while self.events.nodes[at].is_call {
             self.steps += 1;
             let Node { next, operation, back, .. } = self.events.nodes[at];
             match self.model.step(&self.state, &self.spans[operation].operation) {
-                Some(after) if back != NONE => answered.push((at, after)),
+                Some(after) if back != NONE => completed.push((at, after)),
                 Some(after) if after != self.state => unknown.push((at, after)),
                 _ => {}
             }
             at = next;
         }
-        unknown.extend(answered);
+        unknown.extend(completed);
         unknown
     }
 }
@@ -294,26 +294,26 @@ impl<'a, M: Model> Walk<'a, M> {
 ///
 /// Cost: two bits per operation and one state in memory for each point visited.
 pub fn search<M: Model>(model: &M, spans: &[Span<M::Operation>], bound: Bound) -> Found {
-    let mut walk = Walk::new(model, spans);
+    let mut partial = PartialOrder::new(model, spans);
     let mut visited = Visited { points: HashMap::new(), count: 0 };
     let mut choices: Vec<Choice<M::State>> = Vec::new();
     loop {
-        walk.read();
-        if walk.left == 0 {
+        partial.read();
+        if partial.left == 0 {
             return Found::Linearizable;
         }
-        if walk.steps >= bound.steps_max || visited.count >= bound.remembered_max {
+        if partial.steps >= bound.steps_max || visited.count >= bound.remembered_max {
             return Found::Undecided;
         }
-        if visited.add(&walk.answered, &walk.unknown, walk.state.clone()) {
-            choices.push(Choice { depth: walk.path.len(), calls: walk.calls() });
+        if visited.add(&partial.completed, &partial.unknown, partial.state.clone()) {
+            choices.push(Choice { depth: partial.path.len(), calls: partial.calls() });
         }
         loop {
             let Some(choice) = choices.last_mut() else { return Found::Illegal };
-            walk.back_to(choice.depth);
+            partial.backtrack_to(choice.depth);
             if let Some((call, after)) = choice.calls.pop() {
-                walk.lift(call);
-                walk.state = after;
+                partial.lift(call);
+                partial.state = after;
                 break;
             }
             choices.pop();

@@ -1,14 +1,18 @@
-//! The witness: replays all operations in the order of their revisions and checks the answers.
+//! The witness checker: takes the revisions in the responses as a witness of the order of all
+//! operations, and verifies that order instead of searching for one.
 //!
-//! It checks three things for every operation. The order must fit real time: a change has a
-//! revision above all that were known when it was called, and a current read shows no older one.
-//! Every answer must follow from the changes before its place in the log. Each condition must have
-//! been true just before the change it allowed. Cost: O(n log n); a pass is a proof for this
-//! history.
+//! It checks three things for every operation:
+//! * The order fits real time. A write has a revision above all that clients knew when it was sent
+//!   (its *floor*), and a linearizable or lease read shows no revision below that floor.
+//! * The response follows from the changes before its revision.
+//! * The condition of a write was true just before that write.
 //!
-//! If an operation of unknown outcome, an expiry or the end of a lease may have changed a key
-//! without being seen, that key's answers get the benefit of the doubt. But a version that was seen
-//! to be gone must not come back.
+//! For the last two, each response is turned into observations. For example, an increment by 2 that
+//! returns 7 at revision 10 observes that the key was 5 at revision 9. Each observation is compared
+//! with the reconstructed log. Cost: O(n log n); a pass is a proof for this history.
+//!
+//! A mismatch is tolerated if an operation of unknown outcome, or the end of a TTL or lease, may
+//! have changed the key unseen. But a version that was seen to be gone must not come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,18 +24,18 @@ use crate::history::{
     Answer, Compare, History, Item, Operation, Outcome, Output, Request, Step, StepOutput, When,
 };
 
-/// The checker of this module.
+/// Verifies every response against the order of revisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Witness;
 
-/// The state of a key that an answer implies.
+/// The state of a key that a response implies.
 #[derive(Clone, Debug)]
 enum Shown<'a> {
     Entry(&'a Item),
     Absent,
     Value(&'a str),
     Revision(u64),
-    /// The number that an increment must have found to give its answer.
+    /// The number that an increment must have found to give its response.
     Number(i64),
     /// The entry that a write must have replaced to get its `create` and `version`.
     Written {
@@ -42,12 +46,12 @@ enum Shown<'a> {
 
 /// The claim that `key` was in state `shown` at some revision from `lo` to `hi`.
 #[derive(Clone, Debug)]
-struct Sighting<'a> {
+struct Observation<'a> {
     range: u64,
     key: &'a str,
     lo: u64,
     hi: u64,
-    /// Range time of the answer; 0 if that may be later than the moment which the answer shows.
+    /// Range time of the response; 0 if that may be later than the moment which the response shows.
     clock_ms: u64,
     shown: Shown<'a>,
     operation: usize,
@@ -62,7 +66,7 @@ impl Checker for Witness {
         Ownership.check(history)?;
         let history = &*flatten(history);
         let log = Log::of(history)?;
-        let mut judge = Judge {
+        let mut judge = Verifier {
             log: &log,
             gone: BTreeMap::new(),
             there: BTreeMap::new(),
@@ -79,21 +83,22 @@ impl Checker for Witness {
     }
 }
 
-/// A version, and the place where it was first or last seen: revision, range time, operation.
-type Places<'a> = BTreeMap<(u64, &'a str, u64), (u64, u64, usize)>;
+/// For each version (range, key, revision), the position at which it was first or last seen:
+/// revision, range time, operation.
+type Positions<'a> = BTreeMap<(u64, &'a str, u64), (u64, u64, usize)>;
 
-struct Judge<'a> {
+struct Verifier<'a> {
     log: &'a Log<'a>,
-    /// The first place at which a version was seen to be gone although no operation was seen to end
-    /// it.
-    gone: Places<'a>,
-    /// The last place at which a version was seen to exist.
-    there: Places<'a>,
+    /// The first position at which a version was seen to be gone, although no operation was seen to
+    /// remove it.
+    gone: Positions<'a>,
+    /// The last position at which a version was seen to exist.
+    there: Positions<'a>,
     /// The versions that only a condition has shown, by range and key: revision and operation.
     implied: BTreeMap<(u64, &'a str), BTreeMap<u64, usize>>,
 }
 
-impl<'a> Judge<'a> {
+impl<'a> Verifier<'a> {
     fn range(&self, range: u64) -> Option<&'a RangeLog> {
         self.log.ranges.get(&range)
     }
@@ -129,12 +134,12 @@ impl<'a> Judge<'a> {
 
     fn answer(&mut self, index: usize, operation: &'a Operation) -> Result<(), String> {
         let Outcome::Done(answer) = &operation.outcome else { return Ok(()) };
-        let mut sightings = Vec::new();
-        refusal_is_due(operation, answer)?;
-        self.of_single(index, operation, answer, &mut sightings);
-        self.of_txn(index, operation, answer, &mut sightings)?;
-        self.of_scan(index, operation, answer, &mut sightings);
-        sightings.iter().try_for_each(|sighting| self.judge(sighting))
+        let mut observations = Vec::new();
+        refusal_is_justified(operation, answer)?;
+        self.of_single(index, operation, answer, &mut observations);
+        self.of_txn(index, operation, answer, &mut observations)?;
+        self.of_scan(index, operation, answer, &mut observations);
+        observations.iter().try_for_each(|observation| self.judge(observation))
     }
 
     /// Adds what an operation on one key implies about it.
@@ -143,11 +148,11 @@ impl<'a> Judge<'a> {
         index: usize,
         operation: &'a Operation,
         answer: &'a Answer,
-        to: &mut Vec<Sighting<'a>>,
+        to: &mut Vec<Observation<'a>>,
     ) {
         let Some(key) = operation.request.key() else { return };
         let point = answer.point;
-        let base = Sighting {
+        let base = Observation {
             range: point.range,
             key,
             lo: point.revision,
@@ -156,12 +161,12 @@ impl<'a> Judge<'a> {
             shown: Shown::Absent,
             operation: index,
         };
-        let is_told = point.revision > 0;
+        let has_revision = point.revision > 0;
         let last = base.lo.saturating_sub(1);
-        let before = Sighting { lo: last, hi: last, clock_ms: 0, ..base.clone() };
+        let before = Observation { lo: last, hi: last, clock_ms: 0, ..base.clone() };
         match &answer.output {
-            Output::Read(item) if is_told => {
-                to.push(Sighting { shown: entry(item.as_ref()), ..base });
+            Output::Read(item) if has_revision => {
+                to.push(Observation { shown: entry(item.as_ref()), ..base });
             }
             // Reads in a batch carry no revision; stale ones among them may show any.
             Output::Read(item) => {
@@ -169,26 +174,26 @@ impl<'a> Judge<'a> {
                     Request::Get { level, .. } if !level.is_current());
                 let lo = if is_old { 0 } else { self.floor(point.range, operation.call) };
                 let shown = entry(item.as_ref());
-                to.push(Sighting { lo, hi: u64::MAX, clock_ms: 0, shown, ..base });
+                to.push(Observation { lo, hi: u64::MAX, clock_ms: 0, shown, ..base });
             }
             Output::Refused(item) => {
                 let lo = self.floor(point.range, operation.call);
-                let hi = if is_told { point.revision } else { u64::MAX };
+                let hi = if has_revision { point.revision } else { u64::MAX };
                 let shown = entry(item.as_ref());
-                to.push(Sighting { lo: lo.min(hi), hi, clock_ms: 0, shown, ..base });
+                to.push(Observation { lo: lo.min(hi), hi, clock_ms: 0, shown, ..base });
             }
-            Output::Deleted(0) if is_told => to.push(Sighting { clock_ms: 0, ..base }),
-            Output::Written { create, version } if is_told && *version > 0 => {
+            Output::Deleted(0) if has_revision => to.push(Observation { clock_ms: 0, ..base }),
+            Output::Written { create, version } if has_revision && *version > 0 => {
                 let create = *create;
                 let version = *version - 1;
                 let shown =
                     if version == 0 { Shown::Absent } else { Shown::Written { create, version } };
-                to.push(Sighting { shown, ..before.clone() });
+                to.push(Observation { shown, ..before.clone() });
             }
-            Output::Number(number) if is_told => {
+            Output::Number(number) if has_revision => {
                 if let Request::Increment { delta, .. } = &operation.request {
                     let shown = Shown::Number(number.wrapping_sub(*delta));
-                    to.push(Sighting { shown, ..before.clone() });
+                    to.push(Observation { shown, ..before.clone() });
                 }
             }
             _ => {}
@@ -198,8 +203,8 @@ impl<'a> Judge<'a> {
             Request::Put { when, .. } | Request::Delete { when, .. } => when.as_ref(),
             _ => None,
         };
-        if let (Some(when), true, true) = (when, is_applied, is_told) {
-            to.push(Sighting { shown: allowed(when), ..before });
+        if let (Some(when), true, true) = (when, is_applied, has_revision) {
+            to.push(Observation { shown: allowed(when), ..before });
         }
     }
 
@@ -209,12 +214,12 @@ impl<'a> Judge<'a> {
         index: usize,
         operation: &'a Operation,
         answer: &'a Answer,
-        to: &mut Vec<Sighting<'a>>,
+        to: &mut Vec<Observation<'a>>,
     ) -> Result<(), String> {
         let Request::Txn { compares, .. } = &operation.request else { return Ok(()) };
         let Output::Txn { succeeded, changed, .. } = &answer.output else { return Ok(()) };
         let at = answer.point.revision.saturating_sub(u64::from(*changed));
-        let sighting = |key: &'a str, shown| Sighting {
+        let observation = |key: &'a str, shown| Observation {
             range: answer.point.range,
             key,
             lo: at,
@@ -224,7 +229,7 @@ impl<'a> Judge<'a> {
             operation: index,
         };
         if *succeeded {
-            to.extend(compares.iter().map(|c| sighting(&c.key, allowed(&c.when))));
+            to.extend(compares.iter().map(|c| observation(&c.key, allowed(&c.when))));
         } else {
             let holds = |c: &Compare| self.certainly_holds(answer.point.range, at, c, operation);
             if compares.iter().all(holds) {
@@ -244,7 +249,7 @@ impl<'a> Judge<'a> {
             };
             // Later steps see what earlier ones wrote.
             if let (Some(shown), false) = (shown, touched.contains(&step.key())) {
-                to.push(sighting(step.key(), shown));
+                to.push(observation(step.key(), shown));
             }
             if !matches!(step, Step::Get(_)) {
                 touched.push(step.key());
@@ -259,14 +264,14 @@ impl<'a> Judge<'a> {
         index: usize,
         operation: &'a Operation,
         answer: &'a Answer,
-        to: &mut Vec<Sighting<'a>>,
+        to: &mut Vec<Observation<'a>>,
     ) {
         let Request::Scan { prefix, .. } = &operation.request else { return };
         let Output::Scanned { points, entries } = &answer.output else { return };
         for point in points {
             let here = || entries.iter().filter(|placed| placed.range == point.range);
             let found: BTreeSet<&str> = here().map(|placed| placed.key.as_str()).collect();
-            let sighting = |key: &'a str, shown| Sighting {
+            let observation = |key: &'a str, shown| Observation {
                 range: point.range,
                 key,
                 lo: point.revision,
@@ -281,8 +286,8 @@ impl<'a> Judge<'a> {
             let keys = keys.map(|(key, _)| key);
             let missing = keys.take_while(|key| key.starts_with(prefix.as_str()));
             let missing = missing.filter(|key| !found.contains(key.as_str()));
-            to.extend(missing.map(|key| sighting(key, Shown::Absent)));
-            to.extend(here().map(|placed| sighting(&placed.key, Shown::Entry(&placed.item))));
+            to.extend(missing.map(|key| observation(key, Shown::Absent)));
+            to.extend(here().map(|placed| observation(&placed.key, Shown::Entry(&placed.item))));
         }
     }
 
@@ -298,7 +303,7 @@ impl<'a> Judge<'a> {
         let versions = self.versions(range, &compare.key);
         let last = versions.and_then(|versions| versions.range(..=at).next_back());
         let item = last.and_then(|(_, version)| version.item.as_ref());
-        if item.is_some_and(|item| self.is_mortal(last.map(|(_, v)| v), item)) {
+        if item.is_some_and(|item| self.may_expire(last.map(|(_, v)| v), item)) {
             return false;
         }
         match &compare.when {
@@ -308,28 +313,28 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whether a version may end without being deleted.
-    fn is_mortal(&self, version: Option<&Version>, item: &Item) -> bool {
+    /// Whether a version may disappear through a TTL or a lease.
+    fn may_expire(&self, version: Option<&Version>, item: &Item) -> bool {
         let maker = version.and_then(|version| version.maker);
-        let asked = maker.is_some_and(|maker| {
+        let is_requested = maker.is_some_and(|maker| {
             matches!(
                 &self.log.operations[maker].request,
                 Request::Put { ttl_ms: Some(_), .. } | Request::Put { lease: Some(_), .. }
             )
         });
-        asked || item.lease != 0 || item.expires_ms != 0
+        is_requested || item.lease != 0 || item.expires_ms != 0
     }
 
-    fn judge(&mut self, sighting: &Sighting<'a>) -> Result<(), String> {
-        match &sighting.shown {
-            Shown::Entry(item) => self.judge_entry(sighting, item),
-            Shown::Absent => self.judge_absence(sighting),
-            _ => self.judge_before(sighting),
+    fn judge(&mut self, observation: &Observation<'a>) -> Result<(), String> {
+        match &observation.shown {
+            Shown::Entry(item) => self.judge_entry(observation, item),
+            Shown::Absent => self.judge_absence(observation),
+            _ => self.judge_before(observation),
         }
     }
 
-    fn judge_entry(&mut self, sighting: &Sighting<'a>, item: &Item) -> Result<(), String> {
-        let Sighting { range, key, lo, hi, clock_ms, operation, .. } = *sighting;
+    fn judge_entry(&mut self, observation: &Observation<'a>, item: &Item) -> Result<(), String> {
+        let Observation { range, key, lo, hi, clock_ms, operation, .. } = *observation;
         if item.revision > hi {
             return Err(format!("{key} comes from revision {}, after {hi}", item.revision));
         }
@@ -343,14 +348,14 @@ impl<'a> Judge<'a> {
         {
             return Err(format!("stale: {key} at {lo}, changed by {version:?}"));
         }
-        let place = (lo, clock_ms, operation);
-        let last = self.there.entry((range, key, item.revision)).or_insert(place);
-        *last = (*last).max(place);
+        let position = (lo, clock_ms, operation);
+        let last = self.there.entry((range, key, item.revision)).or_insert(position);
+        *last = (*last).max(position);
         Ok(())
     }
 
-    fn judge_absence(&mut self, sighting: &Sighting<'a>) -> Result<(), String> {
-        let Sighting { range, key, lo, hi, clock_ms, operation, .. } = *sighting;
+    fn judge_absence(&mut self, observation: &Observation<'a>) -> Result<(), String> {
+        let Observation { range, key, lo, hi, clock_ms, operation, .. } = *observation;
         let Some(versions) = self.versions(range, key) else { return Ok(()) };
         let before = versions.range(..=lo).next_back().map(|(_, version)| version);
         let within = versions.range(lo.saturating_add(1)..=hi.max(lo.saturating_add(1)));
@@ -362,9 +367,9 @@ impl<'a> Judge<'a> {
         for version in before.into_iter().chain(within) {
             let Some(item) = &version.item else { return Ok(()) };
             let hidden = item.expires_ms != 0 && (clock_ms == 0 || item.expires_ms <= clock_ms);
-            let mortal = item.expires_ms == 0 && self.is_mortal(Some(version), item);
+            let expirable = item.expires_ms == 0 && self.may_expire(Some(version), item);
             let by = self.log.operations[operation];
-            if hidden || mortal || self.log.may_have_changed(key, by.back) {
+            if hidden || expirable || self.log.may_have_changed(key, by.back) {
                 doubtful = Some(version.revision);
             }
         }
@@ -372,27 +377,27 @@ impl<'a> Judge<'a> {
             return Err(format!("{key} is missing at {hi}; it was {:?}", before.map(|v| &v.item)));
         };
         if lo == hi {
-            let place = (lo, if clock_ms == 0 { u64::MAX } else { clock_ms }, operation);
-            let first = self.gone.entry((range, key, revision)).or_insert(place);
-            *first = (*first).min(place);
+            let position = (lo, if clock_ms == 0 { u64::MAX } else { clock_ms }, operation);
+            let first = self.gone.entry((range, key, revision)).or_insert(position);
+            *first = (*first).min(position);
         }
         Ok(())
     }
 
     /// Checks the state that a key must have had just before a change for the change to get its
-    /// answer.
-    fn judge_before(&mut self, sighting: &Sighting<'a>) -> Result<(), String> {
-        let Sighting { range, key, lo, operation, .. } = *sighting;
+    /// response.
+    fn judge_before(&mut self, observation: &Observation<'a>) -> Result<(), String> {
+        let Observation { range, key, lo, operation, .. } = *observation;
         let versions = self.versions(range, key);
         let last = versions.and_then(|v| v.range(..=lo).next_back()).map(|(_, version)| version);
         let item = last.and_then(|version| version.item.as_ref());
-        let holds = match &sighting.shown {
+        let holds = match &observation.shown {
             Shown::Value(value) => item.is_some_and(|item| item.value == **value),
             Shown::Revision(revision) => item.is_some_and(|item| item.revision == *revision),
             Shown::Number(number) => match item {
                 Some(item) => {
                     item.value.parse::<i64>() == Ok(*number)
-                        || (*number == 0 && self.is_mortal(last, item))
+                        || (*number == 0 && self.may_expire(last, item))
                 }
                 None => *number == 0,
             },
@@ -405,8 +410,8 @@ impl<'a> Judge<'a> {
         if holds {
             return Ok(());
         }
-        match sighting.shown {
-            // A client may name the revision of another key, and hit a version that no answer
+        match observation.shown {
+            // A client may name the revision of another key, and hit a version that no response
             // shows. That is newer than the last known one, and no acknowledged change made it.
             Shown::Revision(revision) => {
                 let is_newer = revision > last.map_or(0, |version| version.revision);
@@ -421,11 +426,11 @@ impl<'a> Judge<'a> {
             }
             _ => {}
         }
-        Err(format!("{key} before it must have been {:?}, but was {last:?}", sighting.shown))
+        Err(format!("{key} before it must have been {:?}, but was {last:?}", observation.shown))
     }
 
-    /// Checks that each version that only a condition has shown has a write of unknown outcome of
-    /// its own, which was called in time, and that no older version was seen in its place.
+    /// Checks that each version that only a condition has shown has its own write of unknown
+    /// outcome, which was sent early enough, and that no older version was seen instead of it.
     fn implied_versions_were_written(&self) -> Result<(), Finding> {
         for (&(range, key), revisions) in &self.implied {
             let writers = self.log.unseen_writers(key);
@@ -444,7 +449,8 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// Checks that a version that was gone at one place of the log does not exist at a later one.
+    /// Checks that a version that was gone at one position of the log does not exist at a later
+    /// one.
     fn nothing_came_back(&self) -> Result<(), Finding> {
         for (version, gone) in &self.gone {
             let there = self.there.get(version);
@@ -462,7 +468,7 @@ impl<'a> Judge<'a> {
 }
 
 /// Checks that a refused condition does not hold for the entry that the refusal shows.
-fn refusal_is_due(operation: &Operation, answer: &Answer) -> Result<(), String> {
+fn refusal_is_justified(operation: &Operation, answer: &Answer) -> Result<(), String> {
     let Output::Refused(item) = &answer.output else { return Ok(()) };
     let when = match &operation.request {
         Request::Put { when, .. } | Request::Delete { when, .. } => when.as_ref(),

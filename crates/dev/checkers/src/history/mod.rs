@@ -1,16 +1,18 @@
-//! The requests that the clients of a run sent, with their times and answers.
+//! The history of a test run: every request that its clients sent, with its times and its response.
+//!
+//! A *process* is one logical client, which has one request in flight at a time. *True time* is the
+//! test's own clock, which no injected fault affects.
 //!
 //! A checker sees nothing but the history. Nothing in it comes from inside a server, except the
 //! hashes by which replicas are compared, and the ranges that splits have created.
 //!
-//! Owns: the records, the recorder that clients write to, the file that a failing run leaves
-//! behind.
+//! Owns: the records, the recorder that clients write to, the file that a failing run saves.
 //! Must never know: who serves the requests, what makes a history invalid.
 //! Invariants:
 //! * Times are true time in nanoseconds since the run began, from one clock for all processes.
 //! * An operation is recorded once: when its process knows the outcome, or gives up.
 //! * A recorder holds at most the number of records it was made for, and reports an overflow.
-//! Source: `proto/holdfast/v1` (the content of an answer).
+//! Source: `proto/holdfast/v1` (the content of a response).
 
 mod file;
 mod operation;

@@ -1,4 +1,9 @@
-//! One operation of one process: the request, its times and its outcome.
+//! One operation in a history: the request of a client (a *process*), its times and its outcome.
+//!
+//! These types describe the key-value API independently of any client library, so that the same
+//! checkers work for the SDK, the etcd API and a model. A *tag* is the part of a key in braces;
+//! keys with the same tag are in one range (shard). *Range time* is the replicated clock of a
+//! range, by which keys expire.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,13 +17,13 @@ pub enum Level {
     Lease,
     /// From any replica, with a stated bound on its age.
     Follower {
-        /// The oldest answer the client accepts; `None` accepts any age.
+        /// The oldest response the client accepts; `None` accepts any age.
         age_max_ms: Option<u64>,
     },
 }
 
 impl Level {
-    /// Whether the answer must show every write that was acknowledged before the call.
+    /// Whether the response must show every write that was acknowledged before the request.
     pub fn is_current(self) -> bool {
         !matches!(self, Self::Follower { .. })
     }
@@ -39,7 +44,6 @@ pub enum When {
 /// A condition that a transaction checks before it chooses its branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// The key.
     pub key: String,
     /// The condition on the key.
     pub when: When,
@@ -74,16 +78,13 @@ impl Step {
 pub enum Request {
     /// Reads the entry of a key.
     Get {
-        /// The key.
         key: String,
         /// The consistency level.
         level: Level,
     },
     /// Writes a value under a key.
     Put {
-        /// The key.
         key: String,
-        /// The value.
         value: String,
         /// The condition under which the value is written.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +98,6 @@ pub enum Request {
     },
     /// Deletes a key.
     Delete {
-        /// The key.
         key: String,
         /// The condition under which the key is deleted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,7 +105,6 @@ pub enum Request {
     },
     /// Adds to the number under a key; a missing key counts as 0.
     Increment {
-        /// The key.
         key: String,
         /// The amount to add.
         delta: i64,
@@ -121,7 +120,6 @@ pub enum Request {
     },
     /// Reads all keys with a prefix.
     Scan {
-        /// The prefix.
         prefix: String,
         /// The consistency level.
         level: Level,
@@ -134,20 +132,14 @@ pub enum Request {
         ttl_ms: u64,
     },
     /// Renews a lease.
-    Renew {
-        /// The lease.
-        lease: u64,
-    },
+    Renew { lease: u64 },
     /// Revokes a lease and deletes its keys.
-    Revoke {
-        /// The lease.
-        lease: u64,
-    },
+    Revoke { lease: u64 },
     /// Acquires a lock, waiting for it if necessary.
     Lock {
         /// The lock's name.
         name: String,
-        /// The time after which a silent holder loses the lock, in milliseconds.
+        /// The time after which a holder that stops renewing loses the lock, in milliseconds.
         ttl_ms: u64,
     },
     /// Releases a lock.
@@ -212,17 +204,16 @@ impl Request {
     }
 }
 
-/// An entry as an answer showed it. Zero means that the answer did not say, or that there is none.
+/// An entry as a response showed it. Zero means that the response did not say, or that there is
+/// none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// The value.
     #[serde(rename = "v")]
     pub value: String,
     /// Revision of the last change.
     #[serde(rename = "r")]
     pub revision: u64,
-    /// Revision at which the key was created; a deletion ends its life, and the next put starts
-    /// another.
+    /// Revision at which the key was created. A put after a deletion creates the key anew.
     #[serde(rename = "c", default)]
     pub create: u64,
     /// The number of writes since the key was created.
@@ -239,22 +230,18 @@ pub struct Item {
 /// An entry together with its range and key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placed {
-    /// The range.
     pub range: u64,
-    /// The key.
     pub key: String,
-    /// The entry.
     pub item: Item,
 }
 
 /// A point in the history of a range: a revision and the time at it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Point {
-    /// The range.
     pub range: u64,
     /// The range's revision.
     pub revision: u64,
-    /// Range time in milliseconds; 0 if the answer did not say.
+    /// Range time in milliseconds; 0 if the response did not say.
     #[serde(default)]
     pub clock_ms: u64,
 }
@@ -273,13 +260,13 @@ pub enum StepOutput {
     Number(i64),
 }
 
-/// The result that an answer carried.
+/// The result that a response carried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Output {
     /// Get: the entry found.
     Read(Option<Item>),
-    /// Put: written at the answer's revision. Zeros mean that the answer did not say.
+    /// Put: written at the response's revision. Zeros mean that the response did not say.
     Written {
         /// Revision at which the key was created.
         create: u64,
@@ -287,7 +274,7 @@ pub enum Output {
         version: u64,
     },
     /// Put, delete: the condition did not hold. Carries the entry that was found, as of the
-    /// answer's revision at the latest (0: the answer did not say).
+    /// response's revision at the latest (0: the response did not say).
     Refused(Option<Item>),
     /// Delete: the number of keys removed.
     Deleted(u64),
@@ -297,15 +284,14 @@ pub enum Output {
     Txn {
         /// Whether the compares held, so that `then` ran.
         succeeded: bool,
-        /// Whether anything changed. The answer's revision is then the one of the change, else the
-        /// one that the transaction read.
+        /// Whether anything changed. The response's revision is then the one of the change, else
+        /// the one that the transaction read.
         changed: bool,
         /// One result per step of the branch that ran.
         results: Vec<StepOutput>,
     },
     /// Scan: the entries found, and the points at which they were read, one per range.
     Scanned {
-        /// The points.
         points: Vec<Point>,
         /// The entries, in order of their keys.
         entries: Vec<Placed>,
@@ -327,13 +313,13 @@ pub enum Output {
     Unlocked(bool),
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The range, revision and range time of the answer. For a change this is the revision it made;
-    /// 0 if the answer did not say.
+    /// The range, revision and range time of the response. For a change this is the revision it
+    /// made; 0 if the response did not say.
     pub point: Point,
-    /// Follower reads: the upper bound on the answer's age, in milliseconds.
+    /// Follower reads: the upper bound on the response's age, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
     /// The result.
@@ -345,7 +331,7 @@ pub struct Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was answered.
+    /// It got a response.
     Done(Answer),
     /// It did not take effect and never will, for this reason.
     Failed(String),
@@ -354,7 +340,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the answer, if there is one.
+    /// Returns the response, if there is one.
     pub fn answer(&self) -> Option<&Answer> {
         match self {
             Self::Done(answer) => Some(answer),
@@ -371,20 +357,18 @@ impl Outcome {
 /// One operation of one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// The process that called.
+    /// The client that sent the request.
     pub process: u32,
-    /// Time of the call, in nanoseconds.
+    /// Time at which the request was sent, in nanoseconds.
     pub call: u64,
     /// Time at which the outcome was known, or the process gave up.
     pub back: u64,
-    /// The request.
     pub request: Request,
-    /// The outcome.
     pub outcome: Outcome,
 }
 
 impl Operation {
-    /// Returns the answer, if there is one.
+    /// Returns the response, if there is one.
     pub fn answer(&self) -> Option<&Answer> {
         self.outcome.answer()
     }

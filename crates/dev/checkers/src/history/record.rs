@@ -1,4 +1,5 @@
-//! The records of a history, apart from operations.
+//! The records of a history other than operations: watches and their events, accesses to resources
+//! that locks protect, injected faults, state hashes of replicas, and the ranges after splits.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +30,8 @@ pub enum Record {
 /// A range at the end of a run. It extends to the start of the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// The range.
     pub range: u64,
-    /// The first position of its span, which no split changes.
+    /// The first position that it owns on the hash ring. No split changes it.
     pub start: u64,
     /// The range whose split created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +46,7 @@ pub struct Range {
 pub struct Watch {
     /// Its number, unique in the history.
     pub id: u64,
-    /// Time at which the watch was established; it must deliver every change that was called later.
+    /// Time at which the watch was established; it must deliver every change that was sent later.
     pub at: u64,
     /// The key, or the prefix.
     pub key: String,
@@ -106,7 +106,6 @@ pub enum Change {
 /// One event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The key.
     pub key: String,
     /// The change of the key.
     pub change: Change,
@@ -133,15 +132,13 @@ impl Event {
 /// One message of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The watch.
     pub watch: u64,
     /// Time at which it arrived.
     pub at: u64,
-    /// The range.
     pub range: u64,
     /// The revision up to which the watch has covered the range.
     pub revision: u64,
-    /// The changes; empty in a bookmark.
+    /// The changes; empty in a progress notification.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
 }
@@ -154,7 +151,6 @@ pub struct Access {
     pub lock: String,
     /// Time of the access.
     pub at: u64,
-    /// The process.
     pub process: u32,
     /// The fencing token it used.
     pub token: u64,
@@ -193,12 +189,9 @@ pub struct Fault {
 /// The hash of a replica's state after it applied the log up to an index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateHash {
-    /// The range.
     pub range: u64,
-    /// The replica.
     pub replica: u64,
     /// Index of the last applied entry.
     pub index: u64,
-    /// The hash.
     pub hash: u64,
 }

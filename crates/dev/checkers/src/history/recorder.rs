@@ -14,8 +14,8 @@ use super::{History, Operation, Outcome, Range, Record, Request};
 /// Longest run a [`RunClock`] can measure.
 const RUN_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// The clock of the runtime it was made in: virtual in a simulation, else real. Either is true
-/// time.
+/// The clock of the runtime that created it: virtual in a simulation, and real otherwise. It shows
+/// *true time*, which no injected clock fault affects.
 #[derive(Clone, Copy, Debug)]
 pub struct RunClock {
     end: Deadline,
@@ -84,12 +84,12 @@ impl Recorder {
         }
     }
 
-    /// Records an operation that was called at `call` and ended now.
+    /// Records an operation that was sent at `call` and has finished now.
     pub fn ended(&self, process: u32, call: u64, request: Request, outcome: Outcome) {
         self.ended_at(process, (call, self.now()), request, outcome);
     }
 
-    /// Records an operation with these times of call and end.
+    /// Records an operation with the given request and response times.
     pub fn ended_at(
         &self,
         process: u32,
@@ -117,7 +117,7 @@ impl Recorder {
             // Every split halves a span and raises its epoch, which begins at 1.
             let first_width = range.span.width() << range.epoch.0.saturating_sub(1).min(32);
             let is_child = !u128::from(start).is_multiple_of(first_width);
-            // The lowest bit of the start is the width that the range had at its birth.
+            // The lowest set bit of the start is the width that the range had when it was created.
             is_child.then(|| starts.get(&(start & (start - 1))).copied())?
         };
         if ranges.iter().all(|range| parent(range).is_none()) {

@@ -1,7 +1,9 @@
-//! The random requests of one recorded range.
+//! Generates the random requests for one range whose log is later replayed in a model.
 //!
-//! Requests need not make sense: they use leases that have expired, tokens that are stale and
-//! sessions that are closed, and they repeat earlier ones. The replay knows the right outcome.
+//! A *mix* is the choice of request kinds, keys and pauses for that range. A narrow mix has few
+//! kinds on few keys, and a broad one combines many. Requests need not make sense: they use expired
+//! leases, stale tokens and closed sessions, and they repeat earlier requests. The replay computes
+//! the right outcome.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use holdfast_model::{ClientId, LeaseId, position};
 
 /// The names of the locks.
 const LOCKS: [&str; 2] = ["a", "b"];
-/// Their owners.
+/// The owners of the locks.
 const OWNERS: [&str; 3] = ["x", "y", "z"];
 /// TTLs in milliseconds, from the shortest one to 30 days.
 const TTLS_MS: [u64; 8] = [1_000, 1_000, 1_000, 1_000, 1_500, 3_000, 3_600_000, 2_592_000_000];
@@ -98,7 +100,7 @@ const READS: [&[Read]; 6] = {
     ]
 };
 
-/// The settings of a range's clients, and what later requests may refer to.
+/// The settings of a range's clients, and the leases, sessions and tokens that they can reuse.
 #[derive(Debug, Default)]
 pub struct Mix {
     /// The kinds of writes; one that occurs twice is twice as likely.
@@ -228,15 +230,15 @@ impl Mix {
     /// Returns the next command of a kind.
     pub fn command(&mut self, kind: Write, random: &mut Random) -> Command {
         match kind {
-            Write::Lease | Write::Renew => Command::single(self.about_lease(random)),
-            Write::Lock => Command::single(self.about_lock(random)),
-            Write::Session => self.about_session(random),
+            Write::Lease | Write::Renew => Command::single(self.lease_operation(random)),
+            Write::Lock => Command::single(self.lock_operation(random)),
+            Write::Session => self.session_command(random),
             Write::Compact if random.chance(20) => {
                 Command::single(Compact { revision: recent(random, self.revision + 1, 50) })
             }
             _ => {
                 let items = 0..=random.below(self.items_max);
-                Command::batch(items.map(|_| self.about_key(kind, true, random)))
+                Command::batch(items.map(|_| self.key_operation(kind, true, random)))
             }
         }
     }
@@ -264,7 +266,7 @@ impl Mix {
     }
 
     /// Returns an operation on a key. Only one that `may_read` depends on the previous entry.
-    fn about_key(&mut self, kind: Write, may_read: bool, random: &mut Random) -> Operation {
+    fn key_operation(&mut self, kind: Write, may_read: bool, random: &mut Random) -> Operation {
         let condition = match random.below(10) {
             0 if may_read => Some(Condition::IfAbsent(())),
             1 if may_read => Some(Condition::IfRevision(recent(random, self.revision, RECENT))),
@@ -280,7 +282,7 @@ impl Mix {
         }
     }
 
-    fn about_lease(&mut self, random: &mut Random) -> Operation {
+    fn lease_operation(&mut self, random: &mut Random) -> Operation {
         match random.below(10) {
             0 => LeaseRevoke { id: self.lease(random) }.into(),
             1..5 => Put { lease: self.lease(random), ..self.put(random) }.into(),
@@ -291,7 +293,7 @@ impl Mix {
         }
     }
 
-    fn about_lock(&self, random: &mut Random) -> Operation {
+    fn lock_operation(&self, random: &mut Random) -> Operation {
         let name = self.lock(random);
         let owner = Bytes::from(pick(random, &OWNERS));
         let known = recent(random, self.tokens.len() as u64, 2 * RECENT) as usize - 1;
@@ -309,14 +311,15 @@ impl Mix {
         }
     }
 
-    fn about_session(&mut self, random: &mut Random) -> Command {
-        let turn = if self.has_session { random.below(20) } else { 0 };
-        self.sessions += u64::from(turn == 0);
-        let number = if turn == 0 { self.sessions } else { recent(random, self.sessions, RECENT) };
+    fn session_command(&mut self, random: &mut Random) -> Command {
+        let choice = if self.has_session { random.below(20) } else { 0 };
+        self.sessions += u64::from(choice == 0);
+        let number =
+            if choice == 0 { self.sessions } else { recent(random, self.sessions, RECENT) };
         let id = ClientId(number.into());
         let client = Bytes::copy_from_slice(&id.to_bytes());
         let seq = self.sent.len() as u64 + 1;
-        match turn {
+        match choice {
             0..4 => Command::single(SessionOpen::new(client)),
             4 if random.chance(50) => Command::single(SessionClose { client }),
             4..12 if seq > 1 => {
@@ -325,7 +328,7 @@ impl Mix {
             }
             _ => {
                 let kind = pick(random, &[Write::Put, Write::Delete, Write::Increment]);
-                let command = Command::single(self.about_key(kind, false, random));
+                let command = Command::single(self.key_operation(kind, false, random));
                 let command = command.in_session(id, seq.saturating_sub(REPEATABLE), seq);
                 self.sent.push(command.clone());
                 command

@@ -1,14 +1,17 @@
-//! Replays the committed log of a range in a plain model, and judges everything that was observed
-//! of the range against that replay.
+//! Replays the committed Raft log of a range in a simple reference model, and compares everything
+//! that was observed of the range with that replay.
 //!
 //! The log removes all uncertainty: it shows which requests of unknown outcome took effect, and in
 //! which order. So every outcome, read, watch event and replica state has exactly one right value.
 //!
-//! If the range splits, the record follows the child, which must get all its keys. The log is then
-//! that of the parent up to the split, and that of the child after it.
+//! A *ledger* is the record of one range: its log and all observations. If the range splits, the
+//! ledger follows the child, which must get all its keys. The log is then that of the parent up to
+//! the split, and that of the child after it.
 //!
-//! Owns: the record of one range ([`Ledger`]), its random requests, the model, and the promises
-//! about time.
+//! *Range time* is the replicated clock by which keys expire; the leader stamps it on log entries.
+//! *True time* is the test's own clock.
+//!
+//! Owns: [`Ledger`], the random requests, the model, and the guarantees about time.
 //! Must never know: how the state machine stores or computes anything; only its commands and
 //! outcomes are shared with it.
 //! Invariants:
@@ -52,9 +55,8 @@ pub struct Ledger {
     pub reads: Vec<Read>,
     /// The successful renewals of leases.
     pub renewals: Vec<Renewal>,
-    /// The watches.
     pub watches: Vec<Watch>,
-    /// Parts of the states of replicas.
+    /// Samples of the states of replicas.
     pub samples: Vec<Sample>,
 }
 
@@ -65,14 +67,13 @@ pub struct Logged {
     pub term: u64,
     /// The time at which it was first seen to be committed.
     pub seen: Duration,
-    /// Its stamp and commands; empty for an entry of Raft itself.
+    /// Its timestamp and commands; empty for an entry of Raft itself.
     pub envelope: Envelope,
 }
 
 /// A command that a client sent.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// The command.
     pub command: Command,
     /// The time at which it was sent.
     pub call: Duration,
@@ -158,7 +159,6 @@ pub struct Read {
 /// A successful renewal.
 #[derive(Clone, Copy, Debug)]
 pub struct Renewal {
-    /// The lease.
     pub lease: u64,
     /// The time of the request.
     pub call: Duration,
@@ -195,7 +195,7 @@ pub struct Sample {
     pub locks: Vec<(Bytes, LockState)>,
 }
 
-/// The state of the model after an entry that has a stamp.
+/// The state of the model after an entry that has a timestamp.
 #[derive(Clone, Copy, Debug)]
 struct Tick {
     term: u64,

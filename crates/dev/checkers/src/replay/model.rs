@@ -1,4 +1,5 @@
-//! The state machine of a range in plain maps: keys with all their versions, leases and timers.
+//! The reference model: the state machine of a range in plain maps, with all versions of its keys,
+//! its leases and its timers. `clock_ms` is *range time*, the replicated clock that drives expiry.
 //!
 //! It covers single-key operations, leases, locks with a TTL, sessions, expiry and compaction. Any
 //! other operation changes nothing here.
@@ -42,7 +43,7 @@ pub(super) struct Model {
     pub(super) lock_expiries: BTreeMap<u64, u64>,
     pub(super) sessions: BTreeMap<Bytes, Session>,
     pub(super) session_idle_ms: u64,
-    /// The range time until which the range is a young child.
+    /// The range time until which the range counts as recently split off; see `sessions`.
     pub(super) young_until_ms: u64,
     /// The positions of each key's changes in `changes`.
     versions: BTreeMap<Bytes, Vec<usize>>,

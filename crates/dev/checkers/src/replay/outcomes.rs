@@ -1,4 +1,5 @@
-//! Compares the commands in the log with those that clients sent.
+//! Compares the commands in a range's committed log with those that clients sent. The `Ledger` has
+//! both, and the `Replay` has the result of running that log in the reference model.
 //!
 //! * Every acknowledged command is in the log, with the outcomes that the model gives.
 //! * No command is in the log more often than it was sent without being refused.
@@ -44,7 +45,9 @@ pub(super) fn judge(ledger: &Ledger, replay: &Replay) -> Verdict {
                 let text = format!("accepted {sent} times, but {count} in the log: {command:?}");
                 return Err(Finding::Violation(text));
             }
-            (Some(revision), None) => kept(ledger, replay, revision, executions[0].clock_ms)?,
+            (Some(revision), None) => {
+                check_retention(ledger, replay, revision, executions[0].clock_ms)?
+            }
             _ => {}
         }
     }
@@ -60,7 +63,12 @@ pub(super) fn compaction(command: &Command) -> Option<u64> {
 }
 
 /// Checks that a compaction at range time `clock_ms` leaves the range's history readable.
-fn kept(ledger: &Ledger, replay: &Replay, revision: u64, clock_ms: u64) -> Result<(), Finding> {
+fn check_retention(
+    ledger: &Ledger,
+    replay: &Replay,
+    revision: u64,
+    clock_ms: u64,
+) -> Result<(), Finding> {
     let horizon_ms = clock_ms.saturating_sub(ledger.history.as_millis() as u64);
     let then = replay.ticks.iter().rfind(|tick| tick.clock_ms <= horizon_ms);
     let oldest = then.map_or(0, |tick| tick.revision);

@@ -1,4 +1,6 @@
-//! Judges the content and the freshness of reads, and the events of watches.
+//! Checks the content and the freshness of reads, and the events of watches. The `Ledger` has what
+//! clients observed, and the `Replay` has the result of running the range's committed log in the
+//! reference model.
 
 use std::time::Duration;
 
@@ -9,11 +11,11 @@ use crate::check::{Finding, Verdict};
 pub(super) fn judge(ledger: &Ledger, replay: &Replay, clocks: &Clocks) -> Verdict {
     let floors = floors(ledger);
     for read in &ledger.reads {
-        content(read, replay)?;
+        check_content(read, replay)?;
         freshness(read, &floors, clocks)?;
     }
     for watch in &ledger.watches {
-        events(watch, replay)?;
+        check_events(watch, replay)?;
     }
     Ok(ledger.reads.len() + ledger.watches.len())
 }
@@ -34,7 +36,7 @@ fn floors(ledger: &Ledger) -> Vec<(Duration, u64)> {
     floors
 }
 
-fn content(read: &Read, replay: &Replay) -> Result<(), Finding> {
+fn check_content(read: &Read, replay: &Replay) -> Result<(), Finding> {
     let model = &replay.model;
     if read.revision > model.revision {
         return Err(Finding::Violation(format!("the log ends before {read:?}")));
@@ -82,7 +84,7 @@ fn freshness(read: &Read, floors: &[(Duration, u64)], clocks: &Clocks) -> Result
     Ok(())
 }
 
-fn events(watch: &Watch, replay: &Replay) -> Result<(), Finding> {
+fn check_events(watch: &Watch, replay: &Replay) -> Result<(), Finding> {
     let covered = watch.from..=watch.upto;
     let mut due = replay.model.changes.iter().filter(|(revision, ..)| covered.contains(revision));
     let what = format!("the next event of a watch from revision {}", watch.from);

@@ -1,4 +1,9 @@
-//! The sessions of the model: each remembers the outcomes of its operations.
+//! The client sessions of the reference model. A session stores the outcome of each operation by
+//! sequence number, so that a retry returns that outcome instead of running again.
+//!
+//! The client raises the session's *watermark* to declare that it will not retry lower numbers. A
+//! range is *young* for five minutes after the split that created it. During that time it reports a
+//! session as expired if a client reopens an inherited one, or uses a number below the watermark.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! Judges TTLs, leases and locks in true time, by the promises of `docs/concepts/guarantees.md` and
-//! `docs/internals/raft.md`.
+//! Checks the expiry of TTLs, leases and locks against the guarantees of
+//! `docs/concepts/guarantees.md` and `docs/internals/raft.md`.
 //!
-//! The model expires everything by range time, so what remains is range time itself.
+//! Everything expires by *range time*, the replicated clock of a range, and the reference model
+//! already checks that. This module compares range time with *true time*, the test's own clock.
 //!
 //! * **Near wall time.** Range time starts at the wall time of some node.
 //! * **Never early.** From any write on, range time runs no faster than the fastest clock. Any
@@ -158,7 +159,7 @@ fn expiry_ms(read: &Read, replay: &Replay) -> Option<u64> {
             let of_lease = replay.model.expired_leases.get(&entry.lease.0).map(|(at_ms, _)| *at_ms);
             of_lease.into_iter().chain(Some(entry.expires_at_ms).filter(|at_ms| *at_ms != 0)).min()
         }
-        // The response tells the remaining time, not the range time of the expiry.
+        // The response has the remaining time, not the range time of the expiry.
         Shown::Lock(_, state) if state.is_held() => {
             replay.model.lock_expiries.get(&state.token.0).copied()
         }

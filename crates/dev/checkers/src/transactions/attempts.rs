@@ -1,4 +1,8 @@
-//! The invariants of two-phase commit, checked on the steps that all ranges have applied.
+//! Checks the invariants of two-phase commit on the steps that all ranges have applied.
+//!
+//! An *attempt* is one try to commit a transaction. Its *home* is the range that coordinates it and
+//! stores the decision. Each other range prepares its *part* of the transaction, and later finishes
+//! that part by committing or aborting it.
 //!
 //! * A part is prepared once, and its range does not split until it is finished.
 //! * An attempt is decided once. It commits only while all its parts are stored, and never after

@@ -1,6 +1,8 @@
-//! Random requests on a table: a few keys with a common prefix, in whichever ranges they fall.
+//! Generates random transactions and reads on a *table*: a few keys with a common prefix, which may
+//! be in different ranges.
 //!
-//! Each table has its own mix, since some anomalies show only if little else happens to the keys.
+//! Each table has its own mix of requests, since some anomalies show only if little else happens to
+//! the keys.
 
 use holdfast_env::sim::Random;
 
@@ -200,7 +202,8 @@ impl Table {
     }
 }
 
-/// Returns a compare that always holds. As the first one, it selects the home of a transaction.
+/// Returns a compare that always holds. As the first one, it selects the range that coordinates the
+/// transaction (its home).
 fn always(key: String) -> (String, Condition) {
     (key, Condition::VersionBelow(u32::MAX.into()))
 }

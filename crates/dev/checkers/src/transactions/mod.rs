@@ -15,7 +15,7 @@ pub mod serializable;
 #[cfg(test)]
 mod tests;
 
-/// Compares, and the steps of two branches.
+/// A conditional transaction: its compares, and the steps of its two branches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// Keys with their conditions.
@@ -68,9 +68,7 @@ pub enum Lifetime {
 /// A key as a response showed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The key.
     pub key: String,
-    /// The value.
     pub value: String,
     /// The number of writes since the key was created.
     pub version: u64,
@@ -111,9 +109,7 @@ pub struct Operation {
     pub call: u64,
     /// The time at which the outcome was known, or the client gave up.
     pub back: u64,
-    /// The request.
     pub transaction: Transaction,
-    /// The outcome.
     pub outcome: Outcome,
 }
 

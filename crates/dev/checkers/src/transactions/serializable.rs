@@ -1,5 +1,5 @@
-//! Strict serializability: one order of whole transactions explains every response, and respects
-//! real time.
+//! Checks strict serializability: one order of whole transactions must explain every response, and
+//! respect real time.
 //!
 //! That is linearizability of a single object, the map of all keys, so [`wgl`] searches for the
 //! order. A pass is a proof for the history, and a search that gives up is a failure. Histories on
@@ -62,13 +62,14 @@ fn search(history: &[Operation], now: u64) -> Found {
     wgl::search(&Store { history, now }, &spans, Bound::default())
 }
 
-/// Something that takes a place in the order. The number is the index of an operation.
+/// An element of the serial order. The number is the index of an operation.
 enum Event<'h> {
     Run(usize),
     /// A key that the operation has written expires.
     Expire(usize, &'h str),
 }
 
+/// The state of one key in the model.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct Cell {
     value: String,

@@ -1,4 +1,5 @@
-//! One process of a workload: sends requests, records them, and pauses in between.
+//! One logical client (a *process*) of a workload. It sends requests, records them in the history,
+//! and pauses in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use holdfast_runtime::sleep;
 use crate::history::{Answer, Outcome, Recorder, Request};
 use crate::kv::Kv;
 
-/// Pause of a process after a failed call.
+/// Pause of a process after a failed request.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A process that sends one request at a time.
@@ -70,7 +71,7 @@ impl Actor {
         format!("{}.{}", self.process, self.count)
     }
 
-    /// Sends a request, waits for the answer and records both.
+    /// Sends a request, waits for the response and records both.
     pub async fn ask(&mut self, request: Request) -> Outcome {
         let call = self.recorder.now();
         let outcome = self.kv.execute(&request).await;
@@ -81,7 +82,7 @@ impl Actor {
         outcome
     }
 
-    /// Like [`Actor::ask`], for callers that need nothing but the answer.
+    /// Like [`Actor::ask`], for callers that need nothing but the response.
     pub async fn answer(&mut self, request: Request) -> Option<Answer> {
         match self.ask(request).await {
             Outcome::Done(answer) => Some(answer),

@@ -1,4 +1,5 @@
-//! The bank: transfers between accounts of one tag, which keep the total constant.
+//! The bank workload: transfers between accounts, which must keep the total constant. The accounts
+//! share a hash tag, so they are in one range.
 
 use super::{Actor, Plan, Workload};
 use crate::history::{Bank, Compare, Item, Level, Output, Record, Request, Step, StepOutput, When};

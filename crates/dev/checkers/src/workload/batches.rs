@@ -1,4 +1,4 @@
-//! Batches: several writes or reads in one request, independent of each other; and scans.
+//! The batch workload: several independent writes or reads in one request, and scans of their keys.
 
 use super::{Actor, Workload};
 use crate::history::{Level, Request, When};

@@ -1,4 +1,4 @@
-//! Counters: reads, and increments that the client retries if necessary.
+//! The counter workload: reads, and increments that must count once even if the client retries.
 
 use super::{Actor, Workload};
 use crate::history::Request;

@@ -1,5 +1,5 @@
-//! Keys that expire, with a TTL or with a lease. Each process has its own keys, so that its reads
-//! show when they ended.
+//! The expiry workload: keys with a TTL or a lease. Each client has its own keys, so that its reads
+//! show when they expired.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ pub(super) async fn keys(workload: &Workload, mut actor: Actor) {
             Request::Put { key: key.clone(), value, when: None, ttl_ms: Some(ttl_ms), lease: None };
         actor.ask(put).await;
         // Some keys are replaced before they expire; the TTL of the last put then counts.
-        let part = if round % 3 == 0 { 2 } else { 5 };
-        observe(plan, &mut actor, &key, Duration::from_millis(ttl_ms) * part / 4).await;
+        let quarters = if round % 3 == 0 { 2 } else { 5 };
+        observe(plan, &mut actor, &key, Duration::from_millis(ttl_ms) * quarters / 4).await;
     }
 }
 

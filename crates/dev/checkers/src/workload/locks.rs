@@ -1,5 +1,5 @@
-//! Locks: acquire one, read the count, pause, write the count plus one, release it. Some holders
-//! pause for longer than the lock's TTL.
+//! The lock workload: acquire a lock, read the counter that it protects, pause, write the count
+//! plus one, and release the lock. Some holders pause for longer than the lock's TTL.
 
 use holdfast_runtime::sleep;
 

@@ -5,12 +5,16 @@
 //!                  └── watchers (until stopped, then until no more events arrive)
 //! ```
 //!
-//! Owns: the clients' requests, and recording every call and every answer.
+//! An *actor*, or process, is one logical client. After the actors have finished, the caller
+//! *heals* all faults. The workload then *settles*: it reads every key once more, so that checkers
+//! notice lost writes.
+//!
+//! Owns: the clients' requests, and recording every request and every response.
 //! Must never know: who serves the requests, which faults are injected, what a checker concludes.
 //! Invariants:
 //! * A process has one request at a time, and records it before it sends the next.
-//! * Requests depend on nothing but the seed and the answers.
-//! * No loop runs longer than its bound, whatever the store answers.
+//! * Requests depend on nothing but the seed and the responses.
+//! * No loop runs longer than its bound, however the store responds.
 //! Source: the workloads of Jepsen's etcd suite, rewritten.
 
 mod actor;
@@ -63,7 +67,7 @@ pub enum Kind {
     Lifetimes,
     /// A resource behind a lock with fencing tokens.
     Locks,
-    /// Watches on everything, broken and resumed.
+    /// Watches of all keys, which are interrupted and resumed.
     Watches,
     /// Follower reads of the registers, with and without bounds.
     Followers,
@@ -150,7 +154,7 @@ pub struct Workload {
     recorder: Recorder,
     resource: Arc<Resource>,
     farewell: Arc<Farewell>,
-    is_enough: Arc<AtomicBool>,
+    are_actors_stopped: Arc<AtomicBool>,
     is_over: Arc<AtomicBool>,
 }
 
@@ -160,8 +164,8 @@ impl Workload {
         let resource = Arc::new(Resource::new(recorder.clone()));
         let plan = Arc::new(plan);
         let farewell = Arc::default();
-        let (is_enough, is_over) = (Arc::default(), Arc::default());
-        Self { plan, kv, recorder, resource, farewell, is_enough, is_over }
+        let (are_actors_stopped, is_over) = (Arc::default(), Arc::default());
+        Self { plan, kv, recorder, resource, farewell, are_actors_stopped, is_over }
     }
 
     /// Returns the seed of every random choice.
@@ -175,8 +179,8 @@ impl Workload {
         Self { kv, ..self.clone() }
     }
 
-    /// Runs the whole workload: the actors, then `heal`, which must leave the store able to answer,
-    /// then a read of all keys. Watches continue until the end.
+    /// Runs the whole workload: the actors, then `heal`, which must leave the store available, then
+    /// a read of all keys. Watches continue until the end.
     ///
     /// # Errors
     /// [`Workload::settle`].
@@ -248,14 +252,14 @@ impl Workload {
         join_all(all.collect::<Vec<_>>()).await;
     }
 
-    /// Lets the actors end before they have done all their operations.
+    /// Makes the actors stop before they have done all their operations.
     pub fn finish(&self) {
-        self.is_enough.store(true, Ordering::Relaxed);
+        self.are_actors_stopped.store(true, Ordering::Relaxed);
     }
 
     /// Returns the rounds of an actor: at most `count`, and none after [`Workload::finish`].
     fn rounds(&self, count: u32) -> impl Iterator<Item = u32> + '_ {
-        (0..count).take_while(|_| !self.is_enough.load(Ordering::Relaxed))
+        (0..count).take_while(|_| !self.are_actors_stopped.load(Ordering::Relaxed))
     }
 
     /// Lets the watchers end once no more events arrive.
@@ -292,8 +296,8 @@ impl Workload {
     /// Reads every key that was or may have been written, so that checkers notice lost writes.
     ///
     /// # Errors
-    /// The key that could not be read, and the reason; or the number of records that the history
-    /// had no room for.
+    /// The key that could not be read, and the reason; or the number of records that did not fit
+    /// into the history.
     pub async fn settle(&self) -> Result<(), String> {
         let history = self.recorder.history();
         let history = history.map_err(|dropped| format!("{dropped} records did not fit"))?;

@@ -1,4 +1,4 @@
-//! Registers: single keys, written and read in every way that the API offers.
+//! The register workload: single keys, written and read in every way that the API offers.
 
 use super::{Actor, Workload};
 use crate::history::{Answer, Item, Level, Output, Request, When};
@@ -6,8 +6,8 @@ use crate::history::{Answer, Item, Level, Output, Request, When};
 /// Staleness bounds of follower reads, in milliseconds.
 const AGES_MS: [Option<u64>; 3] = [None, Some(1_000), Some(5_000)];
 
-/// Returns the entry of the key that an answer shows.
-pub(super) fn stands(answer: &Answer) -> Option<&Item> {
+/// Returns the entry of the key that a response shows.
+pub(super) fn shown_entry(answer: &Answer) -> Option<&Item> {
     match &answer.output {
         Output::Read(item) | Output::Refused(item) => item.as_ref(),
         _ => None,
@@ -39,7 +39,7 @@ pub(super) async fn work(workload: &Workload, mut actor: Actor) {
             _ => Request::put(key, value.clone()),
         };
         if let Some(answer) = actor.answer(request).await {
-            known = stands(&answer).cloned();
+            known = shown_entry(&answer).cloned();
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Watchers: follow all keys or one quiet key, and break off now and then. They resume where they
-//! stopped, or start at the present if that history is compacted.
+//! The watch workload. Each watcher follows all keys, or only the *quiet key*, which rarely
+//! changes. It cancels its watch now and then and resumes where it stopped. If that history is
+//! compacted, it restarts at the current revision.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::kv::{WatchEnd, WatchStart, Watching};
 /// After the run, a watch ends once it has delivered no events for this long.
 const QUIET: Duration = Duration::from_secs(2);
 /// Interval at which a watcher checks whether the run is over.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of watches of one watcher.
@@ -21,19 +22,19 @@ const STARTS_MAX: usize = 10_000;
 /// Maximum number of batches of one watch.
 const BATCHES_MAX: usize = 1_000_000;
 
-/// Percentage of watches that begin in a crowd.
-const CROWDS: u8 = 5;
-/// Number of watches in a crowd: more than a simulated range accepts if its limits are squeezed.
-const CROWD: usize = 8;
-/// Time after which the next watch of a crowd counts as refused.
-const REFUSED: Duration = Duration::from_secs(2);
+/// Percentage of watches that are preceded by a burst of other watches.
+const BURST_PERCENT: u8 = 5;
+/// Number of watches in a burst: more than a simulated range accepts if its limits are lowered.
+const BURST_WATCHES: usize = 8;
+/// Time after which the next watch of a burst counts as rejected.
+const BURST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The key that rarely changes, and that some watchers follow alone.
 pub(super) const QUIET_KEY: &str = "quiet/";
 /// Longest pause between two changes of the quiet key, in milliseconds.
 const QUIET_PAUSE_MAX_MS: u64 = 8_000;
 /// Number of times per pause that the writer of the quiet key checks whether the run is over.
-const QUIET_LOOKS: u32 = 20;
+const QUIET_POLLS: u32 = 20;
 
 /// Writes the quiet key. Between two of its versions many other keys change, and history is
 /// compacted.
@@ -42,14 +43,14 @@ pub(super) async fn write_quiet_key(workload: &Workload, mut actor: Actor) {
         let value = actor.value();
         actor.ask(Request::put(workload.quiet_key(), value)).await;
         let pause = Duration::from_millis(actor.below(QUIET_PAUSE_MAX_MS));
-        for _ in workload.rounds(QUIET_LOOKS) {
-            sleep(pause / QUIET_LOOKS).await;
+        for _ in workload.rounds(QUIET_POLLS) {
+            sleep(pause / QUIET_POLLS).await;
         }
     }
 }
 
 /// The position from which a watcher continues.
-enum Place {
+enum Cursor {
     /// The beginning of history.
     Beginning,
     /// After the last batch of an earlier watch, by its id and token.
@@ -62,18 +63,18 @@ enum Place {
 /// in turn. Some follow only the quiet key.
 pub(super) async fn watch(workload: &Workload, mut random: Random, number: u32) {
     let follows_quiet_key = random.chance(30);
-    let mut place = Place::Beginning;
+    let mut cursor = Cursor::Beginning;
     for _ in 0..STARTS_MAX {
-        let start = start_at(workload, &place, number, follows_quiet_key);
-        if random.chance(CROWDS) {
-            crowd(workload, &start).await;
+        let start = start_at(workload, &cursor, number, follows_quiet_key);
+        if random.chance(BURST_PERCENT) {
+            open_burst(workload, &start).await;
         }
         let mut watching = match workload.kv.watch(&start).await {
             Ok(watching) => watching,
             Err(_) if workload.is_over() => return,
             Err(end) => {
                 if matches!(end, WatchEnd::Compacted(_)) {
-                    place = Place::Now;
+                    cursor = Cursor::Now;
                 }
                 sleep(PAUSE).await;
                 continue;
@@ -86,33 +87,35 @@ pub(super) async fn watch(workload: &Workload, mut random: Random, number: u32) 
             key: start.key,
             is_prefix: start.is_prefix,
             from: start.from,
-            resumes: if let Place::After(id, _) = &place { Some(*id) } else { None },
+            resumes: if let Cursor::After(id, _) = &cursor { Some(*id) } else { None },
             no_puts: start.no_puts,
             no_deletes: start.no_deletes,
             previous: true,
         }));
         let followed = follow(workload, &mut random, (number, id), watching.as_mut()).await;
-        place = match followed.end {
+        cursor = match followed.end {
             End::RunOver => return,
-            End::Compacted => Place::Now,
-            End::Broken => match (followed.token, place) {
-                (Some(token), _) => Place::After(id, token),
+            End::Compacted => Cursor::Now,
+            End::Broken => match (followed.token, cursor) {
+                (Some(token), _) => Cursor::After(id, token),
                 // No batch arrived: the next watch resumes this one at the position where this one
                 // began.
-                (None, Place::After(_, token)) => Place::After(id, token),
-                (None, place) => place,
+                (None, Cursor::After(_, token)) => Cursor::After(id, token),
+                (None, cursor) => cursor,
             },
         };
     }
 }
 
-/// Opens more watches at once than there may be room for, and ends them.
-async fn crowd(workload: &Workload, start: &WatchStart) {
+/// Opens more watches at once than the range may accept, and closes them.
+async fn open_burst(workload: &Workload, start: &WatchStart) {
     let mut open = Vec::new();
-    while open.len() < CROWD && !workload.is_over() {
-        let Ok(Ok(mut watching)) = timeout(REFUSED, workload.kv.watch(start)).await else { return };
-        // Some clients tell only then that a watch was refused.
-        if let Ok(Err(_)) = timeout(LOOK, watching.next()).await {
+    while open.len() < BURST_WATCHES && !workload.is_over() {
+        let Ok(Ok(mut watching)) = timeout(BURST_TIMEOUT, workload.kv.watch(start)).await else {
+            return;
+        };
+        // Some clients report a rejected watch only on the first read from it.
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, watching.next()).await {
             return;
         }
         open.push(watching);
@@ -121,19 +124,16 @@ async fn crowd(workload: &Workload, start: &WatchStart) {
 
 fn start_at(
     workload: &Workload,
-    place: &Place,
+    cursor: &Cursor,
     number: u32,
     follows_quiet_key: bool,
 ) -> WatchStart {
-    let key = match follows_quiet_key {
-        true => workload.quiet_key(),
-        false => workload.plan.prefix.clone(),
-    };
+    let key = if follows_quiet_key { workload.quiet_key() } else { workload.plan.prefix.clone() };
     WatchStart {
         key,
         is_prefix: !follows_quiet_key,
-        from: if matches!(place, Place::Beginning) { Some(1) } else { None },
-        resume: if let Place::After(_, token) = place { Some(token.clone()) } else { None },
+        from: if matches!(cursor, Cursor::Beginning) { Some(1) } else { None },
+        resume: if let Cursor::After(_, token) = cursor { Some(token.clone()) } else { None },
         no_puts: number % 3 == 2,
         no_deletes: number % 3 == 1,
     }
@@ -145,7 +145,7 @@ enum End {
     RunOver,
     /// The changes that the watch needs next are compacted.
     Compacted,
-    /// The watcher or the store broke it off.
+    /// The watcher or the store interrupted it.
     Broken,
 }
 
@@ -156,7 +156,7 @@ struct Followed {
     end: End,
 }
 
-/// Records the batches of a watch until it ends or is broken off. `number` is that of the watcher.
+/// Records the batches of a watch until it ends or is cancelled. `number` identifies the watcher.
 async fn follow(
     workload: &Workload,
     random: &mut Random,
@@ -165,18 +165,18 @@ async fn follow(
 ) -> Followed {
     let mut token = None;
     let mut quiet = Duration::ZERO;
-    // About half of the watches are broken off after some batches.
+    // About half of the watches are cancelled after some batches.
     let batches = if random.chance(50) { 1 + random.below(20) } else { BATCHES_MAX as u64 };
     let mut taken = 0;
     while taken < batches || workload.is_over() {
         let mut next = watching.next();
         let delivered = loop {
-            match timeout(LOOK, &mut next).await {
+            match timeout(POLL_INTERVAL, &mut next).await {
                 Ok(delivered) => break delivered,
                 Err(_) if workload.is_over() && quiet >= QUIET => {
                     return Followed { token, end: End::RunOver };
                 }
-                Err(_) => quiet += LOOK,
+                Err(_) => quiet += POLL_INTERVAL,
             }
         };
         let batch = match delivered {
@@ -189,8 +189,8 @@ async fn follow(
                 return Followed { token, end };
             }
         };
-        // Bookmarks never stop arriving, so they count as quiet time.
-        quiet = if batch.events.is_empty() { quiet + LOOK } else { Duration::ZERO };
+        // Progress notifications never stop arriving, so they count as quiet time.
+        quiet = if batch.events.is_empty() { quiet + POLL_INTERVAL } else { Duration::ZERO };
         taken += 1;
         token = Some(batch.token);
         workload.farewell.note(number, &workload.quiet_key(), &batch.events);
