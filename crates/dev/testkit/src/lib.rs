@@ -1,8 +1,9 @@
-//! Test instruments: simulated clusters, and the clients through which workloads reach a store.
+//! Test infrastructure: the deterministic simulation of whole clusters, and the clients through
+//! which workloads reach a simulated or real store.
 //!
 //! Owns: the simulation, the clients of each protocol.
 //! Must never know: how the shipped crates work inside, beyond the traits it implements for them;
-//! only `tests` names this crate.
+//! only `tests` depends on this crate.
 //! Invariants:
 //! * A run without the verdict of a checker has failed.
 //! * Every random choice is drawn from a seed, and the seed is printed.

@@ -1,7 +1,11 @@
 //! Backs up the keyspace of a workload while it runs, and then restores every recorded cut.
 //!
-//! The content of each cut is added to the history as a scan, so that the checkers compare it with
-//! what clients saw. Each cut is also restored into another number of ranges, and read back.
+//! A *cut* is one revision per range, which together form a consistent state to restore. A *chain*
+//! is a full backup with the incremental backups that build on it.
+//!
+//! The content of each cut is added to the clients' history as a scan, so that the checkers compare
+//! it with what clients saw. Each cut is also restored into a different number of ranges, and read
+//! back.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -32,7 +36,7 @@ const OBJECT_BYTES: usize = 64 << 10;
 /// The numbers of cuts per backup, and of backups per chain.
 const CUTS_PER_BACKUP: u32 = 3;
 const BACKUPS_PER_CHAIN: u32 = 3;
-/// The number of attempts at a step while the cluster heals, and the pause between them.
+/// The number of attempts at a step while the cluster recovers, and the pause between them.
 const ATTEMPTS_MAX: u32 = 60;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -43,7 +47,7 @@ type TimedCut = (v1::CutResponse, (u64, u64));
 pub struct Restores {
     client: Client,
     job: Job,
-    source: Arc<Timed>,
+    source: Arc<TimedSource>,
     transactions: Option<Transactions>,
 }
 
@@ -52,7 +56,7 @@ impl Restores {
     pub fn new(client: &Client, environment: &Environment, recorder: &Recorder) -> Self {
         let cuts = Mutex::default();
         let source =
-            Arc::new(Timed { backups: client.backups(), recorder: recorder.clone(), cuts });
+            Arc::new(TimedSource { backups: client.backups(), recorder: recorder.clone(), cuts });
         let key = Key::new([7; 32]);
         let archive = Archive::new(Arc::new(MemoryStore::default()), vec![key]);
         let scope = Scope { keyspaces: vec![client.keyspace_name().into()], ..Scope::default() };
@@ -130,13 +134,13 @@ impl Restores {
             let point = span.point.unwrap_or_default();
             Point { range: point.range_id, revision: point.revision, clock_ms: point.clock_ms }
         };
-        let is_it = |(cut, _): &&TimedCut| {
+        let matches_stored = |(cut, _): &&TimedCut| {
             let points = cut.spans.iter().map(point);
             let mut points: Vec<_> = points.map(|p| (p.revision, p.clock_ms)).collect();
             points.dedup();
             points == stored
         };
-        let cut = self.source.cuts.lock().iter().find(is_it).cloned();
+        let cut = self.source.cuts.lock().iter().find(matches_stored).cloned();
         let (cut, times) = cut.ok_or_else(|| format!("no cut had the points {stored:?}"))?;
         let mut items = BTreeMap::new();
         let mut entries = snapshot.entries();
@@ -236,7 +240,7 @@ fn text(error: impl Display) -> String {
     error.to_string()
 }
 
-/// Repeats `attempt` until it succeeds.
+/// Retries `attempt` until it succeeds, at most [`ATTEMPTS_MAX`] times.
 pub(crate) async fn patiently<T, E: Display>(
     what: &str,
     attempt: impl AsyncFn() -> Result<T, E>,
@@ -250,15 +254,15 @@ pub(crate) async fn patiently<T, E: Display>(
     attempt().await.map_err(|error| format!("{what}: {error}"))
 }
 
-/// A cluster whose cuts are noted.
-struct Timed {
+/// A backup source that records every cut with its request and response times.
+struct TimedSource {
     backups: Backups,
     recorder: Recorder,
     /// Locked because the schedule takes cuts concurrently.
     cuts: Mutex<Vec<TimedCut>>,
 }
 
-impl Source for Timed {
+impl Source for TimedSource {
     fn cut(&self, request: v1::CutRequest) -> Requested<'_, v1::CutResponse> {
         Box::pin(async move {
             let call = self.recorder.now();

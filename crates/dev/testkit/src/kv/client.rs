@@ -1,4 +1,5 @@
-//! [`Kv`] over the Rust SDK.
+//! Implements [`Kv`], the workloads' interface to a store, with the Rust SDK. It translates each
+//! request, and converts the SDK's response into the types of a history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -137,7 +138,7 @@ impl ClientKv {
             }));
         }
         let output = Output::Scanned { points, entries };
-        // The scan is as old as its oldest page, and its age is proven only if that of every page
+        // The scan is as stale as its stalest page, and its bound is proven only if every page's
         // is.
         let oldest = |a: Option<u64>, b: Option<u64>| a.zip(b).map(|(a, b)| a.max(b));
         let age_ms = ages.into_iter().reduce(oldest).flatten();
@@ -197,9 +198,9 @@ impl ClientKv {
         }
         match get.send().await {
             Err(error) => vec![failure(&error); keys.len()],
-            Ok(answers) => {
+            Ok(responses) => {
                 let outcome = |(key, answer): (&String, Result<sdk::BatchGetAnswer, Error>)| {
-                    // The answers of a batch carry no revision.
+                    // The responses of a batch carry no revision.
                     let point = Point { range: self.range_of(key), ..Point::default() };
                     match answer {
                         Err(error) => failure(&error),
@@ -210,7 +211,7 @@ impl ClientKv {
                         }),
                     }
                 };
-                keys.iter().zip(answers).map(outcome).collect()
+                keys.iter().zip(responses).map(outcome).collect()
             }
         }
     }
@@ -233,7 +234,7 @@ impl ClientKv {
         }
         match batch.send().await {
             Err(error) => vec![failure(&error); requests.len()],
-            Ok(answers) => requests.iter().zip(answers).map(written).collect(),
+            Ok(responses) => requests.iter().zip(responses).map(written).collect(),
         }
     }
 }
@@ -360,12 +361,12 @@ fn point_of(point: sdk::ReadPoint) -> Point {
 }
 
 /// Returns the point of a change, without its clock: many changes are applied together, and the
-/// answer carries the clock of the last one.
+/// response carries the clock of the last one.
 fn change_point(point: sdk::ReadPoint) -> Point {
     Point { clock_ms: 0, ..point_of(point) }
 }
 
-/// Returns the proven age. A bound that relies on synchronised clocks proves nothing.
+/// Returns the proven staleness bound. A bound that relies on synchronised clocks proves nothing.
 fn age_ms(staleness: Option<sdk::Staleness>) -> Option<u64> {
     let proven = staleness.filter(|staleness| !staleness.clock_based)?;
     u64::try_from(proven.bound.as_millis()).ok()

@@ -1,7 +1,7 @@
-//! [`Kv`] over the etcd API, for a keyspace of etcd's kind.
+//! Implements [`Kv`], the workloads' interface to a store, with the etcd API.
 //!
-//! Requests that the API does not have, such as increments, go through the Rust SDK. One history
-//! then holds the answers of both APIs about the same keys.
+//! Requests that this API lacks, such as increments, go through the Rust SDK. One history then
+//! holds the responses of both APIs about the same keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,8 +18,8 @@ use holdfast_wire::etcd::mvccpb::event::EventType;
 use holdfast_wire::etcd::mvccpb::{self, KeyValue};
 use pb::compare::{CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
-use pb::request_op::Request as Asked;
-use pb::response_op::Response as Said;
+use pb::request_op::Request as OpRequest;
+use pb::response_op::Response as OpResponse;
 use pb::watch_client::WatchClient;
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
@@ -34,16 +34,16 @@ use crate::history::{
     StepOutput, When,
 };
 
-/// Longest time for a call, and for the creation of a watch.
+/// Timeout of a request, and of the creation of a watch.
 const CALL_MAX: Duration = Duration::from_secs(4);
 /// Longest time for an attempt to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// Idle time after which a ping checks whether a connection is alive, and the time to answer it.
+/// Idle time after which a ping checks whether a connection is alive, and the ping's timeout.
 const PING: Duration = Duration::from_secs(2);
 /// Asks a node to end a watch if it knows no leader, as etcd's clients do.
 const LEADER_HEADER: &str = "hasleader";
 
-/// The store behind the etcd API of some nodes. After a failure the next one is asked.
+/// A client of the etcd API of several nodes. After a failure it switches to the next node.
 #[derive(Debug)]
 pub struct EtcdKv {
     native: ClientKv,
@@ -78,18 +78,18 @@ impl EtcdKv {
     pub async fn counted_and_listed(&self) -> Option<(i64, usize)> {
         let all = pb::RangeRequest { range_end: bytes("\0"), keys_only: true, ..range("\0") };
         let page = pb::RangeRequest { limit: 1, ..all.clone() };
-        let page = in_time(self.kv().range(page)).await.ok()?;
+        let page = with_timeout(self.kv().range(page)).await.ok()?;
         let all = pb::RangeRequest { revision: page.header?.revision, ..all };
-        Some((page.count, in_time(self.kv().range(all)).await.ok()?.kvs.len()))
+        Some((page.count, with_timeout(self.kv().range(all)).await.ok()?.kvs.len()))
     }
 
-    /// Returns the channel to the node that is asked at present.
+    /// Returns the channel to the current node.
     fn channel(&self) -> Channel {
         self.channels[self.failures.load(Ordering::Relaxed) % self.channels.len()].clone()
     }
 
-    /// Turns to the next node.
-    fn turn(&self) {
+    /// Switches to the next node.
+    fn next_node(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -97,7 +97,7 @@ impl EtcdKv {
         KvClient::new(self.channel())
     }
 
-    /// Returns the point of an answer.
+    /// Returns the point of a response.
     fn point(&self, header: Option<pb::ResponseHeader>) -> Point {
         let revision = header.map_or(0, |header| unsigned(header.revision));
         Point { range: self.range, revision, clock_ms: 0 }
@@ -106,22 +106,22 @@ impl EtcdKv {
     async fn get(&self, key: &str, level: Level) -> Result<Answer, Status> {
         let mut request = range(key);
         request.serializable = !level.is_current();
-        let answer = in_time(self.kv().range(request)).await?;
-        let output = Output::Read(answer.kvs.first().map(item));
-        Ok(plain(self.point(answer.header), output))
+        let response = with_timeout(self.kv().range(request)).await?;
+        let output = Output::Read(response.kvs.first().map(item));
+        Ok(plain(self.point(response.header), output))
     }
 
     async fn put(&self, key: &str, value: &str, when: Option<&When>) -> Result<Answer, Status> {
         let written = Output::Written { create: 0, version: 0 };
         let Some(when) = when else {
             let request = put(key, value);
-            let answer = in_time(self.kv().put(request)).await?;
-            return Ok(plain(self.point(answer.header), written));
+            let response = with_timeout(self.kv().put(request)).await?;
+            return Ok(plain(self.point(response.header), written));
         };
-        let change = Asked::RequestPut(put(key, value));
-        let (point, said) = self.change_if(key, when, change).await?;
-        let output = match said {
-            Some(Said::ResponseRange(found)) => Output::Refused(found.kvs.first().map(item)),
+        let change = OpRequest::RequestPut(put(key, value));
+        let (point, op_response) = self.change_if(key, when, change).await?;
+        let output = match op_response {
+            Some(OpResponse::ResponseRange(found)) => Output::Refused(found.kvs.first().map(item)),
             _ => written,
         };
         Ok(plain(point, output))
@@ -129,15 +129,17 @@ impl EtcdKv {
 
     async fn delete(&self, key: &str, when: Option<&When>) -> Result<Answer, Status> {
         let Some(when) = when else {
-            let answer = in_time(self.kv().delete_range(delete(key))).await?;
-            let output = Output::Deleted(unsigned(answer.deleted));
-            return Ok(plain(self.point(answer.header), output));
+            let response = with_timeout(self.kv().delete_range(delete(key))).await?;
+            let output = Output::Deleted(unsigned(response.deleted));
+            return Ok(plain(self.point(response.header), output));
         };
-        let change = Asked::RequestDeleteRange(delete(key));
-        let (point, said) = self.change_if(key, when, change).await?;
-        let output = match said {
-            Some(Said::ResponseRange(found)) => Output::Refused(found.kvs.first().map(item)),
-            Some(Said::ResponseDeleteRange(deleted)) => Output::Deleted(unsigned(deleted.deleted)),
+        let change = OpRequest::RequestDeleteRange(delete(key));
+        let (point, op_response) = self.change_if(key, when, change).await?;
+        let output = match op_response {
+            Some(OpResponse::ResponseRange(found)) => Output::Refused(found.kvs.first().map(item)),
+            Some(OpResponse::ResponseDeleteRange(deleted)) => {
+                Output::Deleted(unsigned(deleted.deleted))
+            }
             _ => Output::Deleted(0),
         };
         Ok(plain(point, output))
@@ -148,16 +150,16 @@ impl EtcdKv {
         &self,
         key: &str,
         when: &When,
-        change: Asked,
-    ) -> Result<(Point, Option<Said>), Status> {
+        change: OpRequest,
+    ) -> Result<(Point, Option<OpResponse>), Status> {
         let request = pb::TxnRequest {
             compare: vec![compare(key, when)],
             success: vec![pb::RequestOp { request: Some(change) }],
-            failure: vec![pb::RequestOp { request: Some(Asked::RequestRange(range(key))) }],
+            failure: vec![pb::RequestOp { request: Some(OpRequest::RequestRange(range(key))) }],
         };
-        let mut answer = in_time(self.kv().txn(request)).await?;
-        let said = answer.responses.pop().and_then(|part| part.response);
-        Ok((self.point(answer.header), said))
+        let mut response = with_timeout(self.kv().txn(request)).await?;
+        let op_response = response.responses.pop().and_then(|part| part.response);
+        Ok((self.point(response.header), op_response))
     }
 
     async fn txn(
@@ -172,25 +174,25 @@ impl EtcdKv {
             success: steps(then),
             failure: steps(otherwise),
         };
-        let answer = in_time(self.kv().txn(request)).await?;
-        let results: Vec<StepOutput> = answer.responses.iter().map(output_of).collect();
+        let response = with_timeout(self.kv().txn(request)).await?;
+        let results: Vec<StepOutput> = response.responses.iter().map(output_of).collect();
         let is_change = |result: &StepOutput| {
             matches!(result, StepOutput::Written | StepOutput::Deleted(1..) | StepOutput::Number(_))
         };
-        let succeeded = answer.succeeded;
+        let succeeded = response.succeeded;
         let changed = results.iter().any(is_change);
         let output = Output::Txn { succeeded, changed, results };
-        Ok(plain(self.point(answer.header), output))
+        Ok(plain(self.point(response.header), output))
     }
 
     async fn scan(&self, prefix: &str, level: Level) -> Result<Answer, Status> {
         let mut request = range(prefix);
         (request.range_end, request.serializable) = (end_of(prefix), !level.is_current());
-        let answer = in_time(self.kv().range(request)).await?;
+        let response = with_timeout(self.kv().range(request)).await?;
         let place =
             |kv: &KeyValue| Placed { range: self.range, key: text(&kv.key), item: item(kv) };
-        let entries = answer.kvs.iter().map(place).collect();
-        let points = vec![self.point(answer.header)];
+        let entries = response.kvs.iter().map(place).collect();
+        let points = vec![self.point(response.header)];
         Ok(plain(Point::default(), Output::Scanned { points, entries }))
     }
 }
@@ -198,21 +200,23 @@ impl EtcdKv {
 #[async_trait]
 impl Kv for EtcdKv {
     async fn execute(&self, request: &Request) -> Outcome {
-        let answer = match request {
+        let response = match request {
             Request::Get { key, level } => self.get(key, *level).await,
             Request::Put { key, value, when, ttl_ms: None, lease: None } => {
                 self.put(key, value, when.as_ref()).await
             }
             Request::Delete { key, when } => self.delete(key, when.as_ref()).await,
-            Request::Txn { compares, then, otherwise } if !counts(then) && !counts(otherwise) => {
+            Request::Txn { compares, then, otherwise }
+                if !has_increment(then) && !has_increment(otherwise) =>
+            {
                 self.txn(compares, then, otherwise).await
             }
             Request::Scan { prefix, level } => self.scan(prefix, *level).await,
             _ => return self.native.execute(request).await,
         };
-        answer.map_or_else(
+        response.map_or_else(
             |status| {
-                self.turn();
+                self.next_node();
                 failure(request, &status)
             },
             Outcome::Done,
@@ -224,7 +228,7 @@ impl Kv for EtcdKv {
     }
 
     async fn watch(&self, start: &WatchStart) -> Result<Box<dyn Watching>, WatchEnd> {
-        let create = RequestUnion::CreateRequest(wish(start));
+        let create = RequestUnion::CreateRequest(create_request(start));
         let create = pb::WatchRequest { request_union: Some(create) };
         // The requests end with the watch, since a client may ask for more watches until then.
         let (_requests, dropped) = oneshot::channel();
@@ -234,29 +238,29 @@ impl Kv for EtcdKv {
         request.metadata_mut().insert(LEADER_HEADER, MetadataValue::from_static("true"));
         let mut client = WatchClient::new(self.channel());
         let opening = async {
-            let mut answers = client.watch(request).await?.into_inner();
-            let created = answers.message().await?;
-            Ok::<_, Status>((answers, created))
+            let mut responses = client.watch(request).await?.into_inner();
+            let created = responses.message().await?;
+            Ok::<_, Status>((responses, created))
         };
         let problem = match timeout(CALL_MAX, opening).await {
-            Ok(Ok((answers, Some(created)))) => match end(&created) {
+            Ok(Ok((responses, Some(created)))) => match end(&created) {
                 Some(end) => return Err(end),
                 None => {
-                    return Ok(Box::new(EtcdWatch { answers, range: self.range, _requests }));
+                    return Ok(Box::new(EtcdWatch { responses, range: self.range, _requests }));
                 }
             },
             Ok(Ok((_, None))) => "the stream ended before the watch was created".to_owned(),
             Ok(Err(status)) => status.to_string(),
             Err(_) => format!("not created within {CALL_MAX:?}"),
         };
-        self.turn();
+        self.next_node();
         Err(WatchEnd::Broken(problem))
     }
 }
 
 #[derive(Debug)]
 struct EtcdWatch {
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
     range: u64,
     /// Ends the stream of requests, and the watch at its node, when it is dropped.
     _requests: oneshot::Sender<pb::WatchRequest>,
@@ -266,15 +270,16 @@ struct EtcdWatch {
 impl Watching for EtcdWatch {
     async fn next(&mut self) -> Result<Delivered, WatchEnd> {
         loop {
-            let answer = self.answers.message().await;
-            let answer = answer.map_err(|status| WatchEnd::Broken(status.to_string()))?;
-            let answer = answer.ok_or_else(|| WatchEnd::Broken("the stream ended".to_owned()))?;
-            if let Some(end) = end(&answer) {
+            let response = self.responses.message().await;
+            let response = response.map_err(|status| WatchEnd::Broken(status.to_string()))?;
+            let response =
+                response.ok_or_else(|| WatchEnd::Broken("the stream ended".to_owned()))?;
+            if let Some(end) = end(&response) {
                 return Err(end);
             }
-            let events: Vec<Event> = answer.events.iter().filter_map(event).collect();
+            let events: Vec<Event> = response.events.iter().filter_map(event).collect();
             if let Some(last) = events.last() {
-                // The header may name a later revision, of which more events follow.
+                // The header may have a later revision, of which more events follow.
                 let revision = last.revision();
                 let token = revision.to_string().into_bytes();
                 return Ok(Delivered { range: self.range, revision, events, token });
@@ -283,15 +288,17 @@ impl Watching for EtcdWatch {
     }
 }
 
-/// Returns the answer of a call, which must come in time.
-async fn in_time<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+/// Awaits a response for at most [`CALL_MAX`].
+async fn with_timeout<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
     match timeout(CALL_MAX, call).await {
-        Ok(answer) => answer.map(Response::into_inner),
+        Ok(response) => response.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded(format!("no answer within {CALL_MAX:?}"))),
     }
 }
 
-/// Returns the outcome of a call that failed. Most errors of etcd do not tell whether a change was
+/// Returns the outcome of a failed request. Most errors of etcd leave open whether a change was
 /// made.
 fn failure(request: &Request, status: &Status) -> Outcome {
     let is_refusal = matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition);
@@ -301,18 +308,18 @@ fn failure(request: &Request, status: &Status) -> Outcome {
     }
 }
 
-/// Returns the reason why a watch has ended, if the answer says that it has.
-fn end(answer: &pb::WatchResponse) -> Option<WatchEnd> {
-    let reason = || answer.cancel_reason.clone();
-    match answer.compact_revision {
-        _ if !answer.canceled => None,
+/// Returns the reason why a watch has ended, if the response says that it has.
+fn end(response: &pb::WatchResponse) -> Option<WatchEnd> {
+    let reason = || response.cancel_reason.clone();
+    match response.compact_revision {
+        _ if !response.canceled => None,
         1.. => Some(WatchEnd::Compacted(reason())),
         _ => Some(WatchEnd::Broken(reason())),
     }
 }
 
 /// Whether one of the steps is an increment, which etcd does not have.
-fn counts(steps: &[Step]) -> bool {
+fn has_increment(steps: &[Step]) -> bool {
     steps.iter().any(|step| matches!(step, Step::Increment(..)))
 }
 
@@ -329,7 +336,7 @@ fn delete(key: &str) -> pb::DeleteRangeRequest {
 }
 
 fn compare(key: &str, when: &When) -> pb::Compare {
-    let (target, figure) = match when {
+    let (target, operand) = match when {
         When::Absent => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
         When::Revision(revision) => {
             (CompareTarget::Mod, TargetUnion::ModRevision(revision.cast_signed()))
@@ -338,29 +345,31 @@ fn compare(key: &str, when: &When) -> pb::Compare {
     };
     let target = target.into();
     let key = bytes(key);
-    let target_union = Some(figure);
+    let target_union = Some(operand);
     pb::Compare { target, key, target_union, ..pb::Compare::default() }
 }
 
 /// Converts a step other than an increment.
 fn step(step: &Step) -> pb::RequestOp {
     let request = match step {
-        Step::Get(key) | Step::Increment(key, _) => Asked::RequestRange(range(key)),
-        Step::Put(key, value) => Asked::RequestPut(put(key, value)),
-        Step::Delete(key) => Asked::RequestDeleteRange(delete(key)),
+        Step::Get(key) | Step::Increment(key, _) => OpRequest::RequestRange(range(key)),
+        Step::Put(key, value) => OpRequest::RequestPut(put(key, value)),
+        Step::Delete(key) => OpRequest::RequestDeleteRange(delete(key)),
     };
     pb::RequestOp { request: Some(request) }
 }
 
 fn output_of(part: &pb::ResponseOp) -> StepOutput {
     match &part.response {
-        Some(Said::ResponseRange(found)) => StepOutput::Read(found.kvs.first().map(item)),
-        Some(Said::ResponseDeleteRange(answer)) => StepOutput::Deleted(unsigned(answer.deleted)),
+        Some(OpResponse::ResponseRange(found)) => StepOutput::Read(found.kvs.first().map(item)),
+        Some(OpResponse::ResponseDeleteRange(response)) => {
+            StepOutput::Deleted(unsigned(response.deleted))
+        }
         _ => StepOutput::Written,
     }
 }
 
-fn wish(start: &WatchStart) -> pb::WatchCreateRequest {
+fn create_request(start: &WatchStart) -> pb::WatchCreateRequest {
     let token = start.resume.as_deref().and_then(|token| std::str::from_utf8(token).ok());
     let after = token.and_then(|token| token.parse::<u64>().ok());
     let from = after.map_or(start.from, |after| Some(after + 1));

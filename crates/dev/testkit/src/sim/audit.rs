@@ -1,13 +1,17 @@
-//! Checks durability on each machine by itself, because replication hides its absence from clients.
+//! Checks the durability of each machine's disk, because replication would hide a missing sync from
+//! clients.
 //!
-//! * When a replica sends a vote or acknowledges entries, a power cut must leave them on its disk.
-//! * A power cut at any disk operation must leave an [image](super::image) that recovers without
-//!   damage, and keeps the promises made until then.
+//! A *promise* is a Raft vote or an acknowledgement of entries that a replica has sent. An
+//! [image](super::image) is a copy of the disk as a power cut would leave it. The rules are:
+//!
+//! * When a replica sends a promise, a power cut must leave the vote or the entries on its disk.
+//! * A power cut at any disk operation must leave an image that recovers without damage, and keeps
+//!   the promises made until then.
 //! * A restarted replica does not vote while a lease that it may have granted can still be valid.
-//! * No replica is retired unless a fault has damaged its disk.
+//! * No replica is retired (taken out of service as damaged) unless a fault has damaged its disk.
 //!
-//! An image costs as much CPU time as dozens of requests, so images are sampled: the more
-//! often a kind of event has occurred, the less likely it gets one.
+//! An image costs as much CPU time as dozens of requests, so images are sampled: the more often a
+//! kind of event has occurred, the less likely it is to be checked.
 //!
 //! Source: the storage checker of TigerBeetle's VOPR.
 
@@ -42,7 +46,7 @@ const PERIOD_MAX: u64 = 1_000;
 /// Number of promises that are all checked after a sync has failed.
 const CHECKS_AFTER_FAILURE: u32 = 4;
 
-/// A kind of event; each is sampled by itself.
+/// A kind of event. Each kind is sampled separately.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Vote,
@@ -70,7 +74,7 @@ struct State {
     promises: BTreeMap<(GroupId, bool), Promise>,
     /// The start of the process, and the replicas that had acknowledged a leader before it.
     start: (Duration, BTreeSet<GroupId>),
-    /// Directories of replicas whose destruction has begun, which releases them from everything.
+    /// Directories of replicas that are being deleted, and so need not keep their promises.
     removed: BTreeSet<PathBuf>,
     /// Directories of replicas that have received parts of a snapshot.
     with_snapshot: BTreeSet<PathBuf>,
@@ -83,7 +87,7 @@ struct State {
     violation: Option<String>,
 }
 
-/// Has the promises of all replicas checked against the disks of their machines.
+/// Installs an observer that checks the promises of all replicas against their machines' disks.
 pub(super) fn observe(machines: &[Arc<Machine>], trace: &Trace) -> Observing {
     let machines = machines.to_vec();
     let trace = trace.clone();
@@ -138,7 +142,7 @@ impl Audit {
         self.state.lock().promises.clear();
     }
 
-    /// Notes that a process starts, which does not know for how long the last one has been gone.
+    /// Records the start of a process, which does not know how long the node was down.
     pub(super) fn note_start(&self, now: Duration) {
         let mut state = self.state.lock();
         let followers = state.promises.keys().filter(|(_, is_vote)| !is_vote);
@@ -224,7 +228,7 @@ impl State {
         self.random.below(*count) == 0
     }
 
-    /// Whether a sync has failed a moment ago. Later writes to the same pages hide what it lost.
+    /// Whether a sync has just failed. Later writes to the same pages would hide what it lost.
     fn follows_failure(&mut self, disk: &SimDisk) -> bool {
         let failed = disk.counters().failed_syncs;
         let (known, due) = self.failures;

@@ -1,4 +1,5 @@
-//! A backup schedule that runs under the faults of a run, and the restores after them.
+//! Runs a backup schedule during the *storm*, the period with faults of a simulated run. Afterwards
+//! it restores and checks every *cut*: each consistent state that the backups have recorded.
 
 use std::sync::Arc;
 use std::time::Duration;

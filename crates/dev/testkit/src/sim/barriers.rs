@@ -1,4 +1,5 @@
-//! Holds tasks at [stall points](holdfast_runtime::stall_point) for as long as a script says.
+//! Lets a scripted test block tasks at a [stall point](holdfast_runtime::stall_point), a named
+//! place in the product's code, to force a particular interleaving.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

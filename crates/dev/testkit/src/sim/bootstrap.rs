@@ -1,4 +1,5 @@
-//! Faults during the bootstrap of a cluster, and a bootstrap that is repeated by mistake.
+//! Injects faults while a simulated cluster is bootstrapped, and tests a bootstrap that is repeated
+//! by mistake. A *founder* is one of the nodes that take part in the bootstrap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,8 +64,8 @@ pub fn recover(cluster: &mut Cluster) -> Result<(), Violation> {
     })
 }
 
-/// Replaces the disk of a founder in a healthy cluster, and bootstraps that node by itself, as a
-/// provisioning script would. Its seeds belong to a cluster, so no second one may come of that.
+/// Replaces the disk of a founder in a healthy cluster, and bootstraps that node alone, as a
+/// provisioning script would. Its seed addresses belong to a cluster, so this must be rejected.
 pub(super) fn repeat_on_wiped_founder(cluster: &mut Cluster, seed: u64) -> Result<(), Violation> {
     let machine = Random::new(seed ^ 0x01be).below(cluster.nodes() as u64) as usize;
     cluster.excuse(machine, true);
@@ -79,12 +80,12 @@ pub(super) fn repeat_on_wiped_founder(cluster: &mut Cluster, seed: u64) -> Resul
     let endpoint = cluster.machine(machine).client_address();
     let peers = [cluster.machine(machine).peer_address()];
     let outcome = Arc::new(Mutex::new(None));
-    let told = outcome.clone();
+    let outcome_slot = outcome.clone();
     cluster.run_client("script", DEADLINE, move |_| async move {
         let client = Client::builder(vec![endpoint]).environment(environment).deadline(DEADLINE);
         let client = client.build().expect("these options are valid");
         let result = client.cluster().init(&peers, 0).await;
-        *told.lock() = Some(result.map(drop));
+        *outcome_slot.lock() = Some(result.map(drop));
     });
     cluster.run_until("the script ends", HEALING_MAX, |_| outcome.lock().is_some())?;
     match outcome.lock().take() {

@@ -1,4 +1,5 @@
-//! Controls that slow down or stop a machine: a paused process, a slow disk, a disk that hangs.
+//! The *brakes* of a simulated machine, with which faults pause its process, slow down its disk, or
+//! make its disk hang. The machine's network and disk operations all pass through them.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -10,8 +11,8 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 struct State {
     is_paused: bool,
-    /// No disk operation ends before this moment of true time.
-    stands_until: Duration,
+    /// No disk operation completes before this simulated time.
+    blocked_until: Duration,
     /// Factor by which disk operations take longer; 0 means 1.
     slowness: u32,
     waiting: Vec<Waker>,
@@ -21,8 +22,8 @@ struct State {
 /// The brakes of one machine: they pause its process, and slow down or stop its disk.
 ///
 /// A paused process neither reads nor writes its connections, and none of its disk operations ends.
-/// Together with clocks that leap when the process continues
-/// ([`pause`](holdfast_env::sim::SimClock::pause)), that is all it can notice of a pause.
+/// Its clocks also jump ahead when it resumes ([`pause`](holdfast_env::sim::SimClock::pause)). That
+/// is all it can notice of a pause.
 #[derive(Debug)]
 pub(super) struct Brakes {
     time: Arc<SimTime>,
@@ -39,7 +40,7 @@ impl Brakes {
     pub(super) fn pause(&self, duration: Duration) {
         let mut state = self.state.lock();
         state.is_paused = true;
-        state.stands_until = state.stands_until.max(self.time.elapsed() + duration);
+        state.blocked_until = state.blocked_until.max(self.time.elapsed() + duration);
     }
 
     /// Lets a paused process continue.
@@ -49,15 +50,15 @@ impl Brakes {
         state.waiting.drain(..).for_each(Waker::wake);
     }
 
-    /// Lets no disk operation end for `duration`.
+    /// Blocks all disk operations for `duration`.
     pub(super) fn hang(&self, duration: Duration) {
         let mut state = self.state.lock();
-        state.stands_until = state.stands_until.max(self.time.elapsed() + duration);
+        state.blocked_until = state.blocked_until.max(self.time.elapsed() + duration);
     }
 
     /// Ends a hang for later operations; no process may be running.
     pub(super) fn release_disk(&self) {
-        self.state.lock().stands_until = Duration::ZERO;
+        self.state.lock().blocked_until = Duration::ZERO;
     }
 
     /// Makes disk operations take `factor` times longer from now on.
@@ -78,7 +79,7 @@ impl Brakes {
     /// Whether the disk of a running process is slow or hangs.
     pub(super) fn is_disk_slow(&self) -> bool {
         let state = self.state.lock();
-        !state.is_paused && (state.slowness > 1 || state.stands_until > self.time.elapsed())
+        !state.is_paused && (state.slowness > 1 || state.blocked_until > self.time.elapsed())
     }
 
     /// Returns `Ready` unless the process is paused.
@@ -105,8 +106,8 @@ impl Brakes {
         let micros = u64::try_from(usual.as_micros()).unwrap_or(u64::MAX).saturating_add(1);
         let drawn = Duration::from_micros(holdfast_env::Entropy::u64(random) % micros);
         let mut state = self.state.lock();
-        let stands = state.stands_until.saturating_sub(self.time.elapsed());
-        state.held_up += u64::from(!stands.is_zero() || state.slowness > 1);
-        stands + drawn * state.slowness.max(1)
+        let blocked = state.blocked_until.saturating_sub(self.time.elapsed());
+        state.held_up += u64::from(!blocked.is_zero() || state.slowness > 1);
+        blocked + drawn * state.slowness.max(1)
     }
 }

@@ -1,8 +1,13 @@
-//! Decides what happens at the [points](holdfast_env::buggify) that nodes pass.
+//! Injects faults at named [points](holdfast_env::buggify) in the product's code, like BUGGIFY in
+//! FoundationDB.
+//!
+//! At a *mark*, which signals a rare state, a node may be paused or lose power. At a *stall point*
+//! a task may be delayed, and at other points an operation may fail. Points fire only on machines
+//! that the *nemesis*, the random fault injector, has *exposed* for the current step.
 //!
 //! Each run enables its own random half of the points, and each of those fires a few times at most,
-//! so that frequent points do not crowd out rare ones. A run that aims at splits enables all
-//! their steps. Apart from that, a script may wait for a mark, and stop machines right there.
+//! so that frequent points do not crowd out rare ones. A run that targets splits enables all points
+//! of splits. A script may also set a *trap*: it waits for a mark, and stops machines right there.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,7 +48,7 @@ pub(super) enum Hit {
 /// The machines on which a mark is awaited, and those that stop when it is passed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trap {
-    /// The machines that count; all if there are none.
+    /// The machines on which the mark triggers the trap; all if this is empty.
     pub(super) on: Vec<usize>,
     /// The machines that are paused at once. The caller must then end their processes.
     pub(super) stops: Vec<usize>,
@@ -51,7 +56,7 @@ pub(super) struct Trap {
     pub(super) cuts_power: bool,
 }
 
-/// The decisions of a run.
+/// Decides which points fire in a run.
 pub(super) struct Buggify {
     is_on: bool,
     aims_at_splits: bool,
@@ -73,8 +78,8 @@ struct State {
     hits: Vec<(usize, Hit)>,
     /// The mark that is awaited, and whether it was passed.
     trap: Option<(Mark, Trap)>,
-    is_sprung: bool,
-    /// The number of children that each machine has seeded.
+    is_triggered: bool,
+    /// The number of split children that each machine has seeded with their parent's data.
     seeds: BTreeMap<usize, u64>,
     /// The time at which the last stall in a split ends.
     split_stalled_until: Duration,
@@ -96,7 +101,7 @@ impl Buggify {
             exposed: Vec::new(),
             hits: Vec::new(),
             trap: None,
-            is_sprung: false,
+            is_triggered: false,
             seeds: BTreeMap::new(),
             split_stalled_until: Duration::ZERO,
             stalls: options.has_transactions.then(|| Stalls::new(seed)),
@@ -130,7 +135,7 @@ impl Buggify {
 
     /// Returns whether `mark` was passed since the last call. Otherwise sets the trap for it.
     pub(super) fn await_mark(&self, mark: Mark, trap: impl FnOnce() -> Trap) -> bool {
-        if std::mem::take(&mut self.state.borrow_mut().is_sprung) {
+        if std::mem::take(&mut self.state.borrow_mut().is_triggered) {
             return true;
         }
         let trap = trap();
@@ -148,7 +153,8 @@ impl Buggify {
         now < self.state.borrow().split_stalled_until
     }
 
-    /// Notes a mark that the running machine has passed, and springs the trap if it is for that.
+    /// Records a mark that the running machine has passed, and triggers the trap if it awaits that
+    /// mark.
     fn note(&self, mark: Mark) {
         let state = &mut *self.state.borrow_mut();
         let is_seed = mark == marks::CHILD_SEEDED;
@@ -161,7 +167,7 @@ impl Buggify {
             *awaited == mark && (trap.on.is_empty() || trap.on.contains(&running))
         };
         let Some((_, trap)) = state.trap.take_if(is_due) else { return };
-        state.is_sprung = true;
+        state.is_triggered = true;
         for machine in trap.stops.iter().map(|index| &self.machines[*index]) {
             if trap.cuts_power {
                 machine.disk().cut_power();
@@ -184,11 +190,11 @@ impl Buggify {
             return None;
         }
         let machine = self.trace.running_machine().filter(|machine| exposed.contains(machine))?;
-        let is_aim = self.aims_at_splits && is_of_splits(point);
-        if !self.is_on && !is_aim {
+        let is_targeted = self.aims_at_splits && is_of_splits(point);
+        if !self.is_on && !is_targeted {
             return None;
         }
-        let drawn = || if is_aim || random.chance(ENABLED_PERCENT) { times_max } else { 0 };
+        let drawn = || if is_targeted || random.chance(ENABLED_PERCENT) { times_max } else { 0 };
         let left = left.entry(point).or_insert_with(drawn);
         if *left == 0 || !random.chance(FIRING_PERCENT) {
             return None;

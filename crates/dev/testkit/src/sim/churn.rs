@@ -1,8 +1,10 @@
-//! Keyspaces that are created and dropped under faults, and written to while they are dropped.
+//! A client that creates and drops keyspaces under faults, and writes to them while they are
+//! dropped.
 //!
-//! Reports a violation if an administrative call that failed without effect did take effect. In
-//! an audited run all keyspaces have the same name, and the requests that they serve are
-//! [recorded](holdfast_checkers::names), among them those of a client inside every node.
+//! It reports a violation if a drop takes effect although its error said that it would not. In an
+//! *audited* run (`Options::is_audited`) all these keyspaces have the same name. The requests that
+//! they serve are then [recorded](holdfast_checkers::names), including those of a client inside
+//! every node, to check that a dropped keyspace never responds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +30,7 @@ use super::trace::Trace;
 
 /// The machine that the client runs on.
 const NAME: &str = "k";
-/// Deadline of the client's calls.
+/// Deadline of the client's requests.
 const DEADLINE: Duration = Duration::from_secs(4);
 /// Maximum number of keyspaces in a run.
 const KEYSPACES_MAX: u32 = 1_000;
@@ -45,7 +47,7 @@ const VALUE_BYTES: usize = 2 << 10;
 /// Maximum number of attempts to drop a keyspace.
 const DROPS_MAX: u32 = 100;
 /// Time after which a drop that failed must have shown its effect, if it was proposed anyway.
-const AFTERMATH: Duration = Duration::from_secs(3);
+const DROP_EFFECT_WAIT: Duration = Duration::from_secs(3);
 /// The name of all keyspaces in an audited run.
 pub(super) const REUSED: &str = "guest";
 /// Pause between two requests of the client inside a node, and their deadline.
@@ -85,12 +87,13 @@ impl Churn {
             may_be_single,
         });
         let (is_over, end) = (Arc::<AtomicBool>::default(), Arc::default());
-        let (told, trace): (Arc<Mutex<_>>, _) = (Arc::clone(&end), trace.clone());
+        let (outcome_slot, trace): (Arc<Mutex<_>>, _) = (Arc::clone(&end), trace.clone());
         let ends = is_over.clone();
         cluster.run_client(NAME, DEADLINE, move |client| async move {
             let mut random = Random::new(seed ^ 0xc0_11ec);
-            let outcome = come_and_go(&client, &mut random, reuse.as_ref(), &ends, &trace).await;
-            *told.lock() = Some(outcome);
+            let outcome =
+                create_and_drop(&client, &mut random, reuse.as_ref(), &ends, &trace).await;
+            *outcome_slot.lock() = Some(outcome);
         });
         Self { is_over, end }
     }
@@ -128,17 +131,17 @@ pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names, l
             "get" => {
                 let read = ReadOptions { level, ..ReadOptions::default() };
                 let get = Get { keyspace, key, read, ..Get::default() };
-                gateway.get(&context, get).await.map(|answer| answer.header)
+                gateway.get(&context, get).await.map(|response| response.header)
             }
             "put" => {
                 let operation = Put { key, ..Put::default() }.into();
                 let write = Write { keyspace, operation, session: None };
-                gateway.write(&context, write).await.map(|answer| answer.header)
+                gateway.write(&context, write).await.map(|response| response.header)
             }
             _ => {
                 let lock = LockName { keyspace, name: key, owner: process.name.clone().into() };
                 let acquire = LockAcquire { lock, ttl_ms: 1_000, wait: false, value: "".into() };
-                gateway.acquire(&context, acquire).await.map(|answer| answer.header)
+                gateway.acquire(&context, acquire).await.map(|response| response.header)
             }
         };
         let back = clock.wall();
@@ -157,7 +160,7 @@ async fn change<T>(
     request.await.inspect(|_| names.lock().changes.push((call, clock.wall())))
 }
 
-async fn come_and_go(
+async fn create_and_drop(
     client: &Client,
     random: &mut Random,
     reuse: Option<&Reuse>,
@@ -166,7 +169,7 @@ async fn come_and_go(
 ) -> Result<u32, String> {
     let mut count = 0;
     // After an unknown outcome the keyspace may disappear at any time.
-    let mut may_go = false;
+    let mut may_vanish = false;
     while !is_over.load(Ordering::Relaxed) && count < KEYSPACES_MAX {
         let name = reuse.map_or_else(|| format!("guest-{count}"), |_| REUSED.to_owned());
         count += 1;
@@ -178,7 +181,7 @@ async fn come_and_go(
             ..KeyspaceOptions::default()
         };
         let created = change(reuse, client.cluster().create_keyspace_with(&name, options)).await;
-        may_go = reuse.is_some() && (may_go || created.is_err());
+        may_vanish = reuse.is_some() && (may_vanish || created.is_err());
         trace.say(NAME, format_args!("create {name}: {:?}", created.as_ref().err()));
         let life = Duration::from_millis(random.below(LIFE_MAX_MS));
         let is_dropped = AtomicBool::new(false);
@@ -186,7 +189,7 @@ async fn come_and_go(
         let fill = join_all((0..writers).map(|writer| fill(client, &name, writer, &is_dropped)));
         let drop = async {
             sleep(life).await;
-            let dropped = drop_for_good(client, &name, (reuse, &mut may_go), trace).await;
+            let dropped = drop_with_retries(client, &name, (reuse, &mut may_vanish), trace).await;
             is_dropped.store(true, Ordering::Relaxed);
             dropped
         };
@@ -212,10 +215,10 @@ async fn fill(client: &Client, name: &str, writer: u64, is_dropped: &AtomicBool)
 }
 
 /// Drops a keyspace, and retries until it is gone.
-async fn drop_for_good(
+async fn drop_with_retries(
     client: &Client,
     name: &str,
-    (reuse, may_go): (Option<&Reuse>, &mut bool),
+    (reuse, may_vanish): (Option<&Reuse>, &mut bool),
     trace: &Trace,
 ) -> Result<(), String> {
     for _ in 0..DROPS_MAX {
@@ -225,11 +228,11 @@ async fn drop_for_good(
             Ok(()) | Err(Error::UnknownKeyspace(_)) => return Ok(()),
             Err(error) => error,
         };
-        *may_go |= error.is_unknown();
-        if *may_go {
+        *may_vanish |= error.is_unknown();
+        if *may_vanish {
             continue;
         }
-        sleep(AFTERMATH).await;
+        sleep(DROP_EFFECT_WAIT).await;
         if let Ok(keyspaces) = client.cluster().keyspaces().await
             && !keyspaces.iter().any(|keyspace| keyspace.name == name)
         {

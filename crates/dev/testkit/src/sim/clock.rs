@@ -1,4 +1,5 @@
-//! A machine's clock, driven by the time of the simulation.
+//! The clock of a simulated machine. It derives its possibly faulty readings from *true time*, the
+//! simulation's global time.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,9 @@
-//! Simulated machines, the network between them, and the operations that disturb them.
+//! A simulated cluster: its machines, the network between them, and the operations with which tests
+//! inject faults. The network is that of the `turmoil` crate, and carries TCP *segments*.
+//!
+//! Machines are numbered from 0 and named `n1`, `n2` and so on. A link connects two *ends*, which
+//! are machines or clients. A *spare* is a machine that is absent at first and may join later. A
+//! node that exits by itself fails the run, unless it was *excused* because of an injected fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,8 +48,8 @@ const RUN_MAX: Duration = Duration::from_secs(86_400);
 const START_MAX: Duration = Duration::from_secs(60);
 /// Separates the seeds of machines that are absent at first from those of the others.
 const SPARES: u64 = 0x5b_a2e5;
-/// Maximum number of entries that a replica may lack and still count as level with the others: many
-/// more than are under way at a time, and few to send.
+/// Maximum number of entries that a replica may lack and still count as caught up: many more than
+/// are in flight at a time, but few enough to send quickly.
 const BEHIND_MAX: u64 = 200;
 
 /// The state of the link between two machines.
@@ -73,7 +78,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Something that is done to the cluster at a later time.
+/// An action on the cluster that is scheduled for later.
 type Event = Box<dyn FnOnce(&mut Cluster)>;
 
 /// The work of a client. It is boxed, so that the code that runs it is compiled only once.
@@ -89,11 +94,11 @@ pub struct Cluster {
     links: BTreeMap<(usize, usize), LinkState>,
     /// Links whose latency is above the usual one, likewise.
     slow_links: BTreeSet<(usize, usize)>,
-    /// The handicaps of the links between machines.
-    wires: Arc<Links>,
-    /// Machines whose node may end by itself because of an injected fault.
+    /// The delays, packet loss and bandwidth limits of the links between machines.
+    link_delays: Arc<Links>,
+    /// Machines whose node may exit by itself because of an injected fault.
     excused: BTreeSet<usize>,
-    /// Machines whose node is being removed from the cluster, and then ends by itself.
+    /// Machines whose node is being removed from the cluster, and then exits by itself.
     leaving: BTreeSet<usize>,
     time: Arc<SimTime>,
     trace: Trace,
@@ -134,17 +139,17 @@ impl Cluster {
             .enable_random_order();
         let mut sim = builder.build();
         let time = SimTime::new();
-        let wires = Arc::new(Links::new(seed));
+        let link_delays = Arc::new(Links::new(seed));
         let mut machines = Vec::new();
         let mut of_spares = Random::new(seed ^ SPARES);
         for i in 1..=options.nodes + options.spares {
             let name = format!("n{i}");
             let address = sim.lookup(name.as_str());
-            wires.set(address, Slowness::NONE);
+            link_delays.set(address, Slowness::NONE);
             let is_spare = i > options.nodes;
             let seed = if is_spare { of_spares.u64() } else { random.u64() };
             let machine =
-                Machine::new(name, address.to_string(), seed, options, &time, &trace, &wires);
+                Machine::new(name, address.to_string(), seed, options, &time, &trace, &link_delays);
             if is_spare {
                 machine.set_absent();
             }
@@ -170,7 +175,7 @@ impl Cluster {
             clients: Vec::new(),
             links: BTreeMap::new(),
             slow_links: BTreeSet::new(),
-            wires,
+            link_delays,
             excused: BTreeSet::new(),
             leaving: BTreeSet::new(),
             time,
@@ -256,7 +261,7 @@ impl Cluster {
             net: Arc::new(SimNet {
                 brakes: Arc::new(Brakes::new(self.time.clone())),
                 firewall: Arc::default(),
-                links: self.wires.clone(),
+                links: self.link_delays.clone(),
                 trace: self.trace.clone(),
                 writes: Arc::default(),
             }),
@@ -324,7 +329,7 @@ impl Cluster {
         }
         self.check_transactions()?;
         let Some(mut splits) = self.splits.take() else { return Ok(()) };
-        let verdict = splits.look(self);
+        let verdict = splits.poll(self);
         self.splits = Some(splits);
         verdict
     }
@@ -359,7 +364,7 @@ impl Cluster {
         &self.machines[machine]
     }
 
-    /// Sets whether the node of a machine may end by itself.
+    /// Sets whether the node of a machine may exit by itself.
     pub fn excuse(&mut self, machine: usize, is_excused: bool) {
         if is_excused {
             self.excused.insert(machine);
@@ -417,7 +422,7 @@ impl Cluster {
     /// # Errors
     /// Those of [`Cluster::run_until`].
     pub fn bootstrap(&mut self, ranges: u32) -> Result<(), Violation> {
-        super::run::found(self, ranges, Splits::Never)
+        super::run::bootstrap_cluster(self, ranges, Splits::Never)
     }
 
     /// Adds a line to the trace about something done to the cluster.
@@ -484,7 +489,7 @@ impl Cluster {
         self.machines[machine].wipes()
     }
 
-    /// Whether the node of a machine may end by itself.
+    /// Whether the node of a machine may exit by itself.
     pub fn is_excused(&self, machine: usize) -> bool {
         self.excused.contains(&machine)
     }
@@ -551,34 +556,34 @@ impl Cluster {
         disk.set_capacity(Some(space.total_bytes - space.available_bytes + bytes));
     }
 
-    /// Lets no disk operation of a machine end for `duration`.
+    /// Blocks all disk operations of a machine for `duration`.
     pub fn hang(&mut self, machine: usize, duration: Duration) {
         self.say(format_args!("the disk of n{} hangs for {duration:?}", machine + 1));
         self.machines[machine].brakes.hang(duration);
     }
 
-    /// Gives a machine steady handicaps, in the place of those that it has.
+    /// Sets the lasting slowness of a machine's disk and links, replacing the previous one.
     pub fn set_slowness(&mut self, machine: usize, slowness: Slowness) {
         self.say(format_args!("n{} has {slowness}", machine + 1));
         self.machines[machine].syncs.set_duration(slowness.sync);
-        self.wires.set(self.address(machine), slowness);
+        self.link_delays.set(self.address(machine), slowness);
     }
 
-    /// Returns the steady handicaps of a machine.
+    /// Returns the lasting slowness of a machine's disk and links.
     pub fn slowness(&self, machine: usize) -> Slowness {
-        self.wires.slowness(self.address(machine))
+        self.link_delays.slowness(self.address(machine))
     }
 
     /// Returns the bytes that the end `from` has sent to the end `to`, on all their connections.
     pub fn sent_bytes(&self, from: usize, to: usize) -> u64 {
-        self.wires.sent_bytes((self.address(from), self.address(to)))
+        self.link_delays.sent_bytes((self.address(from), self.address(to)))
     }
 
     fn address(&self, end: usize) -> IpAddr {
         self.sim.lookup(self.end_name(end))
     }
 
-    /// Returns the brakes of a machine.
+    /// Returns the controls that pause a machine's process and slow down its disk.
     pub(super) fn brakes(&self, machine: usize) -> &Brakes {
         &self.machines[machine].brakes
     }
@@ -624,7 +629,7 @@ impl Cluster {
         self.machines[machine].set_founders(self.peer_addresses());
     }
 
-    /// Whether a machine has a part in the cluster that it will keep.
+    /// Whether a machine is a member of the cluster and is not leaving it.
     pub fn belongs(&self, machine: usize) -> bool {
         self.state(machine) != MachineState::Absent && !self.leaving.contains(&machine)
     }
@@ -635,13 +640,13 @@ impl Cluster {
         self.start(machine);
     }
 
-    /// Allows the node of a machine to end, since the cluster is about to remove it.
+    /// Allows the node of a machine to exit, since the cluster is about to remove it.
     pub fn let_go(&mut self, machine: usize) {
         self.say(format_args!("n{} is to leave", machine + 1));
         self.leaving.insert(machine);
     }
 
-    /// Takes a machine out of the cluster for good.
+    /// Takes a machine out of the cluster permanently.
     pub fn dismiss(&mut self, machine: usize) {
         self.kill(machine);
         self.machines[machine].set_absent();
@@ -654,7 +659,7 @@ impl Cluster {
         self.sim.bounce(self.machines[machine].name.as_str());
     }
 
-    /// Asks a node to shut down cleanly; it is down some time later.
+    /// Asks a node to shut down gracefully; it is down some time later.
     pub fn ask_to_stop(&mut self, machine: usize) {
         self.say(format_args!("n{} is asked to stop", machine + 1));
         self.machines[machine].ask_to_stop();

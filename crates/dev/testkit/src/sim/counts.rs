@@ -1,7 +1,8 @@
-//! Compares the counts and lists of a replica with a scan of its records.
+//! Checks that a replica's key counts and key listings agree with a scan of its records.
 //!
-//! Counts come from stored sums, which nothing corrects, and lists from the outlines of tables. A
-//! backward scan uses neither.
+//! Counts come from stored sums, which nothing corrects, and listings come from the key summaries
+//! (*outlines*) of the engine's tables. A backward scan uses neither, so it serves as the
+//! reference.
 
 use bytes::Bytes;
 use holdfast_kv::{At, Entry, Error, Reader, Result, ScanRequest};

@@ -1,7 +1,8 @@
-//! The kinds of faults and the rare states that the runs of a campaign have met.
+//! Counts the kinds of faults and the rare states (*marks* in the product's code) that the runs of
+//! a campaign have reached. A *campaign* is a series of simulated runs with many seeds.
 //!
-//! A run reports them in one line, so that it can be another process, and its line can be kept:
-//! `SEED name=times name=times …`.
+//! Each run reports its counts as one line of text, so that it can run in another process and its
+//! result can be saved: `SEED name=times name=times …`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,12 +17,12 @@ use super::run::Report;
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     runs: u64,
-    met: BTreeMap<String, Met>,
+    met: BTreeMap<String, Hits>,
 }
 
-/// The number of times that one of them was met.
+/// How often one kind of fault or rare state was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Met {
+struct Hits {
     runs: u64,
     times: u64,
     /// The smallest seed of these runs.
@@ -49,14 +50,14 @@ impl Coverage {
         line(report.seed, &report.faults, &report.marks)
     }
 
-    /// Adds the line of a run. One without a seed changes nothing.
+    /// Adds the line of a run. A line without a seed is ignored.
     pub fn add(&mut self, line: &str) {
         let mut words = line.split_whitespace();
         let Some(seed) = words.next().and_then(|word| word.parse().ok()) else { return };
         self.runs += 1;
         for (name, times) in words.filter_map(|word| word.split_once('=')) {
             let met = self.met.entry(name.to_owned());
-            let met = met.or_insert(Met { runs: 0, times: 0, first: seed });
+            let met = met.or_insert(Hits { runs: 0, times: 0, first: seed });
             met.runs += 1;
             met.times += times.parse().unwrap_or(0);
             met.first = met.first.min(seed);
@@ -84,7 +85,7 @@ impl fmt::Display for Coverage {
         writeln!(f, "{:>8} {:>10} {:>10}  of {} runs", "runs", "times", "first seed", self.runs)?;
         let mut rows: Vec<_> = self.met.iter().collect();
         rows.sort_by_key(|(_, met)| Reverse((met.runs, met.times)));
-        for (name, Met { runs, times, first }) in rows {
+        for (name, Hits { runs, times, first }) in rows {
             writeln!(f, "{runs:>8} {times:>10} {first:>10}  {name}")?;
         }
         Ok(())

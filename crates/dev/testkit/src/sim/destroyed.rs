@@ -1,14 +1,17 @@
-//! Checks that no node destroys a replica that votes.
+//! Checks that no node deletes a replica that is still a voter of its Raft group.
 //!
-//! A replica counts as destroyed once its node runs and has neither it nor its log. Stopped,
-//! retired and unopened replicas keep their logs. Suspect and wiped machines are not judged.
+//! A replica counts as destroyed once its node runs and has neither the replica nor its log.
+//! Stopped, retired and unopened replicas keep their logs. Machines whose disk was wiped, or is
+//! *suspect* because a fault may have damaged it, are not checked.
 //!
-//! The verdict has two parts, because the checker may see both memberships and drops late:
-//! * The replica votes in a membership that is provably the last committed one. This is noted at
-//!   once, so a repair cannot hide it.
-//! * Its keyspace is still in use some time later.
+//! A violation needs two conditions, because the checker may learn late of both membership changes
+//! and dropped keyspaces:
+//! * The replica votes in a membership that is provably the last committed one. This is recorded
+//!   immediately, so a repair cannot hide it.
+//! * Its keyspace is still in use some time later, according to range 0 (the cluster's metadata).
 //!
-//! The loss of a range's only voter leaves no witness; the checks of the history find it.
+//! If a range loses its only voter, no replica is left to prove it. The checkers of the clients'
+//! history find that case.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,25 +29,25 @@ pub(super) const GRACE: Duration = Duration::from_secs(2);
 /// The checker, with the replicas it has seen.
 #[derive(Debug, Default)]
 pub(super) struct Destroyed {
-    hosted: BTreeMap<GroupId, Place>,
+    hosted: BTreeMap<GroupId, Location>,
     /// Destroyed replicas that vote in the last membership seen, which may be out of date.
-    doubtful: BTreeMap<GroupId, Place>,
+    doubtful: BTreeMap<GroupId, Location>,
     /// Destroyed replicas that certainly voted, and the time at which that was proved.
-    voters: BTreeMap<GroupId, (Place, Duration)>,
+    voters: BTreeMap<GroupId, (Location, Duration)>,
     /// The last entry that any replica of range 0 was seen to apply.
     system_index: LogIndex,
 }
 
-/// The place of a replica.
+/// The machine and the keyspace of a replica.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Location {
     machine: usize,
     /// Number of times that the machine was wiped before.
     wipes: u64,
     keyspace: u64,
 }
 
-/// The standing of a replica in its range.
+/// Whether a replica is a voter of its range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     /// It votes in the last committed membership.
@@ -58,29 +61,29 @@ enum Standing {
 impl Destroyed {
     /// Notes the replicas that were destroyed, and whether they vote. Reads no disk, since that
     /// would change the run.
-    pub(super) fn look(
+    pub(super) fn poll(
         &mut self,
         cluster: &Cluster,
         members: &Members,
         is_suspect: impl Fn(usize) -> bool,
     ) {
         self.note_hosted(cluster);
-        self.hosted.retain(|group, place| {
-            if is_suspect(place.machine) || cluster.wipes(place.machine) != place.wipes {
+        self.hosted.retain(|group, location| {
+            if is_suspect(location.machine) || cluster.wipes(location.machine) != location.wipes {
                 return false;
             }
-            let is_gone = is_gone(cluster, place.machine, *group);
+            let is_gone = is_gone(cluster, location.machine, *group);
             if is_gone {
-                self.doubtful.insert(*group, *place);
+                self.doubtful.insert(*group, *location);
             }
             !is_gone
         });
-        self.doubtful.retain(|group, place| {
+        self.doubtful.retain(|group, location| {
             let Some(last) = members.last(group.range) else { return false };
             let witnesses = witnesses(cluster, group.range, last, &is_suspect);
             let standing = standing(group.replica, last, &witnesses);
             if standing == Standing::Voter {
-                self.voters.insert(*group, (*place, cluster.elapsed()));
+                self.voters.insert(*group, (*location, cluster.elapsed()));
             }
             standing == Standing::Unknown
         });
@@ -92,7 +95,7 @@ impl Destroyed {
             let wipes = cluster.wipes(machine);
             for (range, hosted) in node.registry().hosted().iter() {
                 let keyspace = hosted.range.keyspace.0;
-                self.hosted.insert(hosted.group, Place { machine, wipes, keyspace });
+                self.hosted.insert(hosted.group, Location { machine, wipes, keyspace });
                 if *range == RangeId(0) {
                     let applied = hosted.replica.reader().point().index;
                     self.system_index = self.system_index.max(applied);
@@ -110,14 +113,14 @@ impl Destroyed {
         if system.index < self.system_index {
             return Ok(());
         }
-        let is_in_use = |group: &GroupId, place: &Place| {
-            group.range == RangeId(0) || system.is_in_use(place.keyspace)
+        let is_in_use = |group: &GroupId, location: &Location| {
+            group.range == RangeId(0) || system.is_in_use(location.keyspace)
         };
-        self.doubtful.retain(|group, place| is_in_use(group, place));
-        self.voters.retain(|group, (place, _)| is_in_use(group, place));
+        self.doubtful.retain(|group, location| is_in_use(group, location));
+        self.voters.retain(|group, (location, _)| is_in_use(group, location));
         let due = self.voters.iter().find(|(_, (_, at))| *at <= until);
-        due.map_or(Ok(()), |(GroupId { range, replica }, (place, at))| {
-            let node = place.machine + 1;
+        due.map_or(Ok(()), |(GroupId { range, replica }, (location, at))| {
+            let node = location.machine + 1;
             Err(Violation(format!("n{node} destroyed {replica}, a voter of {range} at {at:?}")))
         })
     }
@@ -221,7 +224,7 @@ mod tests {
                 let end = cluster.elapsed() + Duration::from_secs(seconds);
                 while cluster.elapsed() < end {
                     cluster.step()?;
-                    invariants.look(cluster, |_| false)?;
+                    invariants.poll(cluster, |_| false)?;
                 }
                 Ok::<(), Violation>(())
             };

@@ -1,8 +1,9 @@
-//! Disk faults.
+//! Injects faults into the simulated disks: I/O errors, full disks, torn writes and corruption.
 //!
-//! A machine may lose any data except its promises. If a journal silently lost its newest records,
-//! a quorum could forget acknowledged writes. So the newest segment of a journal is spared from
-//! silent damage, and only the engine's files are subject to syncs that lie.
+//! A machine may lose any data except the Raft votes and entries that it has acknowledged. If a
+//! journal (the write-ahead log) silently lost its newest records, a quorum could forget
+//! acknowledged writes. So the newest segment of a journal is spared from silent damage, and only
+//! the storage engine's files get syncs that report success without effect.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,10 @@ use super::faults::FaultKind;
 
 /// The data directory of a node.
 pub(super) const DATA: &str = "/data";
-/// A fault begins after fewer matching calls than this.
+/// A fault begins after fewer matching disk operations than this.
 const CALLS_MAX: u64 = 40;
-/// Maximum number of calls that a fault affects.
-const STRIKES_MAX: u64 = 3;
+/// Maximum number of disk operations that a fault affects.
+const AFFECTED_MAX: u64 = 3;
 /// Writes of more bytes count as large: they span several blocks.
 const LARGE_BYTES: usize = 4_096;
 /// A write is torn after fewer large writes than this.
@@ -27,16 +28,16 @@ const LARGE_WRITES_MAX: u64 = 8;
 /// Longest run of bad sectors, in bytes.
 const BAD_BYTES_MAX: u64 = 4_096;
 /// Maximum free space on a full disk, in bytes.
-const ROOM_MAX: u64 = 64 << 10;
+const FREE_BYTES_MAX: u64 = 64 << 10;
 
-/// A fault on a disk that takes effect when a call meets it.
+/// An injected disk fault, which takes effect when a matching operation occurs.
 pub(super) struct Planted {
     what: String,
     disk: SimDisk,
-    how: How,
+    mechanism: Mechanism,
 }
 
-enum How {
+enum Mechanism {
     /// Matching calls fail.
     Injected(FaultId),
     /// The disk is nearly full. Holds the number of calls refused for lack of space before the
@@ -53,12 +54,12 @@ impl fmt::Debug for Planted {
 impl Planted {
     /// Removes the fault; returns whether it affected any call.
     pub(super) fn end(self) -> bool {
-        match self.how {
-            How::Injected(id) => {
+        match self.mechanism {
+            Mechanism::Injected(id) => {
                 self.disk.remove_fault(id);
                 self.disk.fault_struck(id) > 0
             }
-            How::Full(before) => {
+            Mechanism::Full(before) => {
                 self.disk.set_capacity(None);
                 self.disk.counters().refused_full > before
             }
@@ -103,7 +104,7 @@ pub(super) fn plant(kind: FaultKind, disk: &SimDisk, random: &mut Random) -> Opt
         _ => return None,
     };
     let after = random.below(CALLS_MAX);
-    let times = 1 + random.below(STRIKES_MAX);
+    let times = 1 + random.below(AFFECTED_MAX);
     let times = if kind == FaultKind::SyncFails { 1 } else { times };
     Some(planted(disk, fault.after(after).times(times)))
 }
@@ -112,11 +113,11 @@ pub(super) fn plant(kind: FaultKind, disk: &SimDisk, random: &mut Random) -> Opt
 fn fill(disk: &SimDisk, random: &mut Random) -> Option<Planted> {
     let space = disk.space(Path::new(DATA)).ok()?;
     let used = space.total_bytes.saturating_sub(space.available_bytes);
-    let room = random.below(ROOM_MAX);
+    let room = random.below(FREE_BYTES_MAX);
     disk.set_capacity(Some(used + room));
     let what = format!("{room} bytes of room");
-    let how = How::Full(disk.counters().refused_full);
-    Some(Planted { what, disk: disk.clone(), how })
+    let mechanism = Mechanism::Full(disk.counters().refused_full);
+    Some(Planted { what, disk: disk.clone(), mechanism })
 }
 
 /// Fills a disk until the fault ends. Either all writes fail, or only those of tables, so that the
@@ -176,7 +177,7 @@ fn is_staged(path: &Path) -> bool {
 
 fn planted(disk: &SimDisk, fault: Fault) -> Planted {
     let what = format!("{fault:?}");
-    Planted { what, disk: disk.clone(), how: How::Injected(disk.inject(fault)) }
+    Planted { what, disk: disk.clone(), mechanism: Mechanism::Injected(disk.inject(fault)) }
 }
 
 /// Damages a file and describes the damage for the trace. Returns `None` if nothing can be damaged.

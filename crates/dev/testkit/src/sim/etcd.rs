@@ -1,8 +1,8 @@
-//! Clients that use a keyspace of etcd's kind under faults, through the etcd API and the native
-//! one.
+//! Simulated clients that use an etcd keyspace under faults, through both the etcd API and the
+//! native API.
 //!
-//! Their history is separate from that of the other clients, and the same checkers judge it: the
-//! answers of both APIs must follow from one order of all changes.
+//! Their history is separate from that of the other clients, and the same checkers verify it: the
+//! responses of both APIs must follow from one order of all changes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ use crate::workload::{Kind, Plan, Workload};
 const NAME: &str = "e";
 /// The prefix of every key.
 const PREFIX: &str = "e/";
-/// The kinds of work. The others need what a keyspace of etcd's kind does not have.
+/// The workloads. The others need features that an etcd keyspace lacks.
 const KINDS: [Kind; 4] = [Kind::Registers, Kind::Sets, Kind::Bank, Kind::Watches];
-/// Processes of each kind, and watchers: half of them use the etcd API.
+/// Logical clients (processes) per workload, and watchers: half of them use the etcd API.
 const PROCESSES: u32 = 2;
 /// Minimum length of the longest pause of a process between two calls.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ const ATTEMPTS_MAX: u32 = 1_000;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two comparisons of a count with a list.
 const COUNT_PAUSE: Duration = Duration::from_millis(700);
-/// Checkers that must have had something to judge.
+/// Checkers that must have checked at least one fact.
 const DEMANDED: [&str; 4] = ["witness", "linearizable", "lost", "watches"];
 
 /// The clients of a run that use the etcd API.
@@ -80,7 +80,7 @@ impl Etcd {
         let etcd = Self { workload, recorder, punctuality: punctuality(options), end };
         let (environment, addresses) = cluster.client_parts();
         let workload = etcd.workload.clone();
-        let told = etcd.end.clone();
+        let outcome_slot = etcd.end.clone();
         let trace = trace.clone();
         cluster.run_client(NAME, DEADLINE, move |client| async move {
             let client = client.keyspace(ETCD_KEYSPACE);
@@ -92,7 +92,7 @@ impl Etcd {
                 }
                 None => Err(format!("no node knows the keyspace {ETCD_KEYSPACE}")),
             };
-            *told.lock() = Some(outcome);
+            *outcome_slot.lock() = Some(outcome);
         });
         etcd
     }

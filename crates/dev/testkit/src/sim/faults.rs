@@ -1,4 +1,5 @@
-//! The kinds of faults.
+//! The kinds of faults that a simulated run can inject into the network, processes, clocks and
+//! disks. A *segment* is a unit of TCP data on the simulated network.
 
 use std::fmt;
 
@@ -62,7 +63,7 @@ kinds! {
     ClockJump,
     /// A machine's clocks stop for a while. Runs with this fault have no reads that rely on clocks.
     ClockFreeze,
-    /// Some calls on a disk fail with an I/O error.
+    /// Some disk operations fail with an I/O error.
     DiskError,
     /// A disk is full for a while, or some writes are cut short for lack of space.
     DiskFull,
@@ -84,7 +85,7 @@ kinds! {
     Wipe,
     /// A machine loses power while it writes its journal, and part of the write survives.
     TornWrite,
-    /// A follower is down until it needs a snapshot, whose transfer then breaks off.
+    /// A follower is down until it needs a snapshot, whose transfer is then interrupted.
     SnapshotCut,
     /// A majority or all of the processes are killed at once, and stay down for seconds.
     KillQuorum,

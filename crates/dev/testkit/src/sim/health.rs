@@ -1,4 +1,8 @@
-//! Checks that the reported health agrees with actual reads and writes once faults have lasted.
+//! Checks that the health that `holdfast cluster status` would report agrees with reality.
+//!
+//! The check injects a few lasting faults into a simulated cluster, waits, and computes the health
+//! report. It then sends *probes* (a put, a delete and a read) to every range through every node,
+//! and compares their results with the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -54,8 +58,8 @@ pub fn run_health(seed: u64) -> (Result<BTreeSet<Availability>, Violation>, Trac
     (outcome.map(|()| reported.lock().clone()), trace)
 }
 
-/// Whether a run should end with [`compare`]. Stalled tasks and wrong clocks would make ranges come
-/// and go between the report and the probes.
+/// Whether a run should end with [`compare`]. Stalled tasks and wrong clocks could change the
+/// availability of ranges between the report and the probes.
 pub(super) fn is_due(options: &Options) -> bool {
     options.has_long_outage
         && options.spares == 0
@@ -63,7 +67,7 @@ pub(super) fn is_due(options: &Options) -> bool {
         && options.trusts_clocks()
 }
 
-/// Strikes a healthy cluster with lasting faults, compares its health with reality, and repairs it.
+/// Injects lasting faults into a healthy cluster, compares its health with reality, and repairs it.
 /// Returns the availabilities that were reported.
 pub(super) fn compare(
     cluster: &mut Cluster,
@@ -89,7 +93,7 @@ pub(super) fn compare(
     Ok(report.assessment.ranges.values().map(|range| range.availability).collect())
 }
 
-/// Returns the health as an observer gets it who can reach every running node.
+/// Returns the health as seen by an observer that can reach every running node.
 pub(super) fn assess(cluster: &Cluster) -> Assessment {
     Report::of(cluster, &Faults::default()).assessment
 }
@@ -97,7 +101,7 @@ pub(super) fn assess(cluster: &Cluster) -> Assessment {
 /// The faults in effect.
 #[derive(Default)]
 struct Faults {
-    /// The machines that any of them has struck.
+    /// The machines that any of the faults affects.
     victims: BTreeSet<usize>,
     killed: BTreeSet<usize>,
     paused: BTreeSet<usize>,
@@ -164,7 +168,7 @@ impl Faults {
     }
 }
 
-/// The health as an observer gets it who can reach every running node.
+/// The health as seen by an observer that can reach every running node.
 struct Report {
     map: Arc<ClusterMap>,
     /// The statuses by machine.

@@ -1,16 +1,16 @@
-//! Checks that a cluster without clients rests: its ranges sleep, and its nodes wake up and talk to
-//! each other no more than a quiet cluster does.
+//! Checks that a cluster without clients is idle: its ranges *sleep* (their leaders stop their Raft
+//! ticks), and its nodes stay within limits for wake-ups and network writes.
 //!
 //! | messages to each peer, per second | |
 //! |---|--:|
-//! | heartbeat that all ranges share, or ping, and its answer, every 250 ms | 8 |
-//! | probe of the round trip, and its answer, every 500 ms | 4 |
+//! | heartbeat that all ranges share, or ping, and its response, every 250 ms | 8 |
+//! | probe of the round trip, and its response, every 500 ms | 4 |
 //! | pings on the four other streams between two nodes, every 750 ms | 6 |
-//! | heartbeats of range 0, which the nodes use themselves | 10 |
-//! | all loops of a node that look for work | 1 |
+//! | heartbeats of range 0, the cluster's metadata, which the nodes use themselves | 10 |
+//! | all loops of a node that poll for work | 1 |
 //!
-//! A message is up to two writes to its connection. The limit leaves room for 70 % more. A node
-//! of three wakes up some 320 times a second; the limit leaves room for half as many again.
+//! A message is up to two writes to its connection. The limit allows 70 % more. A node in a cluster
+//! of three wakes up about 320 times a second; the limit allows 50 % more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use super::cluster::{Cluster, Violation};
 /// Longest time until every range has slept. Nodes notice only after 50 s that the connection of a
 /// client is dead, and clients that have ended no longer close theirs.
 const SLEEP_MAX: Duration = Duration::from_secs(120);
-/// Interval between two looks at the ranges; a range sleeps for longer, even if the nodes compare
-/// its replicas every 10 s.
-const LOOK: Duration = Duration::from_millis(100);
-/// Time for which nodes look for work more often after something has changed.
+/// Interval between two polls of the ranges. A range sleeps for longer than this, even if the nodes
+/// compare its replicas every 10 s.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which nodes poll for work more often after something has changed.
 const RESTLESS: Duration = Duration::from_secs(15);
 /// Time over which the activity of the nodes is measured, in seconds.
 const SPAN_SECONDS: u64 = 20;
@@ -36,8 +36,8 @@ const WAKES_MAX: u64 = 420;
 /// … and the number added for each peer.
 const WAKES_PER_PEER_MAX: u64 = 30;
 
-/// Checks that the cluster comes to rest. All nodes must be up, and no client may be left. If the
-/// nodes compare replicas again and again, only the sleep of the ranges is checked.
+/// Checks that the cluster becomes idle. All nodes must be up, and no client may be left. If the
+/// nodes compare replicas periodically, only the sleep of the ranges is checked.
 pub(super) fn rest(cluster: &mut Cluster, compares: bool) -> Result<(), Violation> {
     fall_asleep(cluster)?;
     if compares {
@@ -83,19 +83,19 @@ fn excess(writes: u64, wakes: u64, peers: u64) -> Option<String> {
 fn fall_asleep(cluster: &mut Cluster) -> Result<(), Violation> {
     let end = cluster.elapsed() + SLEEP_MAX;
     let mut slept = BTreeSet::from([RangeId(0)]);
-    while let Some(awake) = look(cluster, &mut slept) {
+    while let Some(awake) = poll(cluster, &mut slept) {
         if cluster.elapsed() >= end {
             return Err(Violation(format!(
                 "no client uses {awake}, but its leader does not sleep"
             )));
         }
-        cluster.run_for(LOOK)?;
+        cluster.run_for(POLL_INTERVAL)?;
     }
     Ok(())
 }
 
 /// Adds the ranges that sleep to `slept`; returns one that has not slept yet, if there is any.
-fn look(cluster: &Cluster, slept: &mut BTreeSet<RangeId>) -> Option<RangeId> {
+fn poll(cluster: &Cluster, slept: &mut BTreeSet<RangeId>) -> Option<RangeId> {
     let mut all = BTreeSet::new();
     for node in (0..cluster.nodes()).filter_map(|machine| cluster.node(machine)) {
         for (range, hosted) in node.registry().hosted().iter() {
@@ -136,7 +136,7 @@ mod tests {
                 for _ in 0..100_000 {
                     let read = client.get("k").level(holdfast_client::ReadLevel::Lease);
                     read.send().await.expect("nothing is in the way");
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             });
             // The first read finds its range asleep.
@@ -160,7 +160,7 @@ mod tests {
                 let limited = client.cluster().limits(limits);
                 limited.create_keyspace_with("small", options).await.unwrap();
                 let client = client.keyspace("small");
-                // Nodes that rest look for work every 5 s anyway, which helps only one of these.
+                // Nodes that rest poll for work every 5 s anyway, which helps only one of these.
                 for pause in [RESTLESS, RESTLESS + Duration::from_millis(2_500)] {
                     sleep(pause).await;
                     let mut stored = 0;
@@ -169,7 +169,7 @@ mod tests {
                             Ok(_) => stored += 1,
                             Err(error) => break error,
                         }
-                        sleep(LOOK).await;
+                        sleep(POLL_INTERVAL).await;
                     };
                     assert!(matches!(refusal, Error::QuotaUsedUp(_)), "{refusal}");
                     for key in 0..stored {

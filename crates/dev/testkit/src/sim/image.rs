@@ -1,4 +1,5 @@
-//! Recovers a power-cut image of a node's disk, as the node's next start would.
+//! Recovers an *image*, a copy of a node's disk as a power cut would leave it, in the same way as
+//! the node's next start. This shows what is durable without disturbing the running node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

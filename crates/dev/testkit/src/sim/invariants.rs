@@ -1,10 +1,11 @@
-//! Invariants that hold at every moment of a run, checked inside the nodes.
+//! Invariants that hold at every moment of a simulated run. They are checked periodically by
+//! inspecting the nodes directly, not through a client.
 //!
 //! * Log matching: all replicas have applied an entry of the same leader and term at an index.
 //! * State-machine safety: replicas that have applied the same entries have the same state.
 //! * Every replica [counts and lists](super::counts) the keys that it holds.
 //! * The applied index of a replica never decreases while its process lives.
-//! * The nodes' own comparisons of replicas find no difference.
+//! * The nodes' own consistency checks find no difference between replicas.
 //! * Those of [`members`](super::members) and of [`destroyed`](super::destroyed).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use super::system::System;
 use crate::history::StateHash;
 
 /// Interval between checks of leaders and applied indexes.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between comparisons of states.
 const COMPARE: Duration = Duration::from_secs(4);
 /// Maximum number of states and terms kept for replicas that reach the same index later.
@@ -30,7 +31,7 @@ const STATES_MAX: usize = 65_536;
 /// The checker of the invariants, with the observations it needs.
 #[derive(Debug, Default)]
 pub(super) struct Invariants {
-    next_look: Duration,
+    next_poll: Duration,
     next_comparison: Duration,
     /// Range, term and replica id of every leader seen. A term can have several leaders, because a
     /// candidate with a greater id may win the same term later.
@@ -54,19 +55,19 @@ impl Invariants {
         (self.leaders.len(), self.equal)
     }
 
-    /// Checks the invariants if the interval has passed. States of suspect machines may be
-    /// unreadable.
-    pub(super) fn look(
+    /// Checks the invariants if the interval has passed. A machine is suspect if a fault may have
+    /// damaged its disk; its states may then be unreadable.
+    pub(super) fn poll(
         &mut self,
         cluster: &Cluster,
         is_suspect: impl Fn(usize) -> bool,
     ) -> Result<(), Violation> {
-        if cluster.elapsed() < self.next_look {
+        if cluster.elapsed() < self.next_poll {
             return Ok(());
         }
-        self.next_look = cluster.elapsed() + LOOK;
+        self.next_poll = cluster.elapsed() + POLL_INTERVAL;
         self.leaders_and_applied(cluster)?;
-        self.destroyed.look(cluster, &self.members, &is_suspect);
+        self.destroyed.poll(cluster, &self.members, &is_suspect);
         if cluster.elapsed() >= self.next_comparison {
             self.next_comparison = cluster.elapsed() + COMPARE;
             for state in cluster.states(&is_suspect)? {
@@ -89,7 +90,7 @@ impl Invariants {
     ) -> Result<(), Violation> {
         let Some(system) = System::read_but_for(cluster, &is_out) else { return Ok(()) };
         system.check(&mut self.members)?;
-        self.destroyed.look(cluster, &self.members, &is_out);
+        self.destroyed.poll(cluster, &self.members, &is_out);
         self.destroyed.judge(&system, cluster.elapsed())
     }
 

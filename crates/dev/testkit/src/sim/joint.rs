@@ -1,7 +1,8 @@
-//! Checks that a range soon accepts writes although a voter is lost while its voters change.
+//! Checks that a range soon accepts writes again if it loses a voter during a membership change,
+//! while Raft needs majorities of both the old and the new voters (a *joint* membership).
 //!
-//! Faults of the storm end within seconds, so a range that waited for the lost voter would go
-//! unnoticed there. This voter stays down until the range has left the joint membership.
+//! Random faults end within seconds, so a range that waited for the lost voter would go unnoticed.
+//! Here the voter stays down until the range has left the joint membership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,17 +39,16 @@ impl Loss {
         Self { range, position, machine, at: cluster.elapsed() }
     }
 
-    /// Starts the machine again if the range has gone on without it, or was dropped. Returns
-    /// whether it did.
+    /// Restarts the machine if the range has continued without it, or was dropped. Returns whether
+    /// it did.
     ///
     /// # Errors
-    /// [`Violation`]: the range has not gone on in time.
+    /// [`Violation`]: the range has not continued in time.
     pub(super) fn heal(&self, cluster: &mut Cluster) -> Result<bool, Violation> {
         let nodes = (0..cluster.nodes()).filter_map(|machine| cluster.node(machine));
         let replicas = nodes.filter_map(|node| node.registry().replica(self.range));
         let known: Vec<_> = replicas.map(|r| (r.reader().point().index, r.membership())).collect();
-        // If the leader was lost before others had the joint membership, another entry takes its
-        // place.
+        // If the leader was lost before others had the joint membership, another entry replaces it.
         let is_later = |(applied, known): &(LogIndex, MembershipInfo)| {
             let is_other = known.position.is_some_and(|at| at.index != self.position);
             known.committed && is_other && *applied >= self.position

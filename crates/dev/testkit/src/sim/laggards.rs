@@ -1,11 +1,13 @@
-//! Reads from replicas at the moment when their range has continued without them.
+//! Looks for stale reads by reading from a replica just when its range has continued without it.
 //!
-//! A deposed leader serves wrong data for milliseconds at most, if at all, and random requests
-//! rarely meet that window. So each node asks its replicas as soon as they are behind and believe
-//! that they lead, or hear no leader. The responses are [judged](holdfast_checkers::commits) by log
-//! indexes, so this covers every range, idle ones and range 0 included.
+//! A deposed leader serves stale data for milliseconds at most, if at all, and random requests
+//! rarely hit that window. So each node reads from its replicas as soon as they are behind and
+//! either believe that they lead or know no leader. The responses are
+//! [checked](holdfast_checkers::commits) by log indexes, so this covers every range, including idle
+//! ones and range 0.
 //!
-//! A leader that is cut off is also asked as soon as voters with fast clocks could replace it.
+//! A partitioned leader also gets a lease read as soon as voters with fast clocks could have
+//! replaced it. That read must fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +25,10 @@ use super::machine::Process;
 use super::options::Options;
 use crate::check::{Finding, Verdict};
 
-/// Interval between two looks at the replicas, and the deadline of a read: a replica that trusts
-/// itself responds at once.
-const LOOK: Duration = Duration::from_millis(8);
-/// Pause before the same replica is asked again.
+/// Interval between two polls of the replicas, and the deadline of a read: a replica that considers
+/// itself up to date responds immediately.
+const POLL_INTERVAL: Duration = Duration::from_millis(8);
+/// Pause before the same replica is read again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// The maximum staleness of follower reads: a little more than wall clocks alone could support.
 const STALENESS_MAX: Duration = Duration::from_millis(600);
@@ -61,7 +63,7 @@ impl Laggards {
     }
 
     /// Notes which machines are cut off; must be called at every step.
-    pub(super) fn look(&self, cluster: &Cluster) {
+    pub(super) fn poll(&self, cluster: &Cluster) {
         let lease = Timings::default().election_max * 1_000 / FASTEST_PERMILLE;
         let ends = &mut self.leases.lock().ends;
         for machine in 0..cluster.nodes() {
@@ -74,12 +76,12 @@ impl Laggards {
         }
     }
 
-    /// Ends the check of leases, before links are repaired without a [look](Self::look).
-    pub(super) fn look_away(&self) {
+    /// Ends the check of leases, before links are repaired without a call of [`Self::poll`].
+    pub(super) fn stop_polling(&self) {
         self.leases.lock().ends.clear();
     }
 
-    /// Asks the leaders of a node for lease reads, if it has been cut off for too long for them.
+    /// Sends lease reads to the leaders on a node once it has been cut off for longer than a lease.
     async fn check_leases(&self, process: &Process, now: Duration) {
         let take = |end: &mut Option<Duration>| end.take_if(|end| *end <= now);
         if self.leases.lock().ends.get_mut(&process.name).and_then(take).is_none() {
@@ -90,7 +92,7 @@ impl Laggards {
             hosted.leads() && hosted.replica.membership().voters.iter().any(|set| set.len() > 1)
         };
         let reads = all.values().filter(has_peers).map(|hosted| async move {
-            let request = ReadRequest::new(ReadLevel::Lease, Deadline::after(LOOK));
+            let request = ReadRequest::new(ReadLevel::Lease, Deadline::after(POLL_INTERVAL));
             let is_served = hosted.replica.read(&request).await.is_ok();
             let mut leases = self.leases.lock();
             if is_served && leases.ends.contains_key(&process.name) {
@@ -101,11 +103,12 @@ impl Laggards {
         join_all(reads).await;
     }
 
-    /// Observes and asks the replicas of one node forever; `clock` shows true time.
+    /// Observes and reads the replicas of one node forever; `clock` shows the simulation's true
+    /// time.
     pub(super) async fn run(&self, process: &Process, clock: &dyn Clock) {
         let mut next_reads = BTreeMap::new();
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             process.brakes.pass().await;
             let now = clock.monotonic();
             let all = process.node.registry().hosted();
@@ -129,8 +132,10 @@ impl Laggards {
 
     async fn read(&self, process: &Process, hosted: &Hosted, level: ReadLevel, call: Duration) {
         let max_staleness = (level == ReadLevel::Follower).then_some(STALENESS_MAX);
-        let request =
-            ReadRequest { max_staleness, ..ReadRequest::new(level, Deadline::after(LOOK)) };
+        let request = ReadRequest {
+            max_staleness,
+            ..ReadRequest::new(level, Deadline::after(POLL_INTERVAL))
+        };
         let Ok(view) = hosted.replica.read(&request).await else { return };
         self.commits.lock().reads.push(IndexRead {
             what: format!("{level:?} on {}", process.name),

@@ -1,16 +1,19 @@
-//! Lease and follower reads under wrong clocks, paused processes and restarting voters.
+//! A dedicated simulation of lease reads and follower reads under wrong clocks, paused processes
+//! and restarting voters.
 //!
-//! A *schedule* is a period of two seconds in which something happens to the leader of a range, or
-//! to the voters that elect the next one. Two tasks run beside every node, in its own process: one
-//! writes to the range, and the other sends lease reads and follower reads as fast as the node
-//! answers. No request is routed, so a leader that does not know yet that it was deposed is asked
-//! as well. A lease read is stale if it shows less than was acknowledged before it began. A
-//! follower read is wrong if it shows less than was acknowledged before the age it reports, or if
-//! that age exceeds the requested bound.
+//! A *schedule* is a period of two seconds in which faults hit the leader of a range, or the voters
+//! that elect the next one. Two tasks run inside the process of every node: one writes to the
+//! range, and the other sends lease reads and follower reads as fast as the node responds. No
+//! request is forwarded, so a leader that does not know yet that it was deposed gets reads too.
 //!
-//! Before some schedules all tasks rest until the range sleeps. Those of each node go on at a
-//! moment of their own, so that a leader may be deposed before its first read after sleep. Every
-//! other time this is arranged: the leader is cut off, and rests until shortly before that ends.
+//! A lease read is stale if it misses a write that was acknowledged before it began. A follower
+//! read is wrong if it misses a write that is older than the staleness it reports, or if that
+//! staleness exceeds the requested bound.
+//!
+//! Before some schedules all tasks *rest* until the range *sleeps*, that is, its idle leader stops
+//! its Raft ticks. The tasks of each node resume at a different time, so that a leader may be
+//! deposed before its first read after the sleep. Every other time this is forced: the leader is
+//! partitioned, and its tasks rest until shortly before the partition ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,15 +41,16 @@ use super::trace::Trace;
 
 /// The only key.
 const KEY: &str = "k";
-/// Deadline of a call.
+/// Deadline of a request.
 const CALL_MAX: Duration = Duration::from_millis(800);
 /// Pause between writes, and between reads of a node that leads.
 const PAUSE: Duration = Duration::from_millis(15);
 /// Pause between reads of a node that does not lead.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(120);
 /// The kinds of reads that each node gets, in a cycle.
-const TURNS: [Turn; 4] = [Turn::Lease, Turn::Aged, Turn::Lease, Turn::Bounded];
-/// The staleness bound of [`Turn::Bounded`].
+const READ_KINDS: [ReadKind; 4] =
+    [ReadKind::Lease, ReadKind::Aged, ReadKind::Lease, ReadKind::Bounded];
+/// The staleness bound of [`ReadKind::Bounded`].
 const AGE_MAX: Duration = Duration::from_millis(400);
 /// Number of acknowledged writes kept with their times; they cover the last seconds.
 const FLOORS_MAX: usize = 1_024;
@@ -58,11 +62,11 @@ const ACT_MAX_MS: u64 = 1_300;
 const SCHEDULE: Duration = Duration::from_millis(2_000);
 /// One in this many schedules begins with a range that sleeps.
 const ASLEEP_EVERY: u64 = 5;
-/// The tasks of a node go on within this part of such a schedule, in milliseconds.
+/// The tasks of a node resume within this part of such a schedule, in milliseconds.
 const RESTS_WITHIN_MS: u64 = 1_800;
 /// Time for which a sleeping leader is cut off and rests, if it is to be deposed.
 const DEPOSED_AFTER: Duration = Duration::from_millis(2_400);
-/// Time for which it is then asked before it hears from the others again.
+/// Time for which it then gets reads before it hears from the others again.
 const DEPOSED_FOR: Duration = Duration::from_millis(200);
 /// Time until the probes of follower reads have ended. They renew the lease of a sleeping leader.
 const PROBES_END: Duration = Duration::from_secs(11);
@@ -78,13 +82,13 @@ pub struct LeaseReport {
     pub schedules: u64,
     /// Those of them that began with a range that slept.
     pub asleep: u64,
-    /// Those of them whose leader had a successor, and did not know it, when it was first asked.
+    /// Those of them whose leader had a successor, and did not know it, at its first read.
     pub deposed: u64,
-    /// Lease reads that were answered.
+    /// Lease reads that succeeded.
     pub reads: u64,
-    /// Lease reads that were answered by a node cut off from all others.
+    /// Lease reads that a node served while it was cut off from all others.
     pub endangered: u64,
-    /// Follower reads that were answered with an age bound.
+    /// Follower reads that succeeded with a staleness bound.
     pub follower_reads: u64,
     /// Writes that were acknowledged.
     pub writes: u64,
@@ -148,7 +152,7 @@ pub type Ledger = Arc<Mutex<Observations>>;
 
 /// A kind of read.
 #[derive(Clone, Copy)]
-enum Turn {
+enum ReadKind {
     /// A lease read.
     Lease,
     /// A follower read without an age bound.
@@ -275,7 +279,7 @@ impl Schedules {
         cluster.run_until("writes go on", LEADER_MAX, move |_| ledger.lock().writes > writes)
     }
 
-    /// Has all tasks rest until the range sleeps, and plans when they go on. With `deposes`, the
+    /// Pauses all tasks until the range sleeps, and plans when they resume. With `deposes`, the
     /// leader is cut off meanwhile.
     fn rest(&mut self, cluster: &mut Cluster, deposes: bool) -> Result<(), Violation> {
         self.ledger.lock().resting = (0..cluster.nodes()).map(name).collect();
@@ -313,7 +317,7 @@ impl Schedules {
         }
         let end = cluster.elapsed() + SCHEDULE;
         while cluster.elapsed() < end || !self.agenda.is_empty() {
-            self.keep_agenda(cluster);
+            self.run_due_actions(cluster);
             cluster.step()?;
             if let Some((machine, term)) = leads(cluster) {
                 self.elections.insert(term, machine);
@@ -349,7 +353,7 @@ impl Schedules {
         self.agenda.insert((cluster.elapsed() + later, self.count), act);
     }
 
-    fn keep_agenda(&mut self, cluster: &mut Cluster) {
+    fn run_due_actions(&mut self, cluster: &mut Cluster) {
         while let Some(entry) = self.agenda.first_entry() {
             if entry.key().0 > cluster.elapsed() {
                 return;
@@ -409,7 +413,7 @@ pub fn use_every_node(cluster: &Cluster, ledger: &Ledger) {
     let ledger = ledger.clone();
     let clock: Arc<dyn Clock> = Arc::new(cluster.true_clock());
     let beside = move |process: Process| -> BoxFuture<'static, ()> {
-        let beside = Beside { process, clock: clock.clone(), ledger: ledger.clone() };
+        let beside = NodeTasks { process, clock: clock.clone(), ledger: ledger.clone() };
         Box::pin(async move {
             join(beside.write(), beside.read()).await;
         })
@@ -454,14 +458,14 @@ fn is_leading(node: &Node) -> bool {
 }
 
 /// The tasks that write to and read from a node as long as its process lives.
-struct Beside {
+struct NodeTasks {
     process: Process,
     /// True time.
     clock: Arc<dyn Clock>,
     ledger: Ledger,
 }
 
-impl Beside {
+impl NodeTasks {
     fn is_resting(&self) -> bool {
         self.ledger.lock().resting.contains(&self.process.name)
     }
@@ -477,32 +481,33 @@ impl Beside {
             let put = Put { key: KEY.into(), value: Bytes::from_static(b"v"), ..Put::default() };
             let operation = Operation::Put(put);
             let request = Write { keyspace: KEYSPACE.to_owned(), operation, session: None };
-            let answer = node.gateway().write(&call(), request).await;
+            let response = node.gateway().write(&call(), request).await;
             brakes.pass().await;
-            if let Ok(answer) = answer {
+            if let Ok(response) = response {
                 let now = self.clock.monotonic();
-                self.ledger.lock().acknowledged(now, answer.header.revision.0);
+                self.ledger.lock().acknowledged(now, response.header.revision.0);
             }
         }
     }
 
     async fn read(&self) {
         let Process { node, brakes, .. } = &self.process;
-        let mut turns = TURNS.iter().cycle();
+        let mut kinds = READ_KINDS.iter().cycle();
         loop {
             sleep(if is_leading(node) { PAUSE } else { FOLLOWER_PAUSE }).await;
             brakes.pass().await;
-            match turns.next().filter(|_| !self.is_resting()) {
-                // A rest is followed by a lease read: others may wait until a deposed leader knows.
-                None => turns = TURNS.iter().cycle(),
-                Some(Turn::Lease) => self.read_by_lease().await,
-                Some(Turn::Aged) => self.read_as_follower(None).await,
-                Some(Turn::Bounded) => self.read_as_follower(Some(AGE_MAX)).await,
+            match kinds.next().filter(|_| !self.is_resting()) {
+                // A rest is followed by a lease read, because other reads may block until a deposed
+                // leader has learned of its successor.
+                None => kinds = READ_KINDS.iter().cycle(),
+                Some(ReadKind::Lease) => self.read_by_lease().await,
+                Some(ReadKind::Aged) => self.read_as_follower(None).await,
+                Some(ReadKind::Bounded) => self.read_as_follower(Some(AGE_MAX)).await,
             }
         }
     }
 
-    /// Returns the key's revision as a read shows it, and the staleness that the answer reports.
+    /// Returns the key's revision as a read shows it, and the staleness that the response reports.
     async fn get(&self, read: ReadOptions) -> Option<(u64, Option<Staleness>)> {
         let keyspace = KEYSPACE.to_owned();
         let get = Get { keyspace, key: KEY.into(), read, ..Get::default() };
@@ -524,14 +529,14 @@ impl Beside {
 
     async fn read_as_follower(&self, max_staleness: Option<Duration>) {
         let level = ReadLevel::Follower;
-        let asked = self.clock.monotonic();
+        let sent_at = self.clock.monotonic();
         let read = ReadOptions { level, max_staleness, ..ReadOptions::default() };
         let Some((seen, staleness)) = self.get(read).await else { return };
         // A bound that relies on synchronised wall clocks proves nothing if they differ.
         let Some(age) = staleness.filter(|s| !s.clock_based).map(|s| s.bound) else { return };
         let (name, mut observed) = (&self.process.name, self.ledger.lock());
         observed.follower_reads += 1;
-        let floor = observed.floor(asked.saturating_sub(age));
+        let floor = observed.floor(sent_at.saturating_sub(age));
         if seen < floor {
             observed.stale(format!(
                 "{name} shows {seen}, {age:?} old: {floor} was acknowledged before"

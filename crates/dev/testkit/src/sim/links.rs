@@ -1,4 +1,5 @@
-//! The time that bytes need on a lossy, narrow or distant link, as TCP shows it.
+//! Models the time that TCP needs to deliver bytes over a link with packet loss, low bandwidth or a
+//! long round trip. These properties are the *handicaps* (`Slowness`) of the link's two machines.
 //!
 //! A lost packet is retransmitted, and everything behind it on its connection waits. If later
 //! packets reveal the loss, the first retransmission takes one round trip. Otherwise it takes a
@@ -23,15 +24,15 @@ pub(super) const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of times that one packet is lost, which makes delays bounded.
 pub(super) const LOSSES_MAX: u32 = 4;
-/// The connections of a narrow link take turns this many times per second.
-const TURNS_PER_SECOND: u64 = 200;
+/// The connections of a link with limited bandwidth share it in this many time slices per second.
+const SLICES_PER_SECOND: u64 = 200;
 /// Separates the random numbers of links from the others of a run.
 const LINKS: u64 = 0x11_4e55;
 
 /// The sender and the receiver of bytes.
 pub(super) type Route = (IpAddr, IpAddr);
 
-/// The start of a connection's unsent bytes, on their way.
+/// The first of a connection's unsent bytes, once they are in flight.
 pub(super) struct Transmission {
     pub(super) bytes: usize,
     /// The time from which the connection may send more.
@@ -106,12 +107,12 @@ impl Links {
     ) -> Transmission {
         let mut state = self.0.lock();
         let link = state.link(route);
-        let turn_bytes = match link.bytes_per_second {
+        let slice_bytes = match link.bytes_per_second {
             _ if link.loss_percent > 0 => PACKET_BYTES,
-            Some(rate) => PACKET_BYTES.max((rate / TURNS_PER_SECOND) as usize),
+            Some(rate) => PACKET_BYTES.max((rate / SLICES_PER_SECOND) as usize),
             None => waiting_bytes,
         };
-        let bytes = waiting_bytes.min(turn_bytes);
+        let bytes = waiting_bytes.min(slice_bytes);
         let timeout = TIMEOUT_MIN + link.round_trip;
         let is_revealed = waiting_bytes - bytes >= REVEALING_PACKETS * PACKET_BYTES;
         let stall = match state.losses(link) {

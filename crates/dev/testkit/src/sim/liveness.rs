@@ -1,7 +1,8 @@
-//! Checks [progress](super::progress) during a storm, and that no
-//! [term](holdfast_checkers::liveness::Tenure) begins needlessly.
+//! Liveness checks for the *storm*, the period of a run with random faults: requests must make
+//! [progress](super::progress), and no Raft [term](holdfast_checkers::liveness::Tenure) may begin
+//! while its predecessor's leader is healthy.
 //!
-//! The faults of a storm rarely leave all nodes but one alone for five seconds. So some runs begin
+//! Random faults rarely leave all nodes but one undisturbed for five seconds. So some runs begin
 //! with a phase in which a single node fails.
 
 use std::collections::BTreeMap;
@@ -20,8 +21,8 @@ use super::options::Options;
 use super::progress::{Probes, Progress};
 use crate::check::Finding;
 
-/// Interval between two looks at the terms.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval between two polls of the terms.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Percentage of the runs with probes that have a phase with a single faulty node.
 const SINGLE_FAULT_PERCENT: u8 = 50;
 /// Length of that phase.
@@ -34,19 +35,20 @@ const LONG_OUTAGE_SECONDS: (u64, u64) = (20, 60);
 
 /// The checker, with the observations it needs.
 pub(super) struct Liveness {
-    /// Absent if the run promises no progress.
+    /// Absent if the run does not require progress.
     progress: Option<Progress>,
     checks_terms: bool,
     may_fail_one: bool,
     /// Whether all wall clocks are right before the storm.
     has_right_walls: bool,
-    next_look: Duration,
+    next_poll: Duration,
     recent: RecentFaults,
     /// Each range with its last leader and the machines of that leader's voters.
-    ranges: BTreeMap<RangeId, (Tenure, Option<Led>)>,
+    ranges: BTreeMap<RangeId, (Tenure, Option<Leadership>)>,
 }
 
-struct Led {
+/// The leader of a range, with the machines of its voters.
+struct Leadership {
     term: u64,
     machine: usize,
     voters: Vec<usize>,
@@ -70,7 +72,7 @@ impl Liveness {
             checks_terms: options.trusts_clocks(),
             may_fail_one: has_majority && options.is_brief && !options.is_patient,
             has_right_walls: !options.faults.contains(&FaultKind::WallSkew),
-            next_look: Duration::ZERO,
+            next_poll: Duration::ZERO,
             recent: RecentFaults::default(),
             ranges: BTreeMap::new(),
         }
@@ -86,7 +88,7 @@ impl Liveness {
         &mut self,
         cluster: &mut Cluster,
         seed: u64,
-        look: impl Fn(&Cluster),
+        poll: impl Fn(&Cluster),
     ) -> Result<(), Violation> {
         let mut random = Random::new(seed ^ 0x01e_fa11);
         let leader = (0..cluster.nodes()).find(|machine| leads_probed_range(cluster, *machine));
@@ -112,8 +114,8 @@ impl Liveness {
         let end = cluster.elapsed() + SINGLE_FAULT;
         while cluster.elapsed() < end {
             cluster.step()?;
-            look(cluster);
-            self.look(cluster)?;
+            poll(cluster);
+            self.poll(cluster)?;
         }
         clock.jump_wall_back(ahead);
         clock.jump_wall_ahead(back);
@@ -126,9 +128,9 @@ impl Liveness {
     }
 
     /// Runs the checks; must be called at every step, so that no short fault is missed.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+    pub(super) fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         let faults = cluster.faults();
-        self.progress.as_mut().map_or(Ok(()), |progress| progress.look(cluster, &faults))?;
+        self.progress.as_mut().map_or(Ok(()), |progress| progress.poll(cluster, &faults))?;
         let checked = self.check_terms(cluster, &faults);
         checked.map_err(|finding| Violation(format!("liveness: {finding}")))
     }
@@ -136,10 +138,10 @@ impl Liveness {
     fn check_terms(&mut self, cluster: &Cluster, faults: &Faults) -> Result<(), Finding> {
         let now = cluster.elapsed();
         self.recent.note(now, faults);
-        if now < self.next_look || !self.checks_terms {
+        if now < self.next_poll || !self.checks_terms {
             return Ok(());
         }
-        self.next_look = now + LOOK;
+        self.next_poll = now + POLL_INTERVAL;
         let faults = self.recent.at(now);
         let mut machines = BTreeMap::new();
         let mut ranges: BTreeMap<RangeId, Vec<(usize, Replica)>> = BTreeMap::new();
@@ -150,12 +152,12 @@ impl Liveness {
             }
         }
         ranges.into_iter().try_for_each(|(range, replicas)| {
-            let looked = self.look_at_range(now, range, &replicas, (&faults, &machines));
-            looked.inspect_err(|_| cluster.say(format_args!("a term of {range} began needlessly")))
+            let checked = self.check_range_term(now, range, &replicas, (&faults, &machines));
+            checked.inspect_err(|_| cluster.say(format_args!("a term of {range} began needlessly")))
         })
     }
 
-    fn look_at_range(
+    fn check_range_term(
         &mut self,
         now: Duration,
         range: RangeId,
@@ -184,11 +186,11 @@ impl Liveness {
             replicas.iter().find(|(_, replica)| leads(replica)).and_then(|(machine, replica)| {
                 let membership = replica.membership();
                 let [voters] = membership.voters.as_slice() else { return None };
-                // A voter that is down is no machine's, and is counted like a faulty one.
+                // A voter that is down has no known machine, and is counted like a faulty one.
                 let down = faults.nodes.first().copied();
                 let machine_of = |id| machines.get(membership.members.get(id)?).copied().or(down);
                 let voters = voters.iter().map(machine_of).collect::<Option<_>>()?;
-                Some(Led { term, machine: *machine, voters })
+                Some(Leadership { term, machine: *machine, voters })
             });
         Ok(())
     }

@@ -1,5 +1,7 @@
-//! The clients of a run: every kind of [`workload`](crate::workload), with its processes spread
-//! over the clients' machines and everything recorded in one history.
+//! The main clients of a simulated run. They run every kind of [`workload`](crate::workload),
+//! spread over several client machines, and record all operations in one history.
+//!
+//! A *process*, or *actor*, is one logical client with one request in flight at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,34 +34,34 @@ const OPERATIONS_MAX: u32 = 1_000_000;
 const TTL: Duration = Duration::from_secs(1);
 /// Maximum length of a request or an outcome in the trace, in characters.
 const TEXT_MAX: usize = 160;
-/// Deadline of most calls.
+/// Deadline of most requests.
 const DEADLINE: Duration = Duration::from_secs(4);
-/// Deadlines of the other calls.
+/// Deadlines of the other requests.
 const DEADLINES: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_millis(500),
     Duration::from_millis(1_500),
     Duration::from_secs(20),
 ];
-/// Percentage of calls with a deadline from [`DEADLINES`].
+/// Percentage of requests with a deadline from [`DEADLINES`].
 const OWN_DEADLINE_PERCENT: u8 = 10;
-/// Percentage of calls sent by a newly created client, like those of scripts.
+/// Percentage of requests sent by a newly created client, like those of scripts.
 const FRESH_CLIENT_PERCENT: u8 = 5;
-/// Longest time that a call may end after its deadline.
+/// Longest time by which a request may exceed its deadline.
 const LATE_MAX: Duration = Duration::from_millis(100);
-/// Deadline of calls after the run, as long as the cluster may need to heal.
+/// Deadline of requests after the run, as long as the cluster may need to recover.
 const AUDIT_DEADLINE: Duration = Duration::from_secs(30);
 /// The client that reads all keys after the run.
 const AUDITOR: &str = "a";
 
-/// Numbers of calls by outcome.
+/// Numbers of requests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcomes {
-    /// Calls that were answered.
+    /// Requests that succeeded.
     pub succeeded: u64,
-    /// Calls that failed without effect.
+    /// Requests that failed without effect.
     pub failed: u64,
-    /// Calls of unknown outcome.
+    /// Requests of unknown outcome.
     pub unknown: u64,
 }
 
@@ -85,11 +87,11 @@ pub(super) struct Load {
     /// Clients whose actors are still running, then those whose watchers are.
     at_work: Arc<AtomicUsize>,
     at_watch: Arc<AtomicUsize>,
-    /// The first call that exceeded its deadline.
+    /// The first request that exceeded its deadline.
     late: Late,
     /// Whether the last client has no sessions.
     has_sessionless: bool,
-    /// Whether some calls have other deadlines than the usual one.
+    /// Whether some requests have other deadlines than the usual one.
     has_own_deadlines: bool,
 }
 
@@ -129,7 +131,8 @@ impl Load {
             at_watch,
             late,
             has_sessionless,
-            // A split pauses writes for longer than the shortest ones, and must fail no call.
+            // A split pauses writes for longer than the shortest deadlines, and must fail no
+            // request.
             has_own_deadlines: options.splits != Some(Splitting::Scripted),
         }
     }
@@ -175,7 +178,7 @@ impl Load {
         }
     }
 
-    /// Stops the actors; their pending calls must end within `limit`.
+    /// Stops the actors; their requests in flight must finish within `limit`.
     pub(super) fn finish(&self, cluster: &mut Cluster, limit: Duration) -> Result<(), Violation> {
         self.workload.finish();
         let at_work = self.at_work.clone();
@@ -186,17 +189,17 @@ impl Load {
     /// Checks that every watcher still reports changes, reads every key that was or may have been
     /// written, then ends the watches.
     pub(super) fn audit(&self, cluster: &mut Cluster, limit: Duration) -> Result<(), Violation> {
-        let answer = Arc::new(Mutex::new(None));
+        let result = Arc::new(Mutex::new(None));
         let workload = self.workload.clone();
-        let told = answer.clone();
+        let result_slot = result.clone();
         let traced = (self.trace.clone(), AUDITOR.to_owned());
         cluster.run_client(AUDITOR, AUDIT_DEADLINE, move |client| async move {
             let workload = workload.through(traced_kv(client, traced, None));
             let settled = workload.conclude().await;
-            *told.lock() = Some(settled);
+            *result_slot.lock() = Some(settled);
         });
-        cluster.run_until("everything can be read", limit, |_| answer.lock().is_some())?;
-        if let Some(Err(why)) = answer.lock().take() {
+        cluster.run_until("everything can be read", limit, |_| result.lock().is_some())?;
+        if let Some(Err(why)) = result.lock().take() {
             return Err(Violation(format!("although all is healed: {why}")));
         }
         let at_watch = self.at_watch.clone();
@@ -215,14 +218,14 @@ fn traced_kv(
     Arc::new(Traced { kv, impatient, trace, name })
 }
 
-/// Returns the same store, with every call in the trace under `name`.
+/// Returns the same store, with every request in the trace under `name`.
 pub(super) fn traced(kv: impl Kv + 'static, trace: &Trace, name: &str) -> Arc<dyn Kv> {
     let trace = trace.clone();
     let name = name.to_owned();
     Arc::new(Traced { kv: Arc::new(kv), impatient: None, trace, name })
 }
 
-/// Sends some calls with other deadlines or new clients, and checks that every call meets its
+/// Sends some requests with other deadlines or new clients, and checks that every request meets its
 /// deadline.
 struct Impatient {
     random: Mutex<Random>,
@@ -260,7 +263,7 @@ impl Impatient {
     }
 }
 
-/// Adds every call to the trace.
+/// Adds every request to the trace.
 struct Traced {
     kv: Arc<dyn Kv>,
     impatient: Option<(Client, Impatient)>,
@@ -269,15 +272,15 @@ struct Traced {
 }
 
 impl Traced {
-    /// Adds a call to the trace. Long texts are cut; the history has them in full.
+    /// Adds a request to the trace. Long texts are truncated; the history has them in full.
     fn say(&self, asked: &str, told: &str) {
-        let asked = cut(asked);
-        let told = cut(told);
+        let asked = truncate(asked);
+        let told = truncate(told);
         self.trace.say(&self.name, format_args!("{asked}: {told}"));
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     text.char_indices().nth(TEXT_MAX).map_or(text, |(end, _)| &text[..end])
 }
 

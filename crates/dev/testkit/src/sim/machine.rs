@@ -1,4 +1,5 @@
-//! One simulated machine: its disk, its clock, and the node that runs on it, boot after boot.
+//! One simulated machine: its disk, its clock, and the real node that runs on it. The disk and the
+//! clock outlive the node's process, so the node can be killed and restarted.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,18 +36,18 @@ use super::trace::Trace;
 pub(super) const CLIENT_PORT: u16 = 7401;
 /// Port for other nodes on every machine.
 pub(super) const PEER_PORT: u16 = 7411;
-/// Longest time for a clean shutdown.
+/// Longest time for a graceful shutdown.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// Deadline for a leadership transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
 const MIB: u64 = 1 << 20;
-/// Size of the ballast of a node whose disk copies on write.
+/// Size of the ballast, the disk space that a node reserves if its file system copies on write.
 const BALLAST_BYTES: u64 = 2 * MIB;
 
 /// The state of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MachineState {
-    /// It has no part in the cluster: not yet, or not any more.
+    /// It is not a member of the cluster: not yet, or not any more.
     Absent,
     /// No process runs.
     Down,
@@ -54,7 +55,7 @@ pub enum MachineState {
     Starting,
     /// The node runs.
     Up,
-    /// The node ended by itself, for this reason.
+    /// The node exited by itself, for this reason.
     Ended(String),
 }
 
@@ -74,7 +75,7 @@ pub struct Process {
     pub name: String,
     /// The node.
     pub node: Arc<Node>,
-    /// The brakes of the process. Code that waits for them is paused together with the process.
+    /// The controls that pause the process. Code that waits for them is paused with the process.
     pub(super) brakes: Arc<Brakes>,
 }
 
@@ -91,7 +92,7 @@ struct State {
     /// The state that others see.
     current: MachineState,
     is_stopping: bool,
-    /// The peer addresses that an empty node asks for a cluster.
+    /// The peer addresses through which an empty node joins a cluster.
     seeds: Vec<String>,
     /// The peer addresses of the nodes that bootstrap a cluster without a command.
     founders: Vec<String>,
@@ -118,7 +119,7 @@ pub(super) struct Machine {
     pub(super) firewall: Arc<Firewall>,
     pub(super) syncs: Arc<Syncs>,
     links: Arc<Links>,
-    /// The meter of the last process.
+    /// Measures the disk traffic of the last process.
     pub(super) meter: Arc<Mutex<Meter>>,
     writes: Arc<AtomicU64>,
     // Shared between the machine's tasks and the nemesis, which never run at the same time.
@@ -270,7 +271,7 @@ impl Machine {
         self.state.lock().companion.clone()
     }
 
-    /// Asks the node to shut down cleanly.
+    /// Asks the node to shut down gracefully.
     pub(super) fn ask_to_stop(&self) {
         self.stop.notify_one();
     }
@@ -367,7 +368,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Shows every call on the disk to the timing of syncs, and to the audit.
+    /// Reports every disk operation to the timing of syncs, and to the durability audit.
     fn observe(&self, disk: &SimDisk) {
         let syncs = self.syncs.clone();
         let audit = self.options.audits_disks.then(|| self.audit.clone());
@@ -394,7 +395,7 @@ impl Machine {
                 self.trace.say(&self.name, "has stopped in order");
                 self.state.lock().current = MachineState::Down;
             }
-            never = self.hand_over_when_asked(&node) => match never {},
+            never = self.serve_transfers(&node) => match never {},
             never = self.accompany(&node) => match never {},
         }
     }
@@ -408,7 +409,7 @@ impl Machine {
         std::future::pending().await
     }
 
-    async fn hand_over_when_asked(&self, node: &Node) -> std::convert::Infallible {
+    async fn serve_transfers(&self, node: &Node) -> std::convert::Infallible {
         loop {
             self.hand_over.notified().await;
             let status = node.status();
@@ -420,11 +421,11 @@ impl Machine {
                 direct: true,
             };
             let request = TransferLeaderRequest { range_id, to_node_id: 0 };
-            let answer = match node.gateway().change(&call, request).await {
-                Ok(answer) => format!("n{} leads range {range_id}", answer.leader_node_id),
+            let response = match node.gateway().change(&call, request).await {
+                Ok(response) => format!("n{} leads range {range_id}", response.leader_node_id),
                 Err(error) => format!("range {range_id} stays: {error}"),
             };
-            self.trace.say(&self.name, answer);
+            self.trace.say(&self.name, response);
         }
     }
 

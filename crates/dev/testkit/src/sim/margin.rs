@@ -1,7 +1,9 @@
-//! The margin of the ranges: what the status promises, and what moves may do to it.
+//! Checks the *margin* of ranges: how many voters, and which zones, a range can lose without losing
+//! its quorum.
 //!
-//! A [`Promise`] is tested by failing what it allows. [`Moves`] checks that placement gives no
-//! zone a majority that it need not have.
+//! A [`Promise`] is a failure that the cluster's status claims to survive; a run tests it by
+//! causing that failure. [`Moves`] checks that replica moves never needlessly give one zone a
+//! majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -77,7 +79,7 @@ fn may_lose(margin: &Margin<String>, zone: &str) -> bool {
     margin.spare_voters.is_some() && !margin.critical_zones.iter().any(|critical| critical == zone)
 }
 
-/// The voters of a range at one reading of range 0.
+/// The distribution of a range's voters over zones, as range 0 (the cluster's metadata) has it.
 #[derive(Clone, Debug)]
 pub(super) struct Spread {
     /// The nodes that have a voter, with their zones.
@@ -102,7 +104,7 @@ pub(super) struct Moves {
 
 impl Moves {
     /// Compares a reading with the last one. The nodes in `leaving` count as gone.
-    pub(super) fn look(
+    pub(super) fn poll(
         &mut self,
         cluster: &Cluster,
         system: &System,

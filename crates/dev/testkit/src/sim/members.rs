@@ -1,12 +1,17 @@
-//! Invariants of the members of ranges.
+//! Checks the invariants of the Raft memberships of ranges in a simulated run.
+//!
+//! The *position* of a membership is its log entry. A membership is *uniform* unless it is a joint
+//! one. Range 0, the cluster's metadata, records for a new replica the position on which its
+//! addition was *planned*. For a removed replica it records the *evidence*: a position from which
+//! that replica is no member.
 //!
 //! * All replicas know the same members at a position.
 //! * A replica enters a range once: one that was removed is never a member again.
-//! * A newcomer enters by the first change after the position that it was planned on, or never.
+//! * A new replica enters by the first change after the position that it was planned on, or never.
 //! * A uniform membership was proposed by one of its voters.
-//! * One voter never becomes two, and a range of three or more never has fewer than three. If a
-//!   replica was damaged, it may have two for a while: without a free node, that one goes first.
-//! * No membership has a replica against which there is older evidence.
+//! * One voter never becomes two, and a range of three or more never has fewer than three. The
+//!   exception is a damaged replica: if no node is free, it is removed before it is replaced.
+//! * No membership contains a replica whose evidence is at or before its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,7 +1,9 @@
-//! The time that a simulated disk needs for the bytes that its node reads and writes.
+//! Models the throughput of a simulated disk: it converts the bytes that a node reads and writes
+//! into time.
 //!
-//! Checkers read whole replicas between two steps, which can be more than a slow disk delivers.
-//! These bytes take no time: otherwise a check would stall the node that it observes.
+//! Checkers read whole replicas between two steps of the simulation, which can be more than a slow
+//! disk delivers. These bytes take no time: otherwise a check would stall the node that it
+//! observes.
 
 use std::time::Duration;
 

@@ -1,12 +1,17 @@
-//! Whole clusters in one thread: real nodes, gRPC included, on a simulated network, with simulated
-//! time and disks.
+//! Deterministic simulation of whole clusters in one thread: real nodes, gRPC included, on a
+//! simulated network, with simulated time and disks.
+//!
+//! A *run* bootstraps a cluster, starts clients, and lets the *nemesis* inject random faults for a
+//! period called the *storm*. It then *heals* all faults, and checks the clients' history and the
+//! replicas. The *swarm* is the family of short runs in which each seed selects few kinds of
+//! faults. *True time* is the simulation's own clock, which no fault affects.
 //!
 //! Owns: machines with their disks and clocks, the network between them, faults, clients, the
 //! trace.
 //! Must never know: how a node works inside.
 //! Invariants:
 //! * Everything in a run happens on its thread, so a seed determines the run.
-//! * Faults are survivable: everything that clients were told must remain true.
+//! * Faults are survivable: every response that clients got must remain true.
 //! * No part of a cluster remains in memory after its end.
 //! * A run without traffic, or without the fault it was meant to have, has failed.
 //! Source: turmoil for network and time.

@@ -1,4 +1,6 @@
-//! Adapts turmoil's network to the trait of `runtime`, and subjects it to the machine's brakes.
+//! Implements the `Net` trait of `runtime` on the simulated network of the `turmoil` crate.
+//! Connections also obey the machine's *brakes* (which pause its process), its firewall, and the
+//! delays of slow links.
 
 use std::future::poll_fn;
 use std::io;
@@ -44,7 +46,7 @@ impl std::fmt::Debug for SimListener {
     }
 }
 
-/// A connection of a process that may be paused; segments that arrive during a pause wait.
+/// A connection of a process that may be paused. Data that arrives during a pause waits.
 struct Braked {
     inbox: OwnedReadHalf,
     outbox: Outbox,

@@ -1,8 +1,11 @@
-//! Clients that hold elected offices and leases under faults.
+//! Simulated clients that compete in a leader election, and hold leases, under faults. The *office*
+//! is the leadership that they compete for.
 //!
-//! Reports a violation if two clients believe at the same time that they hold an office, if fencing
-//! tokens do not grow, if a client that was served loses an office or lease that it renewed in
-//! time, or if the office cannot be taken after all faults have ended.
+//! A violation is reported if:
+//! * two clients believe at the same time that they hold the office;
+//! * fencing tokens do not increase;
+//! * a client loses an office or lease that it renewed in time, while the cluster was available;
+//! * the office cannot be won after all faults have ended.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +29,7 @@ const NAMES: [&str; 2] = ["o1", "o2"];
 pub(super) const KEYSPACE: &str = "offices";
 /// The name of the office.
 const OFFICE: &str = "president";
-/// Deadline of a call.
+/// Deadline of a request.
 const DEADLINE: Duration = Duration::from_secs(4);
 /// TTL of offices and leases.
 const TTL: Duration = Duration::from_secs(3);
@@ -65,16 +68,17 @@ impl Offices {
                 .iter()
                 .any(|kind| matches!(kind, FaultKind::ClockRate | FaultKind::ClockFreeze)),
         };
-        let seat = Arc::<Mutex<Seat>>::default();
+        let incumbent = Arc::<Mutex<Incumbent>>::default();
         for (number, name) in NAMES.into_iter().enumerate() {
             let ends = offices.ends.clone();
             let random = Random::new(seed ^ 0x0ff1ce ^ (number as u64) << 32);
             let is_over = offices.is_over.clone();
-            let seat = seat.clone();
+            let incumbent = incumbent.clone();
             let trace = trace.clone();
             cluster.run_client(name, DEADLINE, move |client| async move {
                 let client = client.keyspace(KEYSPACE);
-                let mut candidate = Candidate { client, name, rules, seat, random, is_over, trace };
+                let mut candidate =
+                    Candidate { client, name, rules, incumbent, random, is_over, trace };
                 let outcome = candidate.work().await;
                 ends.lock().push(outcome);
             });
@@ -106,7 +110,7 @@ struct Rules {
 
 /// The client that believes it holds the office, and the latest fencing token.
 #[derive(Default)]
-struct Seat {
+struct Incumbent {
     holder: Option<(&'static str, Arc<Leadership>)>,
     token: u64,
 }
@@ -115,7 +119,7 @@ struct Candidate {
     client: Client,
     name: &'static str,
     rules: Rules,
-    seat: Arc<Mutex<Seat>>,
+    incumbent: Arc<Mutex<Incumbent>>,
     random: Random,
     is_over: Arc<AtomicBool>,
     trace: Trace,
@@ -158,14 +162,14 @@ impl Candidate {
             }
         };
         self.trace.say(self.name, format_args!("elected in {}", leadership.fencing_token()));
-        self.sit_down(&leadership)?;
+        self.record_win(&leadership)?;
         let term_ms = self.random.below(TERMS * self.rules.ttl.as_millis() as u64);
         let term = match self.is_over.load(Ordering::Relaxed) {
             true => Duration::ZERO,
             false => Duration::from_millis(term_ms),
         };
         let (kept, left) = join(self.keep(&leadership, term), self.keep_lease(term)).await;
-        self.seat.lock().holder.take_if(|(_, holder)| Arc::ptr_eq(holder, &leadership));
+        self.incumbent.lock().holder.take_if(|(_, holder)| Arc::ptr_eq(holder, &leadership));
         // This is the last reference: the seat has dropped its own.
         if let Some(leadership) = Arc::into_inner(leadership) {
             let released = leadership.release().await;
@@ -174,19 +178,19 @@ impl Candidate {
         kept.and(left).map(|()| true)
     }
 
-    fn sit_down(&self, leadership: &Arc<Leadership>) -> Result<(), String> {
-        let mut seat = self.seat.lock();
+    fn record_win(&self, leadership: &Arc<Leadership>) -> Result<(), String> {
+        let mut incumbent = self.incumbent.lock();
         let token = leadership.fencing_token();
-        if token <= seat.token {
-            return Err(format!("{} was elected in {token}, after {}", self.name, seat.token));
+        if token <= incumbent.token {
+            return Err(format!("{} was elected in {token}, after {}", self.name, incumbent.token));
         }
-        if let Some((name, holder)) = &seat.holder
+        if let Some((name, holder)) = &incumbent.holder
             && self.rules.clocks_agree
             && !holder.is_lost()
         {
             return Err(format!("{} was elected while {name} held the office", self.name));
         }
-        *seat = Seat { holder: Some((self.name, leadership.clone())), token };
+        *incumbent = Incumbent { holder: Some((self.name, leadership.clone())), token };
         Ok(())
     }
 

@@ -1,8 +1,9 @@
-//! An automated operator, such as a Kubernetes controller, that works on one node after another.
+//! Simulates an automated operator, such as a Kubernetes controller, that restarts, replaces and
+//! drains one node after another.
 //!
-//! It sees only whether nodes are ready and whether its commands succeed, and continues the moment
-//! that all nodes are ready. A [`Witness`], which sees everything, reports a violation if a stop
-//! leaves a range without a majority that has its data.
+//! It sees only whether nodes are ready and whether its commands succeed, and continues as soon as
+//! all nodes are ready. This tests the readiness checks. A [`Witness`], which inspects the replicas
+//! directly, reports a violation if a stop leaves a range without a majority that has its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,13 +22,14 @@ use super::system::System;
 use super::turnover::id_of;
 use crate::workload::Kind;
 
-/// One in this many seeds of the swarm has the operator in place of a storm.
+/// One in this many seeds of the swarm (the default random runs) has the operator instead of random
+/// faults.
 const SWARM_EVERY: u64 = 20;
 /// Number of operations in a run.
 const OPERATIONS: usize = 3;
 /// Longest time for which a node is down, in milliseconds.
 const DOWN_MAX_MS: u64 = 8_000;
-/// Silence after which the replicas of a node are replaced.
+/// Time without contact after which the replicas of a node are replaced.
 const DEAD_AFTER: Duration = Duration::from_secs(20);
 /// Longest wait for an operation to finish.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -1,4 +1,9 @@
-//! The configuration of a run, which depends only on the seed.
+//! The configuration of a simulated run, which depends only on its seed.
+//!
+//! The *storm* is the period with random faults. A *harsh* run adds reduced limits and further
+//! kinds of clients. In a run with *turnover*, nodes join, leave and are replaced. Tests replay
+//! particular low seeds, whose configuration must not change, so many additions apply only to
+//! *later* seeds.
 
 use std::time::Duration;
 
@@ -39,14 +44,14 @@ const KILLS_AT: u64 = 2;
 /// Minimum number of ranges in these runs.
 const KILLS_RANGES_MIN: u32 = 8;
 
-/// From this seed on, time moves in coarse steps: such runs take about half the processor time.
+/// From this seed on, time moves in coarse steps: such runs take about half the CPU time.
 /// Earlier seeds keep the schedules for which some of them are replayed by every test run.
 const COARSE_FROM: u64 = 1_000;
 /// Percentage of the later seeds in whose harsh runs nodes join, leave and are replaced.
 const TURNOVER_PERCENT: u8 = 20;
 /// Percentage of these runs that begin with a single node.
 const GROWTH_PERCENT: u8 = 40;
-/// Interval of the comparisons in half of the later seeds.
+/// Interval at which nodes compare their replicas, in half of the later seeds.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FINE_TICK: Duration = Duration::from_millis(1);
 pub(super) const COARSE_TICK: Duration = Duration::from_millis(4);
@@ -58,7 +63,7 @@ const VARIED_FROM: u64 = 1_100;
 const SEGMENTS_MAX: u64 = 32;
 /// Minimum size of a journal, besides the two segments that it keeps in reserve. The smallest ones
 /// of earlier seeds have this size, which is enough for what clients write until the log is purged
-/// again: no write may be refused for lack of room while the disk works.
+/// again: no write may be rejected for lack of space while the disk works.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The configuration of a run.
@@ -76,7 +81,7 @@ pub struct Options {
     pub replicas: u32,
     /// Whether episodes of steady slowness and lasting failures precede the storm.
     pub has_slowness: bool,
-    /// The only fault of the run, in place of a storm, if it is a kill in a move.
+    /// The only fault of the run, instead of a storm, if it is a kill during a replica move.
     pub kill_in_move: Option<KillInMove>,
     /// Whether an automated operator works on the nodes, in place of a storm.
     pub has_operator: bool,
@@ -91,11 +96,11 @@ pub struct Options {
     pub clients: usize,
     /// The kinds of work that clients do.
     pub workloads: Vec<Kind>,
-    /// Processes of each kind of work, spread over the clients.
+    /// Logical clients (processes) of each kind of work, spread over the client machines.
     pub processes: u32,
     /// Keys of each kind of work.
     pub keys: u32,
-    /// Longest pause of a process between two calls.
+    /// Longest pause of a process between two requests.
     pub pause_max: Duration,
     /// The kinds of faults to draw from.
     pub faults: Vec<FaultKind>,
@@ -107,7 +112,7 @@ pub struct Options {
     pub is_patient: bool,
     /// Whether each fault waits until all replicas have caught up after the last one.
     pub waits_for_all: bool,
-    /// Whether the cluster has to come to rest after its clients have gone.
+    /// Whether the cluster must become idle after its clients have gone.
     pub must_rest: bool,
     /// Longest time between the starts of two faults.
     pub calm_max: Duration,
@@ -122,19 +127,20 @@ pub struct Options {
     /// Whether the logs of some ranges are replayed in a model, liveness is checked, keyspace names
     /// are reused, and some clients have no sessions.
     pub is_audited: bool,
-    /// Whether clients hold offices and leases during the run.
+    /// Whether clients compete in a leader election, and hold leases, during the run.
     pub has_offices: bool,
     /// Whether clients use the etcd API during the run, besides the native one.
     pub has_etcd: bool,
-    /// Whether backups are created during the run, and every cut is restored at its end.
+    /// Whether backups are created during the run, and every point in them is restored at its end.
     pub has_backups: bool,
     /// Whether clients send transactions across ranges.
     pub has_transactions: bool,
-    /// The loss of a majority that these meet. The run then has its own nodes, and no storm.
+    /// The permanent loss of a majority during these transactions. The run then has its own nodes,
+    /// and no storm.
     pub loss: Option<MajorityLoss>,
     /// Rate at which a disk reads and writes.
     pub disk_bytes_per_second: u64,
-    /// Whether disks copy on write, so that nodes keep a ballast.
+    /// Whether disks copy on write, so that nodes reserve space in a ballast file.
     pub copies_on_write: bool,
     /// Size at which a memtable is sealed.
     pub memtable_bytes: u64,
@@ -153,7 +159,7 @@ pub struct Options {
     pub is_squeezed: bool,
     /// Time within which the nodes compare the replicas of each range; zero = never.
     pub check_interval: Duration,
-    /// Silence after which the replicas of a node are replaced; `None` = the default.
+    /// Time without contact after which a node's replicas are replaced; `None` = the default.
     pub dead_after: Option<Duration>,
     /// Whether the nodes balance leaders. A script that places them itself switches that off.
     pub balances_leaders: bool,
@@ -167,7 +173,7 @@ pub struct Options {
     pub has_tiny_watch_buffers: bool,
     /// Whether nodes are killed, lose power or are cut off during the bootstrap.
     pub has_bootstrap_faults: bool,
-    /// Whether a founder loses its disk at the end of the run, and is told to bootstrap again.
+    /// Whether an initial node loses its disk at the end of the run, and is bootstrapped again.
     pub repeats_bootstrap: bool,
     /// Whether a node is cut off for up to a minute after the clients have gone.
     pub has_long_outage: bool,
@@ -224,9 +230,8 @@ impl Options {
     }
 
     /// Keeps so little of the log that replicas need a snapshot after a fault that lasts for
-    /// minutes. Transfers then meet a disk or a process that does not answer for longer than they
-    /// wait for it. The next fault waits for all replicas: one that lacks entries cannot replace
-    /// the one that is struck.
+    /// minutes. Transfers then time out on a hung disk or a paused process. The next fault waits
+    /// for all replicas, because one that lacks entries cannot replace the one that fails.
     fn with_long_absences(self) -> Self {
         let pause_max = self.pause_max;
         Self { pause_max, waits_for_all: true, ..self.with_snapshots(SNAPSHOT_RANGES_MAX) }
@@ -485,8 +490,9 @@ impl Options {
 /// Adds a workload that sends requests all the time, unless there is one. The others produce little
 /// evidence if many requests fail.
 fn with_traffic(mut kinds: Vec<Kind>) -> Vec<Kind> {
-    let asks_often = |kind: &Kind| matches!(kind, Kind::Registers | Kind::Counters | Kind::Batches);
-    if !kinds.iter().any(asks_often) {
+    let sends_often =
+        |kind: &Kind| matches!(kind, Kind::Registers | Kind::Counters | Kind::Batches);
+    if !kinds.iter().any(sends_often) {
         kinds.push(Kind::Registers);
     }
     kinds

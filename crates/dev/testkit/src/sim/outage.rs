@@ -1,4 +1,5 @@
-//! Failures of machines that last until a script ends them.
+//! Failures of simulated machines that last until a script ends them, unlike random faults, which
+//! end by themselves.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Panics inside tasks and pools are caught there; this module makes them known to the run.
+//! Collects the panics of a simulated run with a panic hook. Tasks and pools catch their panics, so
+//! the run would not notice them otherwise.
 
 use std::cell::RefCell;
 use std::sync::Once;

@@ -1,8 +1,8 @@
 //! Replaces the system's randomness and time for libraries that do not use `env`.
 //!
 //! The standard library keys its hash maps from `getrandom`, and tokio's scheduler uses them; h2
-//! and hyper read `clock_gettime`. On a [`Seeded`] thread both functions answer from the seed and
-//! from simulated time; on all other threads they are the system's own. This covers what
+//! and hyper read `clock_gettime`. On a [`Seeded`] thread both functions return values from the
+//! seed and from simulated time; on all other threads they are the system's own. This covers what
 //! turmoil's seeding of tokio does not.
 //!
 //! Each run needs a thread of its own, because the standard library draws its keys once per thread.

@@ -1,7 +1,7 @@
 //! Checks that every range soon has a leader again after nodes were killed.
 //!
-//! Every node must have a replica of every range, so that a majority of the nodes is one of the
-//! replicas too. Nothing but the end of processes may disturb elections.
+//! Every node must have a replica of every range, so that a majority of the nodes is also a
+//! majority of each range. Crashes must be the only faults of the run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use super::machine::MachineState;
 /// Longest time for which a range may have no leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// Interval between two checks.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The checker, with the observations it needs.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    next_look: Duration,
+    next_poll: Duration,
     /// Number of starts of each machine; `None` if no process runs there.
-    lives: Vec<Option<u64>>,
+    boot_counts: Vec<Option<u64>>,
     /// All ranges that any node knew. After a start, no node may know a range that is lost.
     ranges: BTreeSet<RangeId>,
     /// A range without a leader, if there is one.
@@ -33,19 +33,19 @@ pub(super) struct Recovery {
 impl Recovery {
     /// Whether every range had a leader at the last check.
     pub(super) fn is_complete(&self) -> bool {
-        !self.lives.is_empty() && self.leaderless.is_none()
+        !self.boot_counts.is_empty() && self.leaderless.is_none()
     }
 
     /// Checks the ranges if the interval has passed.
     ///
     /// # Errors
     /// [`Violation`]: a range has had no leader for too long, although a majority is running.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+    pub(super) fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         let now = cluster.elapsed();
-        if now < self.next_look {
+        if now < self.next_poll {
             return Ok(());
         }
-        self.next_look = now + LOOK;
+        self.next_poll = now + POLL_INTERVAL;
         let is_disturbed = self.is_disturbed(cluster);
         let leaderless = self.leaderless(cluster);
         let took = now.saturating_sub(self.since);
@@ -72,12 +72,12 @@ impl Recovery {
             let is_running = matches!(state, MachineState::Starting | MachineState::Up);
             is_running.then(|| cluster.boots(machine))
         };
-        let lives: Vec<_> = (0..cluster.nodes()).map(life).collect();
-        let mut pairs = self.lives.iter().zip(&lives);
+        let boot_counts: Vec<_> = (0..cluster.nodes()).map(life).collect();
+        let mut pairs = self.boot_counts.iter().zip(&boot_counts);
         let has_ended = pairs.any(|(before, now)| before.is_some() && before != now);
-        let has_majority = 2 * lives.iter().flatten().count() > lives.len();
-        let is_first = self.lives.is_empty();
-        self.lives = lives;
+        let has_majority = 2 * boot_counts.iter().flatten().count() > boot_counts.len();
+        let is_first = self.boot_counts.is_empty();
+        self.boot_counts = boot_counts;
         is_first || has_ended || !has_majority
     }
 
@@ -109,7 +109,7 @@ mod tests {
         let (verdict, _) = scheduled(1, Options::coarse(1), move |cluster| {
             cluster.bootstrap(1)?;
             let mut recovery = Recovery::default();
-            recovery.look(cluster)?;
+            recovery.poll(cluster)?;
             let leader = (0..3).find(|machine| cluster.led_by(*machine) > 0);
             let leader = leader.expect("ranges were created");
             let others: Vec<usize> = (0..3).filter(|machine| *machine != leader).collect();
@@ -118,7 +118,7 @@ mod tests {
             let end = cluster.elapsed() + LEADERLESS_MAX + Duration::from_secs(1);
             while cluster.elapsed() < end {
                 cluster.step()?;
-                recovery.look(cluster)?;
+                recovery.poll(cluster)?;
             }
             Ok(())
         });

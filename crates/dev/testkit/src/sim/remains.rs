@@ -1,5 +1,5 @@
-//! Checks that an idle node holds its replicas, their files and logs, and nothing else, and reports
-//! no problem.
+//! Checks for leaks at the end of a run: an idle node must hold exactly the replicas that range 0
+//! (the cluster's metadata) assigns to it, with their files and logs, and report no problem.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,9 +11,9 @@ use super::cluster::{Cluster, Violation};
 use super::disks::DATA;
 use super::run::HEALING_MAX;
 
-/// Waits until the replicas on all machines that are not out agree, then until each of these
-/// machines holds exactly the replicas that range 0 assigns to it, and, if none is out, until their
-/// nodes report no problem.
+/// Waits until the replicas agree, then until each machine holds exactly the replicas that range 0
+/// assigns to it. Machines marked in `out` are skipped. If there are none, also waits until no node
+/// reports a problem.
 pub(super) fn settle(cluster: &mut Cluster, out: &[bool]) -> Result<(), Violation> {
     let machines: Vec<usize> = (0..cluster.nodes()).filter(|machine| !out[*machine]).collect();
     let is_whole = machines.len() == out.len();
@@ -64,7 +64,7 @@ fn leftover(cluster: &Cluster, machine: usize) -> Option<String> {
     if directories != expected {
         return Some(format!("{name} has the directories {directories:?} for {expected:?}"));
     }
-    // A log that outlives its replica keeps segments of the journal in use for good.
+    // A log that outlives its replica keeps segments of the journal in use forever.
     let groups = node.registry().journal().groups();
     let logs: BTreeSet<_> = groups.iter().map(|group| (group.range, group.replica)).collect();
     if logs != hosted {

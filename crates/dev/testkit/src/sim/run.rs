@@ -1,5 +1,6 @@
-//! One run: creates a cluster, works under faults, heals, checks that all data is there, and
-//! judges.
+//! One simulated run, from start to end. It bootstraps a cluster and starts the clients. It then
+//! injects faults for a period called the *storm*, or runs a script instead. Finally it *heals* all
+//! faults, reads all data back, and runs the checkers on the clients' history.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -32,36 +33,34 @@ use crate::check;
 use crate::history::{Fault, History, Record};
 
 /// Longest time until the cluster is created.
-const FOUNDING_MAX: Duration = Duration::from_secs(60);
+const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 /// Longest time until everything works again after the last fault.
 pub(super) const HEALING_MAX: Duration = Duration::from_secs(60);
-/// Deadline of the calls that create the cluster.
+/// Deadline of the requests that create the cluster.
 const DEADLINE: Duration = Duration::from_secs(4);
 /// Stack size of a run's thread in bytes; polls nest deeply in the dev profile.
 const STACK_BYTES: usize = 64 << 20;
 /// Retention of old versions in the keyspace: short enough that they are compacted during a run.
 const HISTORY: Duration = Duration::from_secs(2);
 /// Maximum number of attempts to create the cluster, and then the keyspace.
-const FOUNDING_TRIES: u32 = 50;
+const BOOTSTRAP_TRIES: u32 = 50;
 /// Pause between two attempts.
-const FOUNDING_PAUSE: Duration = Duration::from_millis(200);
+const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
-    /// The configuration.
     pub options: Options,
     /// The reason why the run failed, if it did.
     pub violation: Option<Violation>,
     /// The trace of the run.
     pub trace: Trace,
-    /// The requests and answers of the clients.
+    /// The requests and responses of the clients.
     pub history: History,
     /// The verdicts of the checkers; empty if the run did not reach its end.
     pub verdicts: check::Report,
-    /// Client calls by outcome.
+    /// Client requests by outcome.
     pub outcomes: Outcomes,
     /// The number of transactions across ranges that have committed.
     pub commits: usize,
@@ -121,6 +120,7 @@ pub(super) fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'st
 
 type Script = Box<dyn FnOnce(&mut Stage<'_>) -> Result<(), Violation> + Send>;
 
+/// The state of one run: its fault injector, its optional clients, and its checkers.
 struct Storm {
     seed: u64,
     options: Options,
@@ -234,7 +234,7 @@ impl Storm {
             |splitting: Splitting| !splitting.is_random() || self.seed.is_multiple_of(2);
         let may_split = self.options.has_transactions || self.options.splits.is_some_and(may_split);
         let splits = if may_split { Splits::Manual } else { Splits::Never };
-        found(cluster, self.options.ranges, splits)?;
+        bootstrap_cluster(cluster, self.options.ranges, splits)?;
         super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
         self.ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.begin(cluster))?;
@@ -291,7 +291,7 @@ impl Storm {
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
         self.disturb(cluster, turnover.as_deref_mut())?;
-        self.ledgers.iter().for_each(Ledgers::look_away);
+        self.ledgers.iter().for_each(Ledgers::stop_polling);
         self.heal(cluster)?;
         cluster.run_for(self.options.calm_margin())?;
         self.backups.iter().for_each(Backups::stop);
@@ -323,7 +323,7 @@ impl Storm {
         self.finish_splits(cluster)?;
         self.compare(cluster, load)?;
         self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.judge(cluster, &self.options))?;
-        // A damaged replica on a node that answers keeps its range awake.
+        // A damaged replica on a reachable node keeps its range awake.
         if self.options.must_rest && !out.contains(&true) {
             super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
         }
@@ -339,7 +339,7 @@ impl Storm {
         turnover.map_or(Ok(()), |turnover| turnover.stay_calm(cluster, &mut self.invariants))
     }
 
-    /// Runs the storm, or what takes its place.
+    /// Runs the storm, or the script that replaces it.
     fn disturb(
         &mut self,
         cluster: &mut Cluster,
@@ -362,12 +362,12 @@ impl Storm {
             steady.as_mut().map_or(Ok(()), |steady| steady.play(cluster, invariants))?;
             nemesis.rage(cluster, options.storm, |cluster, nemesis| {
                 if let Some(turnover) = &mut turnover {
-                    turnover.look(cluster, nemesis, invariants)?;
+                    turnover.poll(cluster, nemesis, invariants)?;
                 }
                 let cluster = &*cluster;
-                ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.look(cluster))?;
-                steady.as_mut().map_or(Ok(()), |steady| steady.look(cluster))?;
-                invariants.look(cluster, |machine| {
+                ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.poll(cluster))?;
+                steady.as_mut().map_or(Ok(()), |steady| steady.poll(cluster))?;
+                invariants.poll(cluster, |machine| {
                     nemesis.is_suspect(machine) || cluster.is_excused(machine)
                 })
             })?;
@@ -412,7 +412,7 @@ impl Storm {
             return Ok(());
         }
         let out = self.out(cluster);
-        // A node that leaves in a turnover has given all its replicas away.
+        // A node that leaves the cluster has had all its replicas moved away.
         let is_whole = match self.splitter.take() {
             Some(splitter) => {
                 let is_whole = !(0..cluster.nodes()).any(|m| self.nemesis.is_suspect(m));
@@ -423,11 +423,11 @@ impl Storm {
         };
         splits::settle(cluster, (&out, is_whole), |cluster| {
             cluster.step()?;
-            self.invariants.look(cluster, |machine| out[machine])
+            self.invariants.poll(cluster, |machine| out[machine])
         })
     }
 
-    /// Returns, for each machine, whether it may have lost its data, or has no part in the cluster.
+    /// Returns, for each machine, whether it may have lost its data, or is not a member.
     fn out(&self, cluster: &Cluster) -> Vec<bool> {
         let is_out = |machine| self.nemesis.is_suspect(machine) || !cluster.belongs(machine);
         (0..cluster.nodes()).map(is_out).collect()
@@ -464,7 +464,11 @@ impl Storm {
 
 /// Waits until all nodes are up, creates a cluster of them, and creates the keyspace.
 /// The ranges of `default` never split.
-pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Result<(), Violation> {
+pub(super) fn bootstrap_cluster(
+    cluster: &mut Cluster,
+    ranges: u32,
+    splits: Splits,
+) -> Result<(), Violation> {
     cluster.run_until_up()?;
     let founded = Arc::new(Mutex::new(false));
     let done = founded.clone();
@@ -472,7 +476,7 @@ pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Resul
     let trace = cluster.trace().clone();
     let replicas = cluster.replicas;
     cluster.run_client("founder", DEADLINE, move |client| async move {
-        for _ in 0..FOUNDING_TRIES {
+        for _ in 0..BOOTSTRAP_TRIES {
             match client.cluster().splits(Splits::Never).init(&peers, replicas).await {
                 Ok(founded) => {
                     trace.say("", format_args!("founded {founded:?}"));
@@ -480,9 +484,9 @@ pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Resul
                 }
                 Err(error) => trace.say("", format_args!("not founded: {error}")),
             }
-            holdfast_runtime::sleep(FOUNDING_PAUSE).await;
+            holdfast_runtime::sleep(BOOTSTRAP_PAUSE).await;
         }
-        for _ in 0..FOUNDING_TRIES {
+        for _ in 0..BOOTSTRAP_TRIES {
             let history = Some(Versions::Duration(HISTORY));
             let options = KeyspaceOptions { ranges, history, ..KeyspaceOptions::default() };
             // A cluster of an older version knows no such setting.
@@ -495,8 +499,8 @@ pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Resul
                 }
                 Err(error) => trace.say("", format_args!("no keyspace yet: {error}")),
             }
-            holdfast_runtime::sleep(FOUNDING_PAUSE).await;
+            holdfast_runtime::sleep(BOOTSTRAP_PAUSE).await;
         }
     });
-    cluster.run_until("the cluster is founded", FOUNDING_MAX, |_| *founded.lock())
+    cluster.run_until("the cluster is founded", BOOTSTRAP_MAX, |_| *founded.lock())
 }

@@ -1,4 +1,5 @@
-//! Handwritten schedules, for cases that a random run would reach once in thousands.
+//! Runs a handwritten *schedule* of faults and checks on a simulated cluster, for cases that a
+//! random run would reach once in thousands.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -28,7 +29,7 @@ type Schedule = Box<dyn FnOnce(&mut Cluster) -> Result<(), Violation> + Send>;
 
 fn run(seed: u64, options: Options, schedule: Schedule) -> (Result<(), Violation>, Trace) {
     let trace = Trace::default();
-    let told = trace.clone();
+    let returned_trace = trace.clone();
     let outcome = on_thread(move || {
         let process = Seeded::new(seed);
         let panics = Panics::on_this_thread();
@@ -42,5 +43,5 @@ fn run(seed: u64, options: Options, schedule: Schedule) -> (Result<(), Violation
         let panic = panics.first().map(|panic| Violation(format!("panic: {panic}")));
         panic.map_or(outcome, Err)
     });
-    (outcome, told)
+    (outcome, returned_trace)
 }

@@ -1,4 +1,5 @@
-//! Steady slowness of a machine: slow syncs, and lossy, narrow or distant links to its peers.
+//! The *handicaps* of a simulated machine, which make it slow without making it fail: slow syncs,
+//! and links to its peers with packet loss, limited bandwidth or long round trips.
 
 use std::fmt;
 use std::time::Duration;

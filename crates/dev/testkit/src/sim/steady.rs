@@ -1,9 +1,12 @@
-//! Runs with zones, steady slowness and failures that last.
+//! Simulated runs with failure zones, lasting slowness and lasting failures.
 //!
-//! A run has a few episodes. In each, any subset of the nodes becomes slow, or one node fails, or
-//! both. At a random moment after that, whatever the status says may fail does fail, and every
-//! range must stay available. [Progress](super::progress) is checked throughout. A short storm
-//! under the last handicaps follows, after which the cluster must regain its whole margin.
+//! A run has a few *episodes*. In each, any subset of the nodes gets *handicaps* (slow disks or
+//! links), or one node fails, or both. At a random moment after that, the run fails as many nodes
+//! as the cluster's status claims to tolerate, and every range must stay available.
+//! [Progress](super::progress) is checked throughout.
+//!
+//! A short *storm* of random faults follows, under the last handicaps. Afterwards the cluster must
+//! regain its whole *margin*: the number of voters and zones that its ranges can lose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +54,7 @@ const EPISODES: usize = 2;
 const OBSERVED: Duration = Duration::from_secs(8);
 /// Longest random pause, in milliseconds.
 const PAUSE_MAX_MS: u64 = 8_000;
-/// Silence after which the replicas of a node are replaced, in the runs that wait for it.
+/// Time without contact after which a node's replicas are replaced, in the runs that wait for it.
 const DEAD_AFTER: Duration = Duration::from_secs(20);
 /// The time after which nodes that have joined have begun to get their voters.
 const GROWTH: Duration = Duration::from_secs(75);
@@ -145,15 +148,15 @@ impl Steady {
     }
 
     /// Runs the checks; must be called at every step.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        self.progress.look(cluster, &cluster.faults())?;
+    pub(super) fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        self.progress.poll(cluster, &cluster.faults())?;
         if cluster.elapsed() < self.next_reading {
             return Ok(());
         }
         self.next_reading = cluster.elapsed() + READING;
         let Some(system) = System::read(cluster) else { return Ok(()) };
         self.unrest = system.unrest();
-        self.moves.look(cluster, &system, &BTreeSet::new())
+        self.moves.poll(cluster, &system, &BTreeSet::new())
     }
 
     /// Waits until the ranges have the margin that their keyspaces ask for, and the status says so.
@@ -215,7 +218,7 @@ impl Run<'_> {
         self.pause()
     }
 
-    /// Gives one node, all nodes or a random subset a handicap, and takes those of the others away.
+    /// Gives one node, all nodes or a random subset a handicap, and clears those of the others.
     fn slow_down(&mut self) {
         let random = &mut self.steady.random;
         let one = random.below(self.cluster.nodes() as u64) as usize;
@@ -228,7 +231,8 @@ impl Run<'_> {
         }
     }
 
-    /// Fails whatever the status says may fail, and waits until the ranges have served requests.
+    /// Causes a failure that the status claims to survive, and waits until the ranges have served
+    /// requests.
     fn test_promise(&mut self, outage: &mut Outage) -> Result<(), Violation> {
         let Self { steady, cluster, .. } = self;
         let promise = Promise::draw(cluster, &outage.survivors(cluster), &mut steady.random);
@@ -272,8 +276,8 @@ impl Run<'_> {
 
     fn step(&mut self) -> Result<(), Violation> {
         self.cluster.step()?;
-        self.steady.look(self.cluster)?;
-        self.invariants.look(self.cluster, |machine| self.cluster.is_excused(machine))
+        self.steady.poll(self.cluster)?;
+        self.invariants.poll(self.cluster, |machine| self.cluster.is_excused(machine))
     }
 }
 

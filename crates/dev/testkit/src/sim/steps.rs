@@ -1,7 +1,10 @@
-//! One move of a replica, at a chosen step of which one of its parties is killed.
+//! Simulates one move of a replica to another node. At a chosen step, one participating node (a
+//! *party*) is killed.
 //!
-//! Checks that the move ends as it would have without the kill, and that no change of voters lasts
-//! longer than [`JOINT_MAX`], even if the party stays down.
+//! The *driver*, which is the leader of range 0 (the cluster's metadata), plans the move, and the
+//! leader of the range carries it out. The run checks that the move ends as it would have without
+//! the kill, and that no change of voters lasts longer than [`JOINT_MAX`], even if the party stays
+//! down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +25,7 @@ use super::turnover::{JOINT_MAX, id_of, machine_of};
 
 /// Three nodes hold the range, and one is the target.
 pub(super) const NODES: usize = 4;
-/// Deadline of an operator's call.
+/// Deadline of an operator's request.
 const CALL_MAX: Duration = Duration::from_secs(4);
 /// Pause between two attempts of an operator.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -30,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longest short outage of the party, in milliseconds.
 const DOWN_MAX_MS: u64 = 3_000;
-/// Its long outage, which a change of voters cannot wait out.
+/// Duration of a long outage of the party: longer than a change of voters may take.
 const DOWN_LONG: Duration = JOINT_MAX.saturating_add(Duration::from_secs(2));
 /// Time for which nothing may move at the end.
 const QUIET: Duration = Duration::from_secs(5);
@@ -49,7 +52,7 @@ pub enum Step {
     Joint,
     /// The new voters alone are left (5).
     Uniform,
-    /// The record of the old replica has its evidence (9).
+    /// Range 0 has recorded the log position at which the old replica was removed (9).
     Condemned,
     /// The planned move is deleted.
     Ended,
@@ -98,9 +101,9 @@ pub enum Party {
     Driver,
     /// The leader of the range that moves.
     Leader,
-    /// The node that gives the replica away.
+    /// The node from which the replica moves.
     Source,
-    /// The node that gets it.
+    /// The node to which it moves.
     Target,
 }
 
@@ -109,7 +112,6 @@ pub enum Party {
 pub struct KillInMove {
     /// The step after which it is killed.
     pub step: Step,
-    /// The party.
     pub party: Party,
 }
 
@@ -302,7 +304,7 @@ impl<'a> Move<'a> {
     ) -> Result<(), Violation> {
         let end = cluster.elapsed() + PATIENCE;
         loop {
-            self.look(cluster)?;
+            self.poll(cluster)?;
             if holds(self, cluster) {
                 return Ok(());
             }
@@ -315,8 +317,8 @@ impl<'a> Move<'a> {
     }
 
     /// Notes the leaders, and checks the invariants and the age of a change of voters.
-    fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        self.invariants.look(cluster, |_| false)?;
+    fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        self.invariants.poll(cluster, |_| false)?;
         for (leader, range) in self.leaders.iter_mut().zip([RangeId(0), self.range]) {
             let led = replicas(cluster).filter(|(_, h)| h.group.range == range && h.leads());
             let latest = led.max_by_key(|(_, hosted)| hosted.replica.leader().term);
@@ -362,7 +364,7 @@ fn replicas(cluster: &Cluster) -> impl Iterator<Item = (usize, Arc<Hosted>)> {
     })
 }
 
-/// Has an operator repeat an order until it is accepted. Returns whether it was.
+/// Starts an operator that retries a request until it is accepted. The returned flag is then set.
 fn order(
     cluster: &mut Cluster,
     operator: &str,

@@ -1,31 +1,32 @@
-//! The configuration of undirected runs: many short ones, each with few kinds of faults.
+//! The *swarm*: the configuration of the default random runs, which are many and short, and each
+//! have few kinds of faults. The *storm* is a run's period with faults.
 //!
 //! A run with all kinds of faults repeats none of them often enough, and each kind that a checker
-//! must forgive weakens it for the whole run. So most seeds draw one to four kinds.
+//! must tolerate weakens it for the whole run. So most seeds draw one to four kinds.
 //!
 //! Most runs inject faults for 5 or 12 s. These shares of the seeds add further conditions:
 //! * 40 %: nodes join, leave and are replaced.
 //! * 25 %: nodes pause or lose power in rare states, tasks stall, and threads or file descriptors
 //!   run out.
-//! * 20 %: ranges split during the faults; in another 1 %, a split becomes void.
+//! * 20 %: ranges split during the faults; in another 1 %, a split is abandoned.
 //! * 20 %: one or all wall clocks are off by 1 s, 1 hour or 1 year from before the bootstrap, and
 //!   are stepped back later.
 //! * 20 %: clocks run 10 % fast and slow, and leaders are isolated.
 //! * 20 %: nodes are killed, lose power or are isolated during the bootstrap.
 //! * 15 %: followers fall so far behind that they need snapshots.
-//! * 10 %: a backup schedule runs, and every cut is restored.
+//! * 10 %: a backup schedule runs, and every point in its backups is restored.
 //! * 10 %: a clock stops.
 //! * 10 %: one disk is corrupted.
 //! * 10 %: one of the initial nodes loses its disk, and is asked to bootstrap again.
 //! * 10 %: a node is isolated for up to a minute, and must reconnect within 5 s.
-//! * 5 %: the operator of `make operator` takes the place of all other faults.
+//! * 5 %: the operator of `make operator` replaces all other faults.
 //! * 3 %: only kills occur, and every range must have a leader again after each.
 //! * 2 %: each fault lasts for minutes, while the majority must remain available.
 //!
 //! A third of the seeds replace most clients by [transactions across ranges](Options::transacting).
 //! They have more splits, fewer moves and no faults of the bootstrap, and some lose a majority.
 //!
-//! In the place of all this, 15 % of the seeds have [zones and steady slowness](Options::steady).
+//! Instead of all this, 15 % of the seeds have [zones and steady slowness](Options::steady).
 //!
 //! Stalls affect the tasks that move, create or destroy replicas, and last for seconds between a
 //! read and the write that depends on it. When nodes join and leave, no move may needlessly give a

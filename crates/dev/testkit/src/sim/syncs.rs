@@ -1,6 +1,6 @@
-//! The time that a slow disk needs for a sync.
+//! Models the time that a slow simulated disk needs for a sync.
 //!
-//! A call on a simulated disk returns at once; time passes only between the steps of a worker. The
+//! A disk operation itself returns at once; time passes only between the steps of a worker. The
 //! journal's writer yields between its write and its sync, and waits there, so that nothing is
 //! acknowledged early. Any other sync delays the next step of its worker. A job of a pool has no
 //! next step, so its syncs take no time.

@@ -1,8 +1,10 @@
-//! The records of range 0, as the replica holds them that has applied most.
+//! Reads the cluster's metadata directly from the most advanced replica of range 0, the system
+//! range: the records of nodes, keyspaces, ranges, replicas, moves and splits.
 //!
+//! Runs use it to wait until no change is pending (no *unrest*), and to check that:
 //! * A data directory has one node id.
-//! * No record of an active replica names a node that was removed, and its own record describes it
-//!   no more.
+//! * No active replica is on a node that was removed.
+//! * The record of a removed node no longer describes that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +50,7 @@ impl System {
         Self::read_but_for(cluster, |_| false)
     }
 
-    /// Does the same without looking at suspect machines.
+    /// Like [`System::read`], but skips machines whose data may be damaged.
     pub(super) fn read_but_for(
         cluster: &Cluster,
         is_suspect: impl Fn(usize) -> bool,
@@ -70,7 +72,7 @@ impl System {
         None
     }
 
-    /// Takes over a record; `None` if it is none of those that are looked at.
+    /// Stores a record; returns `None` if it is of a kind that is ignored.
     fn set(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         let key = std::str::from_utf8(key).ok()?;
         let (kind, name) = key.strip_prefix("sys/")?.split_once('/')?;
@@ -136,7 +138,7 @@ impl System {
         Ok(())
     }
 
-    /// Returns the spread of each range over the zones.
+    /// Returns the distribution of each range's voters over the zones.
     pub(super) fn spreads(&self) -> impl Iterator<Item = (u64, Spread)> {
         self.ranges.iter().map(|(id, range)| (*id, self.spread(*id, range)))
     }
@@ -174,7 +176,7 @@ impl System {
         Some(format!("keyspace {id} has {} of {due} requested ranges", count(*id)))
     }
 
-    /// Whether `replica` has a record without evidence against it.
+    /// Whether `replica` has a record that does not mark it as removed.
     pub(super) fn is_active(&self, replica: ReplicaId) -> bool {
         self.replicas.get(&replica.0).is_some_and(is_active)
     }
@@ -189,7 +191,7 @@ impl System {
         self.ranges.get(&range.0).is_some_and(|known| self.unrest_of(range.0, known).is_none())
     }
 
-    /// Returns the first thing that will not stay as it is, in a cluster of three nodes or more.
+    /// Describes the first change that is pending or due, in a cluster of three nodes or more.
     pub fn unrest(&self) -> Option<String> {
         let joining = |(_, node): &(&u64, &NodeRecord)| {
             matches!(node.state(), node_record::State::Joining | node_record::State::Draining)

@@ -1,7 +1,8 @@
 //! The trace of a run, one line per event: time, machine, text.
 //!
-//! The lines explain a failure to a person. In a [deep](Trace::listen) run, their hash also covers
-//! every byte read from the network: two runs with the same hash were identical.
+//! The lines explain a failure to a person, and their hash tests determinism. In a
+//! [deep](Trace::listen) run the hash also covers every byte read from the network, so two runs
+//! with the same hash were identical.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -100,8 +101,8 @@ impl Trace {
     pub(super) fn listen<T>(&self, is_deep: bool, f: impl FnOnce() -> T) -> T {
         self.0.lock().is_deep = is_deep;
         let hosts = self.0.lock().hosts.clone();
-        let ear = Ear { trace: self.clone(), next: AtomicU64::new(1), hosts };
-        tracing::subscriber::with_default(ear, f)
+        let subscriber = TraceSubscriber { trace: self.clone(), next: AtomicU64::new(1), hosts };
+        tracing::subscriber::with_default(subscriber, f)
     }
 }
 
@@ -114,7 +115,7 @@ impl Inner {
 }
 
 /// A subscriber that adds the log to the trace.
-struct Ear {
+struct TraceSubscriber {
     trace: Trace,
     next: AtomicU64,
     hosts: Arc<Mutex<Hosts>>,
@@ -146,7 +147,7 @@ impl Visit for Text {
     }
 }
 
-impl Subscriber for Ear {
+impl Subscriber for TraceSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
         if metadata.is_span() {

@@ -1,10 +1,11 @@
-//! Nodes that join, leave and are replaced while clients work and faults happen.
+//! *Turnover*: nodes join, leave and are replaced while clients work and faults happen.
 //!
-//! Participants in a change of members are sometimes killed in the middle of it: the driver,
-//! the leader of the range, the nodes that get or lose a replica.
+//! Participants in a membership change are sometimes killed in the middle of it: the leader of the
+//! range, the nodes that get or lose a replica, or the *driver*. That is the leader of range 0 (the
+//! cluster's metadata), which plans the moves of replicas.
 //!
-//! Reports a violation if the cluster does not become calm afterwards, or does not stay so for ten
-//! minutes.
+//! Reports a violation if the cluster does not become *calm* afterwards, with no change pending, or
+//! does not stay calm for ten minutes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,9 +35,9 @@ use super::trace::Trace;
 const NODES_MIN: usize = 3;
 /// Interval between readings of range 0.
 const READING: Duration = Duration::from_millis(500);
-/// Pause between two orders that a node is given.
+/// Pause between two administrative requests through a node.
 const ORDER_PAUSE: Duration = Duration::from_millis(400);
-/// Deadline of an order.
+/// Deadline of such a request.
 const ORDER_MAX: Duration = Duration::from_secs(4);
 /// Probability that a node is killed when members have changed.
 const STRIKE_PERCENT: u8 = 25;
@@ -54,9 +55,9 @@ const CALM: Duration = Duration::from_secs(600);
 const CREATION_MAX: Duration = Duration::from_secs(60);
 /// Longest duration of a change of voters without faults.
 pub(super) const JOINT_MAX: Duration = Duration::from_secs(10);
-/// Number of times that a removed node is refused before its machine is taken away.
+/// Number of times that a removed node is rejected before its machine is shut down permanently.
 const REFUSALS: u32 = 2;
-/// Part of every refusal of a removed node.
+/// A substring of the error with which a removed node is rejected.
 const REFUSAL: &str = "was removed from the cluster";
 
 /// A change of the cluster's nodes.
@@ -64,13 +65,13 @@ const REFUSAL: &str = "was removed from the cluster";
 enum Action {
     /// An empty machine joins.
     Join(usize),
-    /// A node leaves for good.
+    /// A node leaves permanently.
     Leave,
     /// A machine loses its data. It joins as a new node, and the old one is removed.
     Replace,
 }
 
-/// The orders of the operators, who try each of them at every node.
+/// The removals of nodes that the operators request, through every node at once.
 #[derive(Debug, Default)]
 struct Orders {
     /// Ids of the nodes that are to leave.
@@ -100,7 +101,7 @@ pub(super) struct Turnover {
     killed: Vec<(Duration, usize)>,
     /// The last position seen at the leader of each range.
     positions: BTreeMap<RangeId, LogIndex>,
-    /// The changes of voters under way, with the times at which they were first seen.
+    /// The changes of voters in progress, with the times at which they were first seen.
     joint: BTreeMap<(RangeId, LogIndex), Duration>,
     next_reading: Duration,
     /// The reason why the cluster is not calm; `None` if it is.
@@ -162,15 +163,15 @@ impl Turnover {
         }
     }
 
-    /// Goes on during the storm. Called at every step.
-    pub(super) fn look(
+    /// Continues the turnover during the random faults. Called at every step.
+    pub(super) fn poll(
         &mut self,
         cluster: &mut Cluster,
         nemesis: &Nemesis,
         invariants: &mut Invariants,
     ) -> Result<(), Violation> {
         self.strike(cluster, nemesis);
-        self.go_on(cluster, invariants).map(drop)
+        self.advance(cluster, invariants).map(drop)
     }
 
     /// Carries out what is left, without faults, and waits until nothing moves any more.
@@ -191,9 +192,9 @@ impl Turnover {
                 return Err(Violation(format!("the cluster does not become calm: {why}")));
             }
             cluster.step()?;
-            invariants.look(cluster, |machine| cluster.is_excused(machine))?;
+            invariants.poll(cluster, |machine| cluster.is_excused(machine))?;
             self.lose_a_voter(cluster)?;
-            if !self.go_on(cluster, invariants)? {
+            if !self.advance(cluster, invariants)? {
                 continue;
             }
             self.time_changes(cluster)?;
@@ -238,7 +239,7 @@ impl Turnover {
         let end = cluster.elapsed() + CALM;
         while cluster.elapsed() < end {
             cluster.run_for(READING)?;
-            invariants.look(cluster, |machine| cluster.is_excused(machine))?;
+            invariants.poll(cluster, |machine| cluster.is_excused(machine))?;
             for (range, position) in invariants.members.positions() {
                 if *before.entry(range).or_insert(position) != position {
                     return Err(Violation(format!("members of {range} change in a calm cluster")));
@@ -249,7 +250,7 @@ impl Turnover {
     }
 
     /// Kills a voter in the first change of voters that can do without it, and keeps it down until
-    /// the range has gone on.
+    /// the range has continued.
     fn lose_a_voter(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         if let Some(loss) = self.loss {
             self.loss = (!loss.heal(cluster)?).then_some(loss);
@@ -305,7 +306,7 @@ impl Turnover {
     }
 
     /// Does what is due. Returns whether range 0 was read.
-    fn go_on(
+    fn advance(
         &mut self,
         cluster: &mut Cluster,
         invariants: &mut Invariants,
@@ -317,7 +318,7 @@ impl Turnover {
                 cluster.start(machine);
             }
         }
-        self.see_off(cluster);
+        self.retire_removed(cluster);
         if now >= self.next {
             self.next = now + self.below_ms(self.pause_max_ms);
             self.begin_next(cluster);
@@ -330,14 +331,14 @@ impl Turnover {
         system.check(&mut invariants.members)?;
         if !invariants.members.has_damage && system.index >= self.newest {
             self.newest = system.index;
-            self.moves.look(cluster, &system, &self.orders.lock().leaving)?;
+            self.moves.poll(cluster, &system, &self.orders.lock().leaving)?;
         }
         self.unrest = system.unrest();
         Ok(true)
     }
 
-    /// Starts removed nodes again, which must be refused every time, then takes them away.
-    fn see_off(&mut self, cluster: &mut Cluster) {
+    /// Restarts removed nodes, which must be rejected every time, and then shuts them down.
+    fn retire_removed(&mut self, cluster: &mut Cluster) {
         self.leaving.retain(|machine, refusals| {
             let MachineState::Ended(reason) = cluster.state(*machine) else { return true };
             *refusals += u32::from(reason.contains(REFUSAL));
@@ -446,8 +447,8 @@ fn leads(cluster: &Cluster, machine: usize, range: RangeId) -> bool {
     replica.is_some_and(|replica| replica.is_leader())
 }
 
-/// Has nodes drained and removed through the node of `process`, as long as there are orders. The
-/// same is done at every other node, so all of them decide at once.
+/// Drains and removes the nodes in `orders` through the node of `process`. Every other node does
+/// the same, so all of them decide at once.
 async fn operate(process: Process, orders: Arc<Mutex<Orders>>, trace: Trace) {
     let gateway = process.node.gateway();
     loop {

@@ -1,4 +1,5 @@
-//! Selects the checkers for the history of a run, and their limits.
+//! Selects the checkers for the clients' history of a simulated run, and sets their limits
+//! according to the run's faults.
 
 use super::faults::FaultKind;
 use super::options::Options;
@@ -6,26 +7,26 @@ use crate::check::{Cuts, Evidence, Punctuality, Quota, Report, Service, everythi
 use crate::history::History;
 use crate::workload::Kind;
 
-/// Minimum number of answers; a run with fewer proves nothing.
+/// Minimum number of responses; a run with fewer proves nothing.
 const ANSWERED_MIN: usize = 20;
-/// Minimum percentage of operations answered, even in the worst runs.
+/// Minimum percentage of operations that get a response, even in the worst runs.
 const ANSWERED_PERCENT_MIN: usize = 20;
 /// Clock drift in thousandths, in runs that have it.
 const DRIFT_PERMILLE: u64 = 100;
-/// Longest time that a key may outlive its end in runs without faults, in milliseconds.
+/// Longest time that a key may outlive its expiry in runs without faults, in milliseconds.
 const LATE_CALM_MS: u64 = 500;
 /// The same under faults, in milliseconds, besides the time for which clients waited: a key does
 /// not expire before its range has a leader.
 const LATE_MS: u64 = 15_000;
-/// Longest time until a put is answered in runs in which nothing happens, in milliseconds.
+/// Highest latency of a put in runs without faults, in milliseconds.
 const PUT_CALM_MAX_MS: u64 = 1_000;
 /// The same if ranges split.
 const PUT_IN_SPLIT_MAX_MS: u64 = 3_000;
-/// Longest time without an answer about a key, in milliseconds, if one fault at a time strikes a
+/// Longest time without a response about a key, in milliseconds, if one fault at a time affects a
 /// minority.
 const SILENCE_MAX_MS: u64 = 20_000;
 
-/// Returns the limits for the ends of keys and leases in a run.
+/// Returns the tolerances for the expiry of keys and leases in a run.
 pub(super) fn punctuality(options: &Options) -> Punctuality {
     let drifts = options.faults.contains(&FaultKind::ClockRate);
     Punctuality {

@@ -1,4 +1,5 @@
-//! A bank of accounts without a `{tag}`, whose total is the same in every snapshot and backup.
+//! A bank workload whose accounts have no hash tag, so that transfers cross ranges. Its total must
+//! be the same in every snapshot scan and every backup.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +18,8 @@ const BANK: &str = "x/bank/";
 const ACCOUNTS: u64 = 10;
 const BALANCE: i64 = 100;
 /// The longest wait for a batch of a watch, and the number of waits until the next snapshot.
-const LOOK: Duration = Duration::from_millis(200);
-const LOOKS: usize = 12;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLLS: usize = 12;
 
 fn account(number: u64) -> String {
     format!("{BANK}{}", number % ACCOUNTS)
@@ -63,9 +64,9 @@ impl Transactions {
         self.check_total(&sdk::rows(&entries));
         let mut versions = BTreeMap::from_iter(entries.into_iter().map(|it| (it.key, it.version)));
         // The other workloads may have as many watches as a range accepts.
-        let Ok(Ok(mut watch)) = timeout(LOOK, watch.start()).await else { return Ok(()) };
-        for _ in (0..LOOKS).take_while(|_| !self.state.lock().is_over) {
-            let Ok(batch) = timeout(LOOK, watch.next()).await else { continue };
+        let Ok(Ok(mut watch)) = timeout(POLL_INTERVAL, watch.start()).await else { return Ok(()) };
+        for _ in (0..POLLS).take_while(|_| !self.state.lock().is_over) {
+            let Ok(batch) = timeout(POLL_INTERVAL, watch.next()).await else { continue };
             let Ok(batch) = batch else { break };
             for entry in batch.events.into_iter().map(|event| event.entry) {
                 let previous = versions.insert(entry.key.clone(), entry.version).unwrap_or(0);

@@ -1,11 +1,13 @@
 //! Clients that run transactions across ranges, in a simulated cluster or a real one.
 //!
 //! They share a keyspace with the [other workloads](crate::workload), and so meet the same splits,
-//! moves and backups. All of them work on one [table](Table) at a time. They move on to the next
-//! before its history has too many unknown outcomes for the checker. Others use a bank.
+//! moves and backups. The writers and readers work on one [table](Table), a small set of keys, at a
+//! time. They move on to the next before its history has too many unknown outcomes for the checker.
+//! Other clients transfer money in a bank. The cluster is *calm* while it has no faults.
 //!
-//! Owns: the processes, their history, and the checks that a client can make by itself.
-//! Must never know: which faults are injected; it is only told when there are none.
+//! Owns: the logical clients (processes), their history, and the checks that a client can make by
+//! itself.
+//! Must never know: which faults are injected; it only knows when there are none.
 //! Invariants:
 //! * Every write is recorded, since no process is cancelled.
 //! * A request that begins while the cluster is calm must succeed.

@@ -1,7 +1,9 @@
 //! A client that sends every transaction twice, as if its first response had been lost.
 //!
-//! Both responses must be equal. Like the Go SDK of version 0.2.0, it opens its session at the last
-//! written key, which need not be in the home. Sometimes that session has ended at the home.
+//! Both responses must be equal, because a *session* lets a range recognize the retry. The *home*
+//! of a transaction is the range of its first key, which coordinates it. Like the Go SDK of version
+//! 0.2.0, this client opens its session at the last written key, which need not be in the home.
+//! Sometimes it closes the session at the home first.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Sends the requests on a table through the Rust SDK.
+//! Sends the random requests of the transaction workload through the Rust SDK, and converts the
+//! responses for the serializability checker.
 
 use holdfast_checkers::transactions::mix::Method;
 use holdfast_checkers::transactions::{

@@ -1,7 +1,12 @@
-//! The clients of the recorded ranges that run inside one node, for as long as its process lives.
+//! The clients that fill a *ledger*: the record of one range's committed log and of everything
+//! observed of it, which is later replayed in a reference model.
 //!
-//! Each range has a writer, which is active while this node's replica believes that it leads, a
-//! reader of this node's replica, and perhaps a watcher. No request is routed to another node.
+//! These clients run inside one node, for as long as its process lives. Each range has a writer,
+//! which is active while this node's replica believes that it leads, a reader of that replica, and
+//! perhaps a watcher. No request is forwarded to another node.
+//!
+//! The range may split once. The ledger then follows the child from its *birth*, the log index of
+//! the split.
 
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
@@ -32,8 +37,8 @@ use super::{Range, Shared};
 const REQUEST_MAX: Duration = Duration::from_millis(1_500);
 /// Interval at which committed entries are recorded.
 const RECORD_EVERY: Duration = Duration::from_millis(20);
-/// Interval between two looks whether a term has begun: less than its first commit takes.
-const LEADER_LOOK: Duration = Duration::from_millis(8);
+/// Interval between two polls for a new term: less than its first commit takes.
+const LEADER_POLL: Duration = Duration::from_millis(8);
 /// Percentage of the recordings at which a replica's state is sampled, and the keys of a sample.
 const SAMPLE: (u8, usize) = (5, 16);
 /// Size of the page of history that is part of a sample.
@@ -43,7 +48,7 @@ const PAGE_BYTES: usize = 4 << 10;
 const FALLBACK_PERCENT: u8 = 50;
 /// The bounds of follower reads, in milliseconds.
 const STALENESS_MS: [u64; 3] = [100, 600, 2_000];
-/// Time after which a watch without events is asked for its progress.
+/// Time without events after which a progress notification is requested from a watch.
 const PROGRESS_AFTER: Duration = Duration::from_millis(200);
 /// The first byte of an entry that changes the members of a range.
 const MEMBERSHIP_TAG: u8 = 0;
@@ -205,7 +210,7 @@ impl Clients {
     async fn open_terms(&self, range: usize) {
         let mut read_in = None;
         while self.with(range, |range, _| range.mix.writes.contains(&Write::Replace)) {
-            sleep(LEADER_LOOK).await;
+            sleep(LEADER_POLL).await;
             let hosted = self.with(range, |range, _| range.hosted(&self.process.node));
             let led = hosted.filter(|hosted| hosted.leads()).map(|h| h.replica.leader().term);
             if led.is_some() && led != std::mem::replace(&mut read_in, led) {
@@ -226,7 +231,7 @@ impl Clients {
     }
 
     /// Pauses, also through a quiet phase, and returns this node's replica once there is one.
-    async fn turn(&self, range: usize) -> Replica {
+    async fn next_replica(&self, range: usize) -> Replica {
         loop {
             let pause_ms = self.with(range, |range, random| random.below(range.mix.pause_max_ms));
             sleep(Duration::from_millis(1 + pause_ms)).await;
@@ -245,7 +250,7 @@ impl Clients {
     async fn write(&self, range: usize) {
         let mut read_in = None;
         loop {
-            let replica = self.turn(range).await;
+            let replica = self.next_replica(range).await;
             if !replica.is_leader() {
                 continue;
             }
@@ -310,11 +315,11 @@ impl Clients {
             range.mix.reads.contains(&mix::Read::Bounded) && random.chance(FALLBACK_PERCENT)
         });
         if is_fallback {
-            while !self.turn(range).await.is_led() {}
-            while self.turn(range).await.is_led() {}
+            while !self.next_replica(range).await.is_led() {}
+            while self.next_replica(range).await.is_led() {}
         }
         loop {
-            self.turn(range).await;
+            self.next_replica(range).await;
             let kind = self.with(range, |range, random| pick(random, range.mix.reads));
             self.read_once(range, kind).await;
         }
@@ -335,12 +340,12 @@ impl Clients {
                 gateway.inspect(&context, &keyspace, name.clone(), options.clone()).await.ok()?;
             (lock.header, Shown::Lock(name, lock.value), None, None)
         } else {
-            let answer = gateway.get(&context, get).await.ok()?;
+            let response = gateway.get(&context, get).await.ok()?;
             let shown = match revision.0 {
-                0 => Shown::Key(key, answer.value.entry),
-                revision => Shown::Past(key, revision, answer.value.entry),
+                0 => Shown::Key(key, response.value.entry),
+                revision => Shown::Past(key, revision, response.value.entry),
             };
-            (answer.header, shown, Some(answer.value.now_ms), answer.value.staleness)
+            (response.header, shown, Some(response.value.now_ms), response.value.staleness)
         };
         let freshness = match options.level {
             ReadLevel::Linearizable => Freshness::Linearizable,
@@ -382,7 +387,7 @@ impl Clients {
     /// Watches all keys from earlier revisions, one watch at a time, some of them slowly.
     async fn watch(&self, range: usize) {
         while self.with(range, |range, _| range.mix.has_watches) {
-            let replica = self.turn(range).await;
+            let replica = self.next_replica(range).await;
             let (from, pause_ms, life_ms) = self.with(range, |range, random| {
                 let span = pick(random, &[10, 100, 10_000]).min(range.mix.revision + 1);
                 let from = recent(random, range.mix.revision, span);

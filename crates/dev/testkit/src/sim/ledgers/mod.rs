@@ -1,12 +1,13 @@
-//! Ranges whose committed logs are recorded and [replayed](holdfast_checkers::replay).
+//! Records the committed logs of a few ranges, with everything that clients observed of them, and
+//! [replays](holdfast_checkers::replay) them in a reference model. One such record is a *ledger*.
 //!
-//! Each has a keyspace of its own and a random [mix](Mix) of requests: the first one a broad
-//! mix, the others narrow ones, since some bugs show only if nothing else happens in the range.
-//! Their clients run [inside every node](clients), so a node is asked even while it is cut off, or
-//! does not know yet that it was deposed.
+//! Each range has its own keyspace and a random [mix](Mix) of requests. The first has many kinds of
+//! requests and the others few, since some bugs show only if nothing else happens in the range.
+//! Their clients run [inside every node](clients), so a node gets requests even while it is
+//! partitioned, or does not know yet that it was deposed.
 //!
 //! In a run with random splits the first range may split once. All its keys then go to the child,
-//! and the record follows them.
+//! and the ledger follows them.
 
 mod clients;
 
@@ -164,7 +165,7 @@ impl Ledgers {
 
     /// Creates the keyspaces, in a cluster that is bootstrapped.
     pub(super) fn begin(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        self.look_at_walls(cluster);
+        self.note_wrong_walls(cluster);
         let walls = (0..cluster.nodes()).map(|machine| cluster.clock(machine).wall());
         self.shared.lock().clocks.first_wall = walls.min().unwrap_or_default();
         let keyspace = |range: &Range| (range.keyspace.clone(), range.mix.history);
@@ -184,24 +185,24 @@ impl Ledgers {
         cluster: &mut Cluster,
         seed: u64,
     ) -> Result<(), Violation> {
-        self.liveness.fail_one_node(cluster, seed, |cluster| self.laggards.look(cluster))?;
-        self.laggards.look(cluster);
+        self.liveness.fail_one_node(cluster, seed, |cluster| self.laggards.poll(cluster))?;
+        self.laggards.poll(cluster);
         Ok(())
     }
 
     /// Checks what can be checked while faults are injected; must be called at every step.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        self.look_at_walls(cluster);
-        self.laggards.look(cluster);
-        self.liveness.look(cluster)
+    pub(super) fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        self.note_wrong_walls(cluster);
+        self.laggards.poll(cluster);
+        self.liveness.poll(cluster)
     }
 
-    /// Must be called when the last [look](Self::look) was taken.
-    pub(super) fn look_away(&self) {
-        self.laggards.look_away();
+    /// Must be called after the last [`Self::poll`].
+    pub(super) fn stop_polling(&self) {
+        self.laggards.stop_polling();
     }
 
-    fn look_at_walls(&mut self, cluster: &Cluster) {
+    fn note_wrong_walls(&mut self, cluster: &Cluster) {
         let now = cluster.true_clock().wall();
         let is_wrong = |machine: &usize| {
             let error = cluster.clock(*machine).wall().abs_diff(now);

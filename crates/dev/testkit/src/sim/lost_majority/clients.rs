@@ -1,4 +1,5 @@
-//! The clients that work through a loss and its recovery, without ever being restarted.
+//! The clients of a simulated disaster, in which a range permanently loses a majority of its voters
+//! and an operator recovers it. They write, lock and watch throughout, without being restarted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
 use super::evidence::{Evidence, RECOVERED_FROM};
-use super::{LOOK, PATIENCE};
+use super::{PATIENCE, POLL_INTERVAL};
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::load::KEYSPACE;
 
@@ -147,7 +148,7 @@ fn key_of(number: u64) -> String {
 /// Pauses between two requests. Returns false once the clients are to stop.
 async fn pause(history: &Mutex<History>) -> bool {
     let is_slow = history.lock().is_slow;
-    sleep(if is_slow { 4 * LOOK } else { PAUSE }).await;
+    sleep(if is_slow { 4 * POLL_INTERVAL } else { PAUSE }).await;
     !history.lock().is_over
 }
 

@@ -1,4 +1,8 @@
-//! The data that a recovery must keep, determined without the coordinator's own survey.
+//! Determines which writes must survive the recovery from a lost majority, and checks that they do.
+//!
+//! The remaining replicas are inspected directly, so the result does not depend on the recovery's
+//! own view of them. A *survivor* is the replica from which a range is rebuilt. A *share* is a key
+//! that a transaction across ranges has written.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,13 @@
-//! Nodes are permanently lost while clients work, and an operator recovers the cluster.
+//! Simulates a disaster: a range permanently loses a majority of its voters while clients work, and
+//! an operator recovers the cluster from the remaining replicas (the *survivors*).
 //!
 //! A run checks that:
-//! * the recovery finishes, also if a node loses power at one of its steps;
-//! * everything is kept that the plan called kept, and the whole log of each survivor;
+//! * the recovery finishes, even if a node loses power at one of its steps;
+//! * all data is kept that the recovery plan promised to keep, and the whole log of each survivor;
 //! * no revision and no fencing token repeats, and no watch hangs;
-//! * transactions across ranges, if the run has them, lose only the shares in ranges that lost
-//!   entries, leave no key claimed, and are strictly serializable again afterwards;
-//! * the lost nodes are refused when they return;
+//! * transactions across ranges, if the run has them, lose only their writes in ranges that lost
+//!   entries, leave no key locked, and are strictly serializable again afterwards;
+//! * the lost nodes are rejected when they return;
 //! * all ranges serve again and regain their replicas, which agree.
 
 mod clients;
@@ -32,7 +33,7 @@ use super::invariants::Invariants;
 use super::load::KEYSPACE;
 use super::machine::MachineState;
 use super::options::{COARSE_TICK, Options};
-use super::run::found;
+use super::run::bootstrap_cluster;
 use super::scheduled::scheduled;
 use super::splits::{self, SplitStep};
 use super::system::System;
@@ -45,15 +46,15 @@ pub use recovering::RecoveryStep;
 
 /// Ranges of the keyspace that the clients use.
 const RANGES: u32 = 2;
-/// Silence after which a node's replicas are replaced, and after which it may be declared lost.
+/// Time without contact after which a node's replicas are replaced, and it may be declared lost.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Longest wait for something that needs no new replicas.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest time until all ranges have their replicas again.
 const REPAIR_MAX: Duration = Duration::from_secs(200);
 /// Interval at which slow conditions are checked.
-const LOOK: Duration = Duration::from_millis(500);
-/// Part of every refusal of a lost node.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A substring of the error with which a lost node is rejected.
 const REFUSAL: &str = "was declared lost";
 
 /// The steps of a move at which nodes can be lost.
@@ -136,7 +137,7 @@ pub(super) fn play(
     let mut random = Random::new(seed ^ 0x10_57ed);
     let may_split = loss.in_split.is_some() || options.has_transactions;
     let splits = if may_split { Splits::Manual } else { Splits::Never };
-    found(cluster, RANGES, splits)?;
+    bootstrap_cluster(cluster, RANGES, splits)?;
     settle(cluster, true)?;
     let clients = Clients::start(cluster, options.has_transactions);
     cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
@@ -200,20 +201,20 @@ fn settle(cluster: &mut Cluster, is_whole: bool) -> Result<Invariants, Violation
     invariants.members.has_recovery = true;
     let end = cluster.elapsed() + REPAIR_MAX;
     let counts: fn(&str) -> bool = if is_whole { |_| true } else { |check| check != "growth" };
-    let mut calm_looks = 0;
+    let mut calm_polls = 0;
     // The planner pauses between two moves.
-    while calm_looks < 6 {
-        let until = cluster.elapsed() + LOOK;
+    while calm_polls < 6 {
+        let until = cluster.elapsed() + POLL_INTERVAL;
         while cluster.elapsed() < until {
             cluster.step()?;
-            invariants.look(cluster, |_| false)?;
+            invariants.poll(cluster, |_| false)?;
         }
         let unread = || Some("range 0 cannot be read".to_owned());
         let unrest = System::read(cluster).map_or_else(unread, |system| system.unrest());
         let unrest = unrest.filter(|_| is_whole);
         let unready = |machine| cluster.unready(machine, counts);
         let unrest = unrest.or_else(|| members(cluster).find_map(unready));
-        calm_looks = if unrest.is_none() { calm_looks + 1 } else { 0 };
+        calm_polls = if unrest.is_none() { calm_polls + 1 } else { 0 };
         if let Some(why) = unrest.filter(|_| cluster.elapsed() >= end) {
             return Err(Violation(format!("the cluster does not settle: {why}")));
         }
@@ -277,7 +278,7 @@ fn move_until(
         while let Err(error) = client.cluster().move_replica(range, from, None).await
             && !matches!(error, Error::Unknown(_))
         {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     cluster.run_until("the move reaches its step", PATIENCE, |cluster| {
@@ -303,7 +304,7 @@ fn lose(
         cluster.set_links(lost, remaining, LinkState::Cut);
         cluster.run_for(Duration::from_millis(random.below(3_000)))?;
     }
-    // Clients never reach them again: no program can prevent that two of them serve.
+    // Clients never reach them again: nothing could prevent two lost nodes from serving them.
     let clients: Vec<usize> = (cluster.nodes()..cluster.ends()).collect();
     cluster.set_links(lost, &clients, LinkState::Cut);
     let is_off = random.chance(60);

@@ -1,4 +1,6 @@
-//! The operator who recovers the cluster, and the power cut that interrupts the recovery.
+//! The simulated operator who recovers a cluster from a lost majority, and the power cut that may
+//! interrupt the recovery. During a recovery each node stores a *fence*, a record by which it
+//! rejects the lost nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +11,7 @@ use holdfast_model::NodeId;
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
-use super::{LOOK, PATIENCE};
+use super::{PATIENCE, POLL_INTERVAL};
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::machine::MachineState;
 
@@ -126,7 +128,7 @@ fn operate(cluster: &mut Cluster, order: &Order, coordinator: usize) -> Arc<Mute
                 Ok(RecoveryOutcome::Done { .. }) => shared.lock().is_done = true,
                 other => shared.lock().failures.push(format!("not recovered: {other:?}")),
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     progress

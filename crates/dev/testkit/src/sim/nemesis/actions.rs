@@ -1,4 +1,5 @@
-//! The scheduled steps of faults: ending them, and starting machines again.
+//! Performs the scheduled steps of faults that the nemesis (the random fault injector) has started:
+//! it repairs links, restarts machines, and so on. Each fault is identified by a number.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::super::machine::MachineState;
 use super::{Action, KEEP_PERCENTS, Nemesis, Struck};
 
 /// Interval between checks whether a node has stopped.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Nemesis {
     /// Performs a step of a fault, which lasts at least until now.
@@ -46,7 +47,7 @@ impl Nemesis {
             Action::Start(machine) if cluster.state(machine) == MachineState::Down => {
                 cluster.start(machine);
             }
-            Action::Fell(machine, kind) => self.fell(cluster, machine, kind),
+            Action::Crash(machine, kind) => self.crash(cluster, machine, kind),
             Action::Stopped { machine, boots, until } => {
                 return self.await_stop(cluster, fault, (machine, boots, until));
             }
@@ -62,10 +63,10 @@ impl Nemesis {
                     self.note(cluster, fault, kind);
                 }
                 cluster.say(format_args!("{kind} of n{} ends, met: {is_met}", machine + 1));
-                self.forgive(cluster, machine);
+                self.forbid_exit(cluster, machine);
             }
             Action::CutAfterLies(machine) if cluster.state(machine) == MachineState::Up => {
-                self.fell(cluster, machine, FaultKind::PowerCut);
+                self.crash(cluster, machine, FaultKind::PowerCut);
                 let later = self.below_ms(super::FAULT_MAX_MS);
                 self.plan(cluster, fault, later, Action::Start(machine));
             }
@@ -97,9 +98,9 @@ impl Nemesis {
         }
     }
 
-    /// Makes it a violation again if the machine's node ends by itself, unless its data may be
-    /// gone.
-    fn forgive(&self, cluster: &mut Cluster, machine: usize) {
+    /// Makes it a violation again if the machine's node exits by itself, unless its data may be
+    /// damaged.
+    fn forbid_exit(&self, cluster: &mut Cluster, machine: usize) {
         if !self.is_suspect(machine) && !matches!(cluster.state(machine), MachineState::Ended(_)) {
             cluster.excuse(machine, false);
         }
@@ -123,7 +124,7 @@ impl Nemesis {
         if cluster.elapsed() >= until {
             return Err(Violation(format!("n{} does not stop in order", machine + 1)));
         }
-        self.plan(cluster, fault, LOOK, Action::Stopped { machine, boots, until });
+        self.plan(cluster, fault, POLL_INTERVAL, Action::Stopped { machine, boots, until });
         Ok(())
     }
 
@@ -143,13 +144,13 @@ impl Nemesis {
             self.plan(cluster, fault, again, Action::CutMidway(machine, until));
             return;
         }
-        self.fell(cluster, machine, FaultKind::PowerCut);
+        self.crash(cluster, machine, FaultKind::PowerCut);
         let later = self.below_ms(super::FAULT_MAX_MS);
         self.plan(cluster, fault, later, Action::Start(machine));
     }
 
     /// Kills a process, or cuts the power of its machine.
-    pub(super) fn fell(&mut self, cluster: &mut Cluster, machine: usize, kind: FaultKind) {
+    pub(super) fn crash(&mut self, cluster: &mut Cluster, machine: usize, kind: FaultKind) {
         if kind == FaultKind::PowerCut {
             let keep = KEEP_PERCENTS[self.random.below(5) as usize];
             cluster.cut_power(machine, keep);

@@ -1,4 +1,5 @@
-//! Faults that wait for a certain moment in a machine's work.
+//! Faults of the nemesis (the random fault injector) that wait for a particular moment: a power cut
+//! during a journal write, and the interruption of a snapshot transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use super::strikes::all;
 use super::{Action, FAULT_MAX_MS, Nemesis};
 
 /// Interval between checks whether the moment has come.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Percentages of a torn write that may survive.
 const TORN_PERCENTS: [u8; 3] = [5, 50, 95];
 /// Longest wait for a write that can be torn.
@@ -69,7 +70,7 @@ impl Nemesis {
         if cluster.elapsed() >= until {
             return cluster.disk(machine).unwatch();
         }
-        self.plan(cluster, fault, LOOK, Action::CutInWrite(machine, is_cut, until));
+        self.plan(cluster, fault, POLL_INTERVAL, Action::CutInWrite(machine, is_cut, until));
     }
 
     /// Cuts a machine off until the others have removed the log entries that it would need.
@@ -114,7 +115,8 @@ impl Nemesis {
         }
         let disk = cluster.disk(machine);
         let after = 1 + self.random.below(CHUNKS_MAX);
-        // The seed of a child is staged like a snapshot, but a node may exit if that fails.
+        // The initial data of a split's child is staged like a snapshot, but a node may exit if
+        // that fails.
         if self.random.chance(50) && cluster.splits().is_none() {
             let planted = disks::refuse_snapshot(&disk, after);
             let end = Action::EndDisk(machine, planted, FaultKind::SnapshotCut);
@@ -131,7 +133,7 @@ impl Nemesis {
         let is_up = cluster.state(transfer.machine) == MachineState::Up;
         let is_due = transfer.arrived.load(Ordering::Relaxed) >= transfer.after;
         if is_up && !is_due && cluster.elapsed() < transfer.until {
-            return self.plan(cluster, fault, LOOK, Action::CutTransfer(transfer));
+            return self.plan(cluster, fault, POLL_INTERVAL, Action::CutTransfer(transfer));
         }
         cluster.disk(transfer.machine).unwatch();
         if is_up && is_due {

@@ -1,4 +1,5 @@
-//! Clock errors that are there from the start of a run, and those that affect all machines.
+//! Clock faults of the nemesis (the random fault injector) that exist from the start of a run, or
+//! that affect all machines: wrong wall clocks, and extreme clock rates.
 
 use std::time::Duration;
 

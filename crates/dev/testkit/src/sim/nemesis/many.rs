@@ -1,4 +1,5 @@
-//! Faults that strike many machines or links at once, for longer than an election takes.
+//! Faults of the nemesis (the random fault injector) that affect many machines or links at once,
+//! for longer than an election takes. A machine is *free* if it is up and has no other fault.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const STAGGER_MAX_MS: u64 = 1_000;
 
 impl Nemesis {
     /// Cuts a minority off, or all links of one machine in one direction.
-    pub(super) fn part_for_long(
+    pub(super) fn partition_for_long(
         &mut self,
         cluster: &mut Cluster,
         fault: u64,
@@ -67,7 +68,7 @@ impl Nemesis {
         let kind = if self.random.chance(50) { FaultKind::Kill } else { FaultKind::PowerCut };
         let outage = OUTAGE_MIN + self.below_ms(OUTAGE_MORE_MS);
         for machine in free {
-            self.fell(cluster, machine, kind);
+            self.crash(cluster, machine, kind);
             let later = outage + self.below_ms(STAGGER_MAX_MS);
             self.plan(cluster, fault, later, Action::Start(machine));
         }

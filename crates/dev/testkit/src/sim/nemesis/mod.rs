@@ -1,8 +1,10 @@
-//! The nemesis: injects random faults into a cluster, several at once, and ends each of them.
+//! The nemesis: injects random faults into a simulated cluster, several at once, and ends each of
+//! them. Starting a fault puts its later steps, such as a restart, on an *agenda*. The period with
+//! faults is the *storm*; in an *enduring* storm each fault lasts for minutes.
 //!
-//! Faults stay survivable. Those that destroy data strike only one machine of a run, the scapegoat,
-//! so a quorum of every range keeps an intact copy. All others may strike any machine. All machines
-//! may lose power at once, since they start again.
+//! Faults stay survivable. Those that destroy data affect only one machine of a run, the
+//! *scapegoat*, so a quorum of every range keeps an intact copy. All others may affect any machine.
+//! All machines may lose power at once, since they start again.
 
 mod actions;
 mod aimed;
@@ -33,8 +35,7 @@ const FAULT_MAX_MS: u64 = 4_000;
 const ENDURING_MIN: Duration = Duration::from_secs(60);
 /// … and the longest random time added to it, in milliseconds.
 const ENDURING_MORE_MS: u64 = 180_000;
-/// Longest time until a node that ended by itself, if that was allowed, is started again, in
-/// milliseconds.
+/// Longest time until a node that was allowed to exit by itself is restarted, in milliseconds.
 const DOWN_MAX_MS: u64 = 2_000;
 
 /// A scheduled step of a fault.
@@ -51,7 +52,7 @@ enum Action {
     /// Starts a machine.
     Start(usize),
     /// Kills or powers off a machine during its start.
-    Fell(usize, FaultKind),
+    Crash(usize, FaultKind),
     /// Starts a node again that was asked to stop, or checks again later if it is still running.
     Stopped {
         machine: usize,
@@ -64,7 +65,7 @@ enum Action {
     /// before.
     EndBrakes(usize, u64, FaultKind),
     EndDisk(usize, Planted, FaultKind),
-    /// Cuts the power after syncs have lied.
+    /// Cuts the power after syncs have reported success without effect.
     CutAfterLies(usize),
     /// Cuts the power during a disk operation, or at this time at the latest.
     CutMidway(usize, Duration),
@@ -83,7 +84,7 @@ impl Action {
     fn machine(&self) -> Option<usize> {
         match self {
             Self::Start(machine)
-            | Self::Fell(machine, _)
+            | Self::Crash(machine, _)
             | Self::Stopped { machine, .. }
             | Self::EndDisk(machine, ..)
             | Self::CutAfterLies(machine)
@@ -127,7 +128,7 @@ pub struct Nemesis {
     scapegoat: usize,
     /// Whether the scapegoat may have lost data.
     is_damaged: bool,
-    /// Whether the scapegoat has left the cluster for good.
+    /// Whether the scapegoat has left the cluster permanently.
     is_lost: bool,
     struck: Vec<Struck>,
     /// Start times of the faults.
@@ -215,48 +216,48 @@ impl Nemesis {
         &self.struck
     }
 
-    /// Whether the data and answers of this machine are unreliable.
+    /// Whether a fault may have damaged the data of this machine.
     pub fn is_suspect(&self, machine: usize) -> bool {
         self.is_damaged && machine == self.scapegoat
     }
 
-    /// Whether this machine has left the cluster for good.
+    /// Whether this machine has left the cluster permanently.
     pub fn is_lost(&self, machine: usize) -> bool {
         self.is_lost && machine == self.scapegoat
     }
 
-    /// Injects faults until `storm` has passed, and calls `look` at every step.
+    /// Injects faults until `storm` has passed, and calls `poll` at every step.
     ///
     /// # Errors
-    /// Those of [`Cluster::step`] and `look`; a range without a leader if the nemesis is
+    /// Those of [`Cluster::step`] and `poll`; a range without a leader if the nemesis is
     /// [patient](Self::patient).
     pub fn rage(
         &mut self,
         cluster: &mut Cluster,
         storm: Duration,
-        mut look: impl FnMut(&mut Cluster, &Self) -> Result<(), Violation>,
+        mut poll: impl FnMut(&mut Cluster, &Self) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.scapegoat %= cluster.nodes();
         let end = cluster.elapsed() + storm;
         self.over = end;
         self.next = cluster.elapsed() + self.below_ms(self.calm_max.as_millis() as u64);
         while cluster.elapsed() < end {
-            self.pick_up(cluster);
-            self.keep_agenda(cluster)?;
+            self.restart_exited(cluster);
+            self.run_due_actions(cluster)?;
             if cluster.elapsed() >= self.next {
                 self.next = cluster.elapsed() + self.below_ms(self.calm_max.as_millis() as u64);
                 let may_strike = self.recovery.as_ref().is_none_or(Recovery::is_complete)
                     && (!self.waits_for_all || cluster.replicas_are_level());
-                if may_strike && self.under_way() < self.overlap_max {
+                if may_strike && self.active_faults() < self.overlap_max {
                     let index = self.random.below(self.kinds.len() as u64) as usize;
                     self.strike(cluster, self.kinds[index]);
                 }
             }
             self.step_with_points(cluster)?;
             if let Some(recovery) = &mut self.recovery {
-                recovery.look(cluster)?;
+                recovery.poll(cluster)?;
             }
-            look(cluster, self)?;
+            poll(cluster, self)?;
         }
         Ok(())
     }
@@ -268,7 +269,7 @@ impl Nemesis {
     pub fn end(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         for (_, (fault, action)) in std::mem::take(&mut self.agenda) {
             match action {
-                Action::Fell(..) | Action::CutLink(..) | Action::HandOver(_) => {}
+                Action::Crash(..) | Action::CutLink(..) | Action::HandOver(_) => {}
                 Action::Return(_) | Action::CutTransfer(_) => {}
                 action => self.perform(cluster, fault, action)?,
             }
@@ -288,7 +289,7 @@ impl Nemesis {
             self.perform(cluster, fault, action)?;
         }
         clocks::synchronize(cluster);
-        self.pick_up(cluster);
+        self.restart_exited(cluster);
         for machine in 0..cluster.nodes() {
             if !self.is_lost(machine) && cluster.state(machine) == MachineState::Down {
                 cluster.start(machine);
@@ -299,26 +300,26 @@ impl Nemesis {
 
     /// Whether a fault may strike a machine: its node is up and no other fault affects it.
     pub(super) fn is_free(&self, cluster: &Cluster, machine: usize) -> bool {
-        let in_hand: BTreeSet<usize> =
+        let busy: BTreeSet<usize> =
             self.agenda.values().filter_map(|(_, action)| action.machine()).collect();
         cluster.state(machine) == MachineState::Up
-            && !in_hand.contains(&machine)
+            && !busy.contains(&machine)
             && !self.is_lost(machine)
     }
 
-    fn under_way(&self) -> usize {
+    fn active_faults(&self) -> usize {
         self.agenda.values().map(|(fault, _)| *fault).collect::<BTreeSet<_>>().len()
     }
 
-    /// Schedules the restart of nodes that were allowed to end by themselves and did. A node that
-    /// ended because its data is gone stays down.
-    fn pick_up(&mut self, cluster: &mut Cluster) {
+    /// Schedules the restart of nodes that were allowed to exit by themselves and did. A node that
+    /// exited because its data is gone stays down.
+    fn restart_exited(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.nodes() {
             let MachineState::Ended(reason) = cluster.state(machine) else { continue };
             cluster.kill(machine);
-            let is_for_good = self.is_suspect(machine)
+            let is_permanent = self.is_suspect(machine)
                 && (reason.starts_with("does not start") || reason.starts_with("refused"));
-            if is_for_good {
+            if is_permanent {
                 cluster.say(format_args!("n{} is lost", machine + 1));
                 self.is_lost = true;
                 continue;
@@ -329,7 +330,7 @@ impl Nemesis {
         }
     }
 
-    fn keep_agenda(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+    fn run_due_actions(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         while let Some(entry) = self.agenda.first_entry() {
             if entry.key().0 > cluster.elapsed() {
                 break;

@@ -1,4 +1,5 @@
-//! Faults that begin at [points in the code](super::super::buggify) instead of at a time.
+//! Lets the nemesis (the random fault injector) end the faults that begin at [points in the
+//! code](super::super::buggify) instead of at a random time.
 
 use super::super::buggify::Hit;
 use super::super::cluster::{Cluster, Violation};
@@ -22,7 +23,7 @@ impl Nemesis {
                     self.plan(cluster, fault, duration, end);
                 }
                 Hit::PowerCut => {
-                    self.fell(cluster, machine, FaultKind::PowerCut);
+                    self.crash(cluster, machine, FaultKind::PowerCut);
                     self.note(cluster, fault, FaultKind::PowerCut);
                     self.plan_within(cluster, fault, FAULT_MAX_MS, Action::Start(machine));
                 }

@@ -1,10 +1,11 @@
-//! Links that are cut too briefly for the nodes to notice.
+//! Handles network partitions that are too brief for the nodes to notice.
 //!
-//! turmoil never retransmits, so one lost segment blocks its direction of a connection forever.
-//! After a long cut that does no harm: the control stream times out, and all streams reconnect. A
-//! short cut can spare the control stream, and block only the requests of another one. That stream
-//! still receives pings, and hangs until the HTTP/2 keepalive closes it after 8 s. TCP would have
-//! delivered the bytes, so runs that require progress delay them. Other runs keep the harsher loss.
+//! The simulated network, turmoil, never retransmits, so one lost segment blocks its direction of a
+//! connection forever. After a long partition that does no harm: the control stream between two
+//! nodes times out, and all their streams reconnect. A short one can spare the control stream, and
+//! block only the requests of another stream. That stream still receives pings, and hangs until the
+//! HTTP/2 keepalive closes it after 8 s. TCP would have delivered the bytes, so runs that require
+//! progress only delay them. Other runs keep the harsher loss.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! The start of faults.
+//! Starts the faults of the nemesis (the random fault injector), and schedules their ends.
+//!
+//! Each function gets the number of the fault, and returns whether the fault has taken effect
+//! already. A machine is *free* if it is up and has no other fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use super::{Action, FAULT_MAX_MS, Nemesis};
 
 /// Highest latency of a slow link, in milliseconds.
 const LATENCY_MAX_MS: u64 = 400;
-/// Longest time for a clean shutdown.
+/// Longest time for a graceful shutdown.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// Longest pause of a process, in milliseconds.
 const PAUSE_MAX_MS: u64 = 6_000;
@@ -21,12 +24,12 @@ const PAUSE_MAX_MS: u64 = 6_000;
 const FLAP_MAX_MS: u64 = 60;
 /// Maximum number of times that links flap.
 const FLAPS_MAX: u64 = 12;
-/// A power cut during an operation happens within this many calls that change the disk …
+/// A power cut during an operation happens within this many operations that change the disk …
 const CUT_CALLS_MAX: u64 = 40;
 /// … and within this time.
 const CUT_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum number of leadership transfers in a storm of them.
-const HAND_OVERS_MAX: u64 = 12;
+const TRANSFERS_MAX: u64 = 12;
 /// Largest slowdown of a disk, as a factor.
 const SLOWNESS_MAX: u64 = 60;
 
@@ -46,8 +49,10 @@ impl Nemesis {
             | FaultKind::Bridge
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::ClientCut => self.part(cluster, fault, kind),
-            FaultKind::Minority | FaultKind::OneWayAll => self.part_for_long(cluster, fault, kind),
+            | FaultKind::ClientCut => self.partition_links(cluster, fault, kind),
+            FaultKind::Minority | FaultKind::OneWayAll => {
+                self.partition_for_long(cluster, fault, kind)
+            }
             FaultKind::IsolateLeader => self.isolate_leader(cluster, fault),
             FaultKind::KillQuorum => self.kill_quorum(cluster, fault, free),
             FaultKind::RestartAll => self.restart_all(cluster, fault, &free),
@@ -56,12 +61,11 @@ impl Nemesis {
             FaultKind::Firewall => self.block(cluster, fault),
             FaultKind::Flap => self.flap(cluster, fault),
             FaultKind::Latency => self.slow_link(cluster, fault),
-            FaultKind::PowerCutAll => self.fell_all(cluster, fault),
-            FaultKind::TransferStorm => self.hand_over_often(cluster, fault),
+            FaultKind::PowerCutAll => self.crash_all(cluster, fault),
+            FaultKind::TransferStorm => self.transfer_often(cluster, fault),
             kind => self.strike_machine(cluster, fault, kind, free),
         };
-        // Pauses and disk faults take effect only when they delay an operation or a call meets
-        // them.
+        // Pauses and disk faults take effect only once they delay or fail an operation.
         if is_installed {
             self.note(cluster, fault, kind);
         }
@@ -89,7 +93,7 @@ impl Nemesis {
         };
         match kind {
             FaultKind::Kill | FaultKind::KillLeader | FaultKind::PowerCut => {
-                self.fell_some(cluster, fault, kind, free)
+                self.crash_some(cluster, fault, kind, free)
             }
             FaultKind::KillInRecovery => self.kill_in_recovery(cluster, fault, victim),
             FaultKind::Restart => self.restart(cluster, fault, victim),
@@ -102,12 +106,12 @@ impl Nemesis {
                 self.plan_within(cluster, fault, 500, Action::Over)
             }
             FaultKind::ClockRate | FaultKind::ClockJump | FaultKind::ClockFreeze => {
-                self.bend(cluster, fault, kind, victim)
+                self.disturb_clock(cluster, fault, kind, victim)
             }
             FaultKind::Wipe => self.wipe(cluster, fault, victim),
             FaultKind::TornWrite => self.tear_write(cluster, fault, victim),
             FaultKind::SnapshotCut => self.leave_behind(cluster, fault, victim),
-            kind => self.spoil_disk(cluster, fault, kind, victim),
+            kind => self.inject_disk_fault(cluster, fault, kind, victim),
         }
     }
 
@@ -132,7 +136,7 @@ impl Nemesis {
     }
 
     /// Changes the state of links for a while.
-    fn part(&mut self, cluster: &mut Cluster, fault: u64, kind: FaultKind) -> bool {
+    fn partition_links(&mut self, cluster: &mut Cluster, fault: u64, kind: FaultKind) -> bool {
         let order = self.shuffled(cluster);
         let half = order.len() / 2;
         let (minority, majority) = order.split_at(half);
@@ -208,7 +212,7 @@ impl Nemesis {
     }
 
     /// Takes down one machine, or up to a minority, for a while.
-    fn fell_some(
+    fn crash_some(
         &mut self,
         cluster: &mut Cluster,
         fault: u64,
@@ -226,7 +230,7 @@ impl Nemesis {
                 let until = cluster.elapsed() + CUT_WITHIN;
                 self.plan(cluster, fault, Duration::ZERO, Action::CutMidway(machine, until));
             } else {
-                self.fell(cluster, machine, kind);
+                self.crash(cluster, machine, kind);
                 self.plan(cluster, fault, later, Action::Start(machine));
             }
         }
@@ -234,7 +238,7 @@ impl Nemesis {
     }
 
     /// Cuts the power of all machines, including those that other faults affect.
-    fn fell_all(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
+    fn crash_all(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
         let (mine, others): (BTreeMap<_, _>, _) = std::mem::take(&mut self.agenda)
             .into_iter()
             .partition(|(_, (_, action))| action.machine().is_some());
@@ -261,7 +265,7 @@ impl Nemesis {
                 continue;
             }
             if cluster.state(machine) != MachineState::Down {
-                self.fell(cluster, machine, FaultKind::PowerCut);
+                self.crash(cluster, machine, FaultKind::PowerCut);
             }
             later += self.below_ms(500);
             self.plan(cluster, fault, later, Action::Start(machine));
@@ -271,12 +275,12 @@ impl Nemesis {
 
     fn kill_in_recovery(&mut self, cluster: &mut Cluster, fault: u64, machine: usize) -> bool {
         let kind = if self.random.chance(50) { FaultKind::PowerCut } else { FaultKind::Kill };
-        self.fell(cluster, machine, kind);
+        self.crash(cluster, machine, kind);
         let mut later = Duration::from_millis(1);
         for _ in 0..=self.random.below(3) {
             self.plan(cluster, fault, later, Action::Start(machine));
             later += self.below_ms(100);
-            self.plan(cluster, fault, later, Action::Fell(machine, kind));
+            self.plan(cluster, fault, later, Action::Crash(machine, kind));
             later += Duration::from_millis(1);
         }
         self.plan(cluster, fault, later, Action::Start(machine));
@@ -318,9 +322,9 @@ impl Nemesis {
         false
     }
 
-    fn hand_over_often(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
+    fn transfer_often(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
         let mut later = Duration::ZERO;
-        for _ in 0..=self.random.below(HAND_OVERS_MAX) {
+        for _ in 0..=self.random.below(TRANSFERS_MAX) {
             let machine = self.random.below(cluster.nodes() as u64) as usize;
             later += self.below_ms(200);
             self.plan(cluster, fault, later, Action::HandOver(machine));
@@ -328,7 +332,13 @@ impl Nemesis {
         true
     }
 
-    fn bend(&mut self, cluster: &mut Cluster, fault: u64, kind: FaultKind, machine: usize) -> bool {
+    fn disturb_clock(
+        &mut self,
+        cluster: &mut Cluster,
+        fault: u64,
+        kind: FaultKind,
+        machine: usize,
+    ) -> bool {
         let clock = cluster.clock(machine);
         match kind {
             FaultKind::ClockRate => {
@@ -360,8 +370,8 @@ impl Nemesis {
         self.plan_within(cluster, fault, FAULT_MAX_MS, Action::Start(machine))
     }
 
-    /// Injects a disk fault that takes effect when a call meets it, or damages a file at once.
-    fn spoil_disk(
+    /// Injects a disk fault that takes effect at a matching operation, or damages a file at once.
+    fn inject_disk_fault(
         &mut self,
         cluster: &mut Cluster,
         fault: u64,

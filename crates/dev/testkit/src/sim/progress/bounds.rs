@@ -1,4 +1,5 @@
-//! The time that a request may take, given the handicaps of the machines.
+//! Computes the time that a request may take, given the *handicaps* of the machines: their injected
+//! slow syncs, packet loss, long round trips and limited bandwidth.
 //!
 //! A *commit* takes a leader one round trip and [`SYNCS`] syncs at the slowest voter of its fastest
 //! majority, and at least its own syncs. A *round* adds the round trip from the node that has

@@ -1,7 +1,9 @@
 //! Checks that requests succeed in time while a majority of their range can commit.
 //!
-//! Every node sends [`probes`]. Those that reach a majority of working voters must succeed within
-//! [`bounds`] that follow from the injected delays, counted from the last change of the faults.
+//! Every node keeps sending [`probes`]: a write and a read to each range. Those that reach a
+//! majority of working voters must succeed within [`bounds`], counted from the last change of the
+//! faults. The bounds follow from the machines' *handicaps*, their injected disk and network
+//! delays. They are tighter once leaders have *settled*: they have had time to move off slow nodes.
 
 mod bounds;
 mod probes;
@@ -20,12 +22,12 @@ use probes::{ATTEMPT, Served, Target};
 
 pub(super) use probes::{Probes, keys_by_range};
 
-/// The time for which a node waits for its disk before it gives its leaderships away.
+/// The time for which a node waits for its disk before it transfers its leaderships.
 const DISK_PATIENCE: Duration = Duration::from_secs(5);
 /// The time for which a node that has recovered may still count as slow.
 const DISTRUST: Duration = Duration::from_secs(30);
-/// Interval between two looks at the probes.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between two polls of the probes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of writes to a range of which half must be as fast as usual.
 const WRITES_JUDGED: usize = 16;
 /// The share of a limit that one attempt may take, beyond [`ATTEMPT`].
@@ -42,7 +44,7 @@ pub(super) struct Progress {
     since: Duration,
     /// The time until which a node may be distrusted for a fault or a handicap that has ended.
     distrusted_until: Duration,
-    next_look: Duration,
+    next_poll: Duration,
     ranges: BTreeMap<RangeId, Range>,
 }
 
@@ -66,7 +68,7 @@ impl Progress {
             slowest: Slowness::NONE,
             since: Duration::ZERO,
             distrusted_until: Duration::ZERO,
-            next_look: Duration::ZERO,
+            next_poll: Duration::ZERO,
             ranges: BTreeMap::new(),
         }
     }
@@ -97,7 +99,7 @@ impl Progress {
     }
 
     /// Judges the probes; must be called at every step, so that no short fault is missed.
-    pub(super) fn look(&mut self, cluster: &Cluster, faults: &Faults) -> Result<(), Violation> {
+    pub(super) fn poll(&mut self, cluster: &Cluster, faults: &Faults) -> Result<(), Violation> {
         let now = cluster.elapsed();
         let slowness: Vec<_> = (0..cluster.nodes()).map(|m| cluster.slowness(m)).collect();
         if (&self.faults, &self.slowness) != (faults, &slowness) {
@@ -111,10 +113,10 @@ impl Progress {
             (self.faults, self.slowness, self.since) = (faults.clone(), slowness, now);
             self.ranges.values_mut().for_each(|range| range.are_late.clear());
         }
-        if now < self.next_look {
+        if now < self.next_poll {
             return Ok(());
         }
-        self.next_look = now + LOOK;
+        self.next_poll = now + POLL_INTERVAL;
         let (served, pending) = {
             let mut state = self.probes.state.lock();
             (std::mem::take(&mut state.served), state.pending.clone())

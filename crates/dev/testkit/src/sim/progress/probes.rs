@@ -1,4 +1,5 @@
-//! Requests that every node keeps sending to every range, from within its own process.
+//! The *probes* of the progress check: a write and a read that every simulated node keeps sending
+//! to every range, from within its own process.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,7 +23,7 @@ use crate::sim::options::Options;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Pause for each pair of a node and a range, which limits the CPU time of large clusters.
 const PAUSE_EACH: Duration = Duration::from_millis(40);
-/// Deadline of an attempt without handicaps.
+/// Deadline of an attempt if no machine is slowed down.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(1);
 /// Pause after an attempt that failed.
 const RETRY: Duration = Duration::from_millis(50);
@@ -46,7 +47,7 @@ pub(in crate::sim) struct Probes {
 pub(super) struct State {
     /// The probes that have not succeeded yet, with their start and their last error.
     pub(super) pending: BTreeMap<Target, (Duration, String)>,
-    /// The probes that have succeeded since the last look.
+    /// The probes that have succeeded since the checker last polled them.
     pub(super) served: Vec<Served>,
     /// The deadlines of attempts, if they are longer than [`ATTEMPT`].
     pub(super) deadlines: BTreeMap<Target, Duration>,
@@ -122,7 +123,7 @@ impl Probes {
         };
         let mut state = self.state.lock();
         state.pending.remove(&target);
-        // Nothing looks at them before and after the faults.
+        // The checker does not drain this list before and after the faults, so keep it bounded.
         state.served.retain(|earlier| earlier.target != target);
         state.served.push(Served { target, began, latency: written - began });
     }

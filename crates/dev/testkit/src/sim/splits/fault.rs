@@ -1,7 +1,10 @@
-//! One split, at a chosen step of which one of its parties is killed, loses power or stalls.
+//! Simulates one split of a range. At a chosen step, one participating node (a *party*) is killed,
+//! loses power or is paused.
 //!
-//! Checks that the split is published or void even while the party stays down, and that the range
-//! has split once the party is back.
+//! A split creates an empty *child* range for the upper half, *seeds* it with the parent's data,
+//! and is then *published* in range 0, the cluster's metadata. A split that is abandoned is *void*.
+//! The run checks that the split is published or void even while the party stays down, and that the
+//! range has split once the party is back.
 
 use std::time::Duration;
 
@@ -101,14 +104,12 @@ pub enum Harm {
     Outage,
 }
 
-/// The party that is struck in a split, when, and how.
+/// Which party of a split gets a fault, when, and which fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FaultInSplit {
-    /// The step at which it is struck.
+    /// The step at which the fault occurs.
     pub step: SplitStep,
-    /// The party.
     pub party: SplitParty,
-    /// The fault.
     pub harm: Harm,
 }
 
@@ -127,7 +128,7 @@ impl FaultInSplit {
         }
     }
 
-    /// Splits the clients' range, strikes the party, and waits until the range has split.
+    /// Splits the clients' range, injects the fault, and waits until the range has split.
     pub(in crate::sim) fn play(self, stage: &mut Stage<'_>, seed: u64) -> Result<(), Violation> {
         let mut random = Random::new(seed ^ 0x5b_fa17);
         let parent = stage.request_split(KEYSPACE, 0)?;

@@ -1,7 +1,13 @@
 //! The invariants of splits, checked inside the nodes at every step of a run that has splits.
 //!
+//! A split gives the upper half of a range's *span*, its arc of the hash ring, to a new *child*.
+//! The child starts empty, and is *seeded* with the parent's files when the parent applies
+//! (*passes*) the split entry. The split is then *published* in the cluster map, or is *void* if it
+//! was abandoned. *Foreign* records are those of the other half, which a range stores until it has
+//! rewritten its tables.
+//!
 //! 1. The spans of every published map cover the ring exactly once, and a parent that has applied a
-//!    split has given up the upper half. The checkers of the history judge who reports each key.
+//!    split has given up the upper half. The history checkers verify which range reports each key.
 //! 2. From the commit of a split on, a majority of the nodes has the upper half: in a seeded child,
 //!    or in a parent that has the entry and has not passed it. So until the map has the child, no
 //!    parent passes the entry beside an empty child, or changes its members; and the map gets the
@@ -26,7 +32,7 @@ use crate::sim::run::HEALING_MAX;
 use crate::sim::system::System;
 
 /// Interval between two comparisons of replicas with foreign tables, and two readings of range 0.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time from the last fault until nothing is left of any split.
 const SETTLING_MAX: Duration = HEALING_MAX.saturating_mul(2);
 
@@ -36,7 +42,7 @@ pub(in crate::sim) struct Observer {
     /// The splits for which an empty child was seen, by the range of the child.
     splits: BTreeMap<RangeId, Split>,
     /// The replicas of these children, by machine and the number of its wipes.
-    children: BTreeMap<(usize, u64, GroupId), Life>,
+    children: BTreeMap<(usize, u64, GroupId), ChildState>,
     /// The machines whose disk has had a fault, so that a child may be retired.
     unreliable: BTreeSet<usize>,
     /// The revision of the last map that was checked on each machine.
@@ -67,7 +73,7 @@ struct Split {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum ChildState {
     Empty,
     Filled,
     Destroyed,
@@ -88,7 +94,7 @@ impl Observer {
     }
 
     /// Checks the invariants; must be called at every step, so that no seed is missed.
-    pub(in crate::sim) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+    pub(in crate::sim) fn poll(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         self.check(cluster).map_err(|text| Violation(format!("splits: {text}")))
     }
 
@@ -114,7 +120,7 @@ impl Observer {
         if cluster.elapsed() < self.next_comparison {
             return Ok(());
         }
-        self.next_comparison = cluster.elapsed() + LOOK;
+        self.next_comparison = cluster.elapsed() + POLL_INTERVAL;
         self.compare_rewrites(&hosts)
     }
 
@@ -134,8 +140,8 @@ impl Observer {
         for ((machine, wipes, group), life) in &mut self.children {
             children += u64::from(*machine == host.machine);
             let is_here = (*machine, *wipes) == (host.machine, host.wipes);
-            if is_here && *life == Life::Filled && !host.has(*group) {
-                *life = Life::Destroyed;
+            if is_here && *life == ChildState::Filled && !host.has(*group) {
+                *life = ChildState::Destroyed;
             }
         }
         let seeds = cluster.buggify().seeds(host.machine);
@@ -148,13 +154,14 @@ impl Observer {
     fn check_child(&mut self, host: &Host, hosted: &Hosted) -> Result<(), String> {
         let group = hosted.group;
         let split = self.splits.entry(group.range).or_insert_with(|| Split::of(hosted));
-        let life = self.children.entry((host.machine, host.wipes, group)).or_insert(Life::Empty);
-        if *life == Life::Destroyed && !self.unreliable.contains(&host.machine) {
+        let life =
+            self.children.entry((host.machine, host.wipes, group)).or_insert(ChildState::Empty);
+        if *life == ChildState::Destroyed && !self.unreliable.contains(&host.machine) {
             return Err(format!("{group} has come back after its destruction"));
         }
         let reader = hosted.replica.reader();
         let Some(birth) = reader.lineage().birth else {
-            let leads = *life == Life::Empty && hosted.leads();
+            let leads = *life == ChildState::Empty && hosted.leads();
             return if leads { Err(format!("{group} leads without a seed")) } else { Ok(()) };
         };
         let point = reader.point();
@@ -162,7 +169,9 @@ impl Observer {
             return Err(format!("{group} has {birth:?}, but others were seeded by {split:?}"));
         }
         split.has_committed |= point.index > birth.index;
-        if std::mem::replace(life, Life::Filled) == Life::Empty && point.index == birth.index {
+        if std::mem::replace(life, ChildState::Filled) == ChildState::Empty
+            && point.index == birth.index
+        {
             split.revision = Some(point.revision.0);
             self.compare(hosted)?;
         }
@@ -236,7 +245,7 @@ impl Observer {
             return host.node.registry().journal().groups().iter().any(|log| log.range == child);
         };
         let life = self.children.get(&(host.machine, host.wipes, hosted.group));
-        life != Some(&Life::Empty) || hosted.engine.durable_point().index.0 > 0
+        life != Some(&ChildState::Empty) || hosted.engine.durable_point().index.0 > 0
     }
 
     /// Compares the replicas of ranges that have foreign tables, or had some a moment ago.
@@ -317,7 +326,7 @@ fn check_spans(map: &ClusterMap, name: &str) -> Result<(), String> {
 }
 
 /// Checks invariant 5: runs `step` until nothing is left of any split. Splits that are only
-/// requested may wait unless the cluster `is_whole`. Machines that are `out` are not looked at.
+/// requested may wait unless the cluster `is_whole`. Machines that are `out` are skipped.
 pub(in crate::sim) fn settle(
     cluster: &mut Cluster,
     (out, is_whole): (&[bool], bool),
@@ -330,7 +339,7 @@ pub(in crate::sim) fn settle(
                 "splits: {SETTLING_MAX:?} after the last fault, {left}"
             )));
         }
-        let next = cluster.elapsed() + LOOK;
+        let next = cluster.elapsed() + POLL_INTERVAL;
         while cluster.elapsed() < next {
             step(cluster)?;
         }
@@ -367,7 +376,7 @@ mod tests {
     use crate::sim::invariants::Invariants;
     use crate::sim::load::KEYSPACE;
     use crate::sim::options::Options;
-    use crate::sim::run::found;
+    use crate::sim::run::bootstrap_cluster;
     use crate::sim::scheduled::scheduled;
     use crate::sim::splits::{SplitStep, Stage, newest_map};
 
@@ -375,7 +384,7 @@ mod tests {
     fn hole_in_a_map_and_an_unfinished_split_are_noticed() {
         let (verdict, _) = scheduled(1, Options::scripted(1), |cluster| {
             let _marks = holdfast_env::marks::listen();
-            found(cluster, 1, Splits::Manual)?;
+            bootstrap_cluster(cluster, 1, Splits::Manual)?;
             let mut invariants = Invariants::default();
             let mut stage = Stage { cluster, invariants: &mut invariants, ledgers: None };
             stage

@@ -1,7 +1,9 @@
-//! Ranges that split during a run: on random requests, under one aimed fault, or by a script.
+//! Simulated runs in which ranges split: on random requests, under one targeted fault, or by a
+//! script.
 //!
-//! Every such run checks the [invariants] of splits, and tells the checkers of its history which
-//! ranges there are at its end.
+//! Every such run checks the [invariants] of splits, and records its final ranges in the clients'
+//! history for the checkers. The *swarm* is the default family of random runs, and the *storm* is a
+//! run's period with random faults.
 
 mod fault;
 mod invariants;
@@ -27,7 +29,7 @@ pub use stage::{Pending, Stage};
 
 /// Percentage of the seeds of the swarm in which ranges split during the storm.
 const SPLITS_PERCENT: u64 = 20;
-/// Percentage of its seeds with a split that becomes void, which takes longer than a storm.
+/// Percentage of its seeds with a split that is abandoned, which takes longer than a storm.
 const VOID_PERCENT: u64 = 1;
 /// Minimum length of a storm with splits.
 const STORM_MIN: Duration = Duration::from_secs(8);
@@ -41,7 +43,7 @@ pub enum Splitting {
     ToRanges,
     /// Ranges exceed a small range size.
     BySize,
-    /// One range splits, and this fault takes the place of the storm.
+    /// One range splits, and this fault replaces the storm.
     Under(FaultInSplit),
     /// A [script](super::run_scripted) requests them.
     Scripted,

@@ -1,7 +1,8 @@
-//! The operator who splits ranges at random times, while clients work and faults happen.
+//! A simulated operator who splits ranges at random times, while clients work and faults happen.
 //!
-//! Besides the keyspace of the workloads, the operator splits those of the offices, of the first
-//! ledger, and those that are about to be dropped.
+//! Besides the keyspace of the workloads, the operator splits those of other simulated clients: the
+//! leader elections (`offices`), the first range whose log is replayed (`ledgers`), and keyspaces
+//! that are about to be dropped (`churn`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

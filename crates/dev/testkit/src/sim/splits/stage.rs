@@ -1,4 +1,5 @@
-//! The cluster of a run as a script sees it: the clients work, and every step is checked.
+//! The interface through which a scripted test drives a simulated run. While the script waits, the
+//! usual clients work, and the invariants are checked at every step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,13 +42,13 @@ impl std::fmt::Debug for Stage<'_> {
 /// The future result of a client.
 #[derive(Debug)]
 pub struct Pending<T> {
-    /// The client's end of its links.
+    /// The client's number as an end of network links.
     pub end: usize,
     result: Arc<Mutex<Option<T>>>,
 }
 
 /// Each method that lets time pass returns the first [`Violation`] of an invariant, or one that
-/// says what it has waited for in vain.
+/// describes the condition on which it timed out.
 #[allow(clippy::missing_errors_doc)]
 impl Stage<'_> {
     /// Runs until `holds`, which is called at every step.
@@ -175,8 +176,8 @@ fn step(
     ledgers: Option<&mut Ledgers>,
 ) -> Result<(), Violation> {
     cluster.step()?;
-    ledgers.map_or(Ok(()), |ledgers| ledgers.look(cluster))?;
-    invariants.look(cluster, |machine| cluster.is_excused(machine))
+    ledgers.map_or(Ok(()), |ledgers| ledgers.poll(cluster))?;
+    invariants.poll(cluster, |machine| cluster.is_excused(machine))
 }
 
 /// Has an operator request the split of the range at `position` until that is accepted.

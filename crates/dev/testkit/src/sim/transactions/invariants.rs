@@ -1,8 +1,11 @@
 //! The invariants of transactions that are checked inside the nodes, in every simulated cluster.
 //!
+//! In a transaction across ranges, the coordinating range stores the *decision*, and each other
+//! range stores its prepared *part*. A *claim* is a transaction's lock on a key.
+//!
 //! * The ranges keep the rules of [two-phase commit](holdfast_checkers::transactions::attempts).
-//! * The claims in the memory of a replica are those of its stored parts. Apply itself asserts
-//!   that a part finishes with the results that it has tried.
+//! * The claims in the memory of a replica are those of its stored parts. The state machine itself
+//!   asserts that a part commits with the results that it computed when it was prepared.
 //! * Soon after the last fault, no part and no decision is left.
 
 use std::sync::Arc;
@@ -16,13 +19,13 @@ use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::splits::is_empty_child;
 
 /// The interval between two comparisons of claims, while transactions run.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The observations that the invariants need.
 #[derive(Default)]
 pub(in crate::sim) struct TransactionObserver {
     attempts: Attempts,
-    next_look: Duration,
+    next_poll: Duration,
 }
 
 impl Cluster {
@@ -82,10 +85,10 @@ impl Cluster {
                 self.say(format_args!("attempt {attempt:x} in {span} at {index}: {step:x?}"));
             }
         }
-        if steps.is_empty() || self.elapsed() < self.transactions.next_look {
+        if steps.is_empty() || self.elapsed() < self.transactions.next_poll {
             return Ok(());
         }
-        self.transactions.next_look = self.elapsed() + LOOK;
+        self.transactions.next_poll = self.elapsed() + POLL_INTERVAL;
         // Replicas that cannot be read are the matter of `Cluster::states`.
         let differs = |(_, hosted): &(usize, Arc<Hosted>)| {
             !is_empty_child(hosted)

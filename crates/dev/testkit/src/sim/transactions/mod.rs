@@ -1,8 +1,9 @@
 //! Runs in which clients send [transactions across ranges](crate::transactions).
 //!
-//! The clients first work alone in a calm cluster, where every request and a cut must succeed. They
-//! continue through the storm, in which the steps of transactions also [stall](stalls). Their
-//! history must be strictly serializable, and the ranges must keep the [invariants].
+//! The clients first work alone in a *calm* cluster, one without faults. There every request must
+//! succeed, and so must a *cut*, the consistent read point of a backup. They continue through the
+//! *storm* of random faults, in which the steps of transactions also [stall](stalls). Their history
+//! must be strictly serializable, and the ranges must keep the [invariants].
 
 mod invariants;
 mod stalls;
@@ -105,7 +106,7 @@ impl Options {
             || !self.has_storm()
     }
 
-    /// Whether no script takes the place of the storm.
+    /// Whether no script replaces the storm.
     fn has_storm(&self) -> bool {
         !self.has_operator && self.splits.is_none_or(Splitting::is_random)
     }

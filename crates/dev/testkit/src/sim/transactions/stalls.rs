@@ -1,4 +1,4 @@
-//! Delays between the steps of transactions.
+//! Injects delays (*stalls*) at named points between the steps of transactions.
 //!
 //! Most anomalies need other requests to fall between two steps, which are a few milliseconds
 //! apart. So these stalls are far more frequent than other ones, and most of them are short.
@@ -10,12 +10,13 @@ use holdfast_env::sim::Random;
 
 /// The percentages of passes at which a point stalls. Each run draws one for each point.
 const PERCENTS: [u8; 4] = [0, 0, 5, 30];
-/// The words of the points at which most anomalies arise, and their percentage in every run.
+/// Substrings of the names of the points at which most anomalies arise, and their percentage in
+/// every run.
 const CRITICAL: [&str; 3] = ["all votes", "read", "cut"];
 const CRITICAL_PERCENT: u8 = 30;
 /// The limits of a stall in milliseconds. The last one exceeds an election and the wait for a vote.
 const LIMITS_MS: [u64; 8] = [50, 50, 150, 150, 150, 500, 500, 2_500];
-/// The words by which the points of transactions are recognized.
+/// Substrings by which the names of the points of transactions are recognized.
 const WORDS: [&str; 8] =
     ["transaction", "coordinator", "home", "a prepare", "a vote", "a finish", "claim", "drained"];
 
