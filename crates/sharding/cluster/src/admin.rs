@@ -1,4 +1,5 @@
-//! Routes the administrative requests of the gateway to the components that serve them.
+//! Routes administrative requests from the gateway (the node's request router) to the components of
+//! this crate that serve them.
 
 use std::sync::Arc;
 

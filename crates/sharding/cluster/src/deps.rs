@@ -1,7 +1,8 @@
-//! The parts of a node that the cluster works with: its replicas, its files, the other nodes.
+//! The traits through which this crate uses the rest of the node: its replicas, its files and its
+//! peers.
 //!
-//! The node implements these traits. The loops of this crate see nothing else of it, so that they
-//! can run without sockets and disks.
+//! The server implements these traits. The loops of this crate see nothing else of the node, so
+//! that tests can run them without sockets and disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,9 +35,7 @@ use crate::versions::Versions;
 /// The dependencies of [`System`](crate::System).
 #[derive(Clone)]
 pub struct SystemDeps {
-    /// Clocks.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
     pub entropy: Arc<dyn Entropy>,
     /// The node's identity and other small files.
     pub files: Arc<dyn NodeFiles>,
@@ -61,19 +60,19 @@ pub struct SystemDeps {
     pub pool: Pool,
     /// Whether leaders are moved to spread them.
     pub balance_leaders: bool,
-    /// Silence after which the replicas of a node are re-created elsewhere.
+    /// Time for which a node must be unreachable before its replicas are re-created elsewhere.
     pub dead_after: Duration,
     /// Time after which every lease of a leader has expired, with a margin for clock drift.
     pub lease_max: Duration,
-    /// Peer addresses that are asked whether there is a cluster already.
+    /// Peer addresses that an empty node probes for an existing cluster.
     pub seeds: Vec<String>,
     /// Peer addresses of the nodes that bootstrap a cluster without a command. They are among the
     /// seeds.
     pub founders: Vec<String>,
-    /// Settings of the comparisons of replicas.
+    /// Settings of consistency checks.
     pub checks: CheckOptions,
-    /// The time for which a node judges by the users that it knows after range 0 has confirmed
-    /// them; `None` = for as long as it takes.
+    /// The time for which a node may use its cached users after range 0 last confirmed them; `None`
+    /// = without limit.
     pub auth_staleness_max: Option<Duration>,
     /// Returns the certificates that the node presents now.
     pub certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
@@ -82,7 +81,7 @@ pub struct SystemDeps {
 /// The configuration section of a certificate, and its last valid second since the Unix epoch.
 pub type CertificateExpiry = (&'static str, u64);
 
-/// The settings of comparisons.
+/// The settings of consistency checks, which compare the replicas of a range.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckOptions {
     /// Bytes that a node reads per second for a comparison.
@@ -120,7 +119,8 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// The retired ones among them: they are reported as damaged, so that they are replaced.
     fn retired(&self) -> Vec<GroupId>;
 
-    /// The forked replicas whose files are kept, even after their removal, each with the remedy.
+    /// The forked replicas (whose committed history differs from their range's) whose files are
+    /// kept, even after their removal, each with the remedy.
     fn forked(&self) -> Vec<(GroupId, String)> {
         Vec::new()
     }
@@ -139,8 +139,7 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// call.
     fn create(&self, replicas: Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Destroys a replica with its data, for good. After an error it may still exist: repeat the
-    /// call.
+    /// Permanently destroys a replica with its data. After an error it may still exist: retry.
     fn destroy(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Returns the highest id noted by [`LocalReplicas::note_removed`] for `range`.
@@ -151,10 +150,10 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// After an error it may be noted: repeat the call.
     fn note_removed(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The room on the disk.
+    /// The level of free disk space.
     fn room(&self) -> Room;
 
-    /// More about the room for data. Cost: a few atomic loads.
+    /// Details of the disk space for data. Cost: a few atomic loads.
     fn space(&self) -> Space;
 
     /// The recent time of a journal sync; `None` while it is not known.
@@ -175,7 +174,8 @@ pub trait RecoveringReplicas: Send + Sync + 'static {
     /// Returns the highest replica of each range that was removed from this node.
     fn removed(&self) -> Vec<RemovedReplica>;
 
-    /// Restarts the replicas that the stored fence holds, so that no earlier message reaches them.
+    /// Restarts the replicas that the stored recovery fence covers, so that no earlier message
+    /// reaches them.
     /// Each is restarted once until [`RecoveringReplicas::end_hold`].
     fn hold(&self) -> BoxFuture<'_, Result<(), String>>;
 
@@ -218,11 +218,11 @@ pub struct RangeLoad {
     pub parted_requests_milli: Option<u32>,
 }
 
-/// The room for data on this node.
+/// The disk space and disk health of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that can be written before growth is refused; `None` before the first look at the
-    /// disk.
+    /// Bytes that can be written before writes that add data are rejected; `None` before the disk
+    /// is first polled.
     pub room_bytes: Option<u64>,
     /// Free bytes on the disk.
     pub available_bytes: u64,
@@ -232,15 +232,16 @@ pub struct Space {
     pub recover_above_inodes: u64,
     /// Free bytes from which a disk that was full accepts writes again.
     pub recover_above_bytes: u64,
-    /// Whether writes are refused because the journal has no room.
+    /// Whether writes are rejected because the journal is full.
     pub is_journal_full: bool,
-    /// Whether logs do not advance because the journal has no room.
+    /// Whether the Raft logs do not advance because the journal is full.
     pub do_logs_stand_still: bool,
     /// The time for which they have not advanced, for that reason or because the disk hangs.
     pub stalled_for: Duration,
-    /// Whether the disk does not answer.
+    /// Whether the disk does not respond.
     pub does_disk_hang: bool,
-    /// Whether it has not answered for a moment. Then it keeps what is led here, and gets no more.
+    /// Whether the disk has been unresponsive briefly. The node then keeps its leaderships, but
+    /// accepts no more.
     pub is_disk_silent: bool,
     /// Whether a memtable cannot be flushed, or could not until recently.
     pub do_flushes_fail: bool,
@@ -286,10 +287,10 @@ pub trait NodeFiles: Send + Sync + 'static {
     /// A disk operation failed; try again.
     fn set_newcomer(&self, is_newcomer: bool) -> Result<(), String>;
 
-    /// The peer addresses of all nodes that this one has met or heard of.
+    /// The peer addresses of all nodes that this one has contacted or learned of.
     fn known_addresses(&self) -> Vec<String>;
 
-    /// The latest start of all nodes that this one has met or heard of.
+    /// The latest start of each node that this one has contacted or learned of.
     fn known_nodes(&self) -> Vec<KnownNode>;
 
     /// The nodes that recoveries have declared lost, and the fence of an unfinished one. Cost: a
@@ -326,7 +327,7 @@ pub trait NodeFiles: Send + Sync + 'static {
     /// A disk operation failed: the next start finishes the bootstrap again.
     fn end_founding(&self) -> Result<(), String>;
 
-    /// Raises this node to the cluster version `version`, durably and for good.
+    /// Raises this node to the cluster version `version`, durably and irreversibly.
     ///
     /// # Errors
     /// A disk operation failed. Nothing that `version` allows may be written; try again.
@@ -352,12 +353,12 @@ pub struct Reach {
     pub reported: BTreeMap<NodeId, Option<BTreeSet<NodeId>>>,
 }
 
-/// An answer to come from another node: the outer error says that the node cannot be asked, the
-/// inner one that it gave no answer.
+/// A pending response from another node. The outer error means that the request could not be sent,
+/// and the inner one that no response arrived.
 pub type Asked<T> = Result<BoxFuture<'static, Result<T, String>>, String>;
 
-/// The answers of a node that reads one of its replicas; it stops when they are dropped. Errors are
-/// texts for operators, empty ones of nodes that do not know the request.
+/// The response stream of a node that reads one of its replicas. Dropping it cancels the read.
+/// Errors are texts for operators, and are empty if the node does not know the request.
 pub type Digests = BoxStream<'static, Result<DigestResponse, String>>;
 
 /// The other nodes, as far as this node reaches them. Errors are texts for operators.
@@ -375,40 +376,40 @@ pub trait OtherNodes: Send + Sync + 'static {
         None
     }
 
-    /// The nodes that answer now.
+    /// The nodes that currently respond.
     fn connected(&self) -> Vec<NodeId>;
 
-    /// Whether `node` answers now.
+    /// Whether `node` currently responds.
     fn is_connected(&self, node: NodeId) -> bool;
 
-    /// Whether `node` has not answered for longer than a momentary disturbance lasts.
+    /// Whether `node` has been unreachable for longer than a transient failure lasts.
     fn is_away(&self, node: NodeId) -> bool;
 
-    /// The time for which `node` has not answered, at most that since this node knows it; `None` if
-    /// it answers, or is not known.
+    /// The time for which `node` has been unreachable, at most since this node learned of it;
+    /// `None` if it responds or is unknown.
     fn silence(&self, node: NodeId) -> Option<Duration>;
 
     /// The time since `node` last responded to this node or was accepted by it, at most that since
     /// this node started. The map need not have it.
     fn unheard_for(&self, node: NodeId) -> Duration;
 
-    /// The time for which `node` has answered without a break; `None` if it does not.
+    /// The time for which `node` has responded without interruption; `None` if it is unreachable.
     fn connected_for(&self, node: NodeId) -> Option<Duration>;
 
     /// The snapshots that this node could begin to receive and to send now.
     fn free_slots(&self) -> Slots;
 
-    /// Whether `node` answers and [can lead more](SystemHandler::can_lead_more). Cost: a round trip
-    /// on a new connection.
+    /// Whether `node` responds and [can lead more](SystemHandler::can_lead_more). Cost: a round
+    /// trip on a new connection.
     fn can_lead_more(&self, node: NodeId) -> BoxFuture<'_, bool>;
 
     /// Whether another node has reached this one since its start.
     fn is_reached(&self) -> bool;
 
-    /// The room on the disk of `node`, as last reported; enough if it has reported none.
+    /// The level of free disk space of `node`, as last reported; enough if it has reported none.
     fn room(&self, node: NodeId) -> Room;
 
-    /// Whether inodes limit that room, as last reported.
+    /// Whether inodes limit that space, as last reported.
     fn lacks_inodes(&self, _node: NodeId) -> bool {
         false
     }
@@ -423,7 +424,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// The nodes that this node and its peers cannot reach, as last reported.
     fn reach(&self) -> Reach;
 
-    /// The recent round trips to the other nodes, including those that do not answer now.
+    /// The recent round trips to the other nodes, including those that are unreachable now.
     fn round_trips(&self) -> Vec<v1::RoundTrip> {
         Vec::new()
     }
@@ -439,25 +440,24 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// The sizes of ranges led by other nodes, as last reported.
     fn sizes(&self) -> BTreeMap<RangeId, RangeSize>;
 
-    /// Sets the sizes of the ranges led here, which the other nodes get when they ask next.
+    /// Sets the sizes of the ranges led here, which the other nodes get with their next request.
     fn tell_sizes(&self, sizes: Vec<RangeSize>);
 
     /// Asks the node at `address` for its identity, without joining anything.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<HandshakeResponse, String>>;
 
-    /// Asks a member of this cluster for its identity; no other node may answer for it.
+    /// Asks a member of this cluster for its identity. No other node may respond in its place.
     fn probe_member<'a>(
         &'a self,
         node: NodeId,
         address: &'a str,
     ) -> BoxFuture<'a, Result<HandshakeResponse, String>>;
 
-    /// Notes that `node` answers at `address`, for the case that it does not at the one it was
-    /// given in [`OtherNodes::set_nodes`].
+    /// Records that `node` responds at `address`, as a fallback for the address from
+    /// [`OtherNodes::set_nodes`].
     fn note_address(&self, node: NodeId, address: &str);
 
-    /// The revisions of the maps of the nodes that answer, as last reported, with the addresses of
-    /// these nodes.
+    /// The map revisions that the reachable nodes last reported, each with the node's address.
     fn maps(&self) -> Vec<(u64, String)>;
 
     /// Asks the node at `address` for its copy of the map.
@@ -466,15 +466,15 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Asks the node at `address` to take part in bootstrapping a cluster.
     fn found(&self, address: &str, request: FoundRequest) -> Asked<FoundResponse>;
 
-    /// Asks the node at `address` to take this empty node in.
+    /// Asks the node at `address` to admit this empty node to its cluster.
     fn join(&self, address: &str, request: JoinRequest) -> Asked<JoinResponse>;
 
     /// Asks the node at `address` to execute a step of a recovery. Errors are empty if it does not
     /// know the request.
     fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse>;
 
-    /// Asks `node` for its report, and waits until that arrives or the node falls silent. The
-    /// connection is kept for the next one if it has answered.
+    /// Requests the report of `node`, and waits until it arrives or the node becomes unreachable.
+    /// After a response, the connection is kept for the next request.
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
 
     /// Sends a step of a cut to `node`. The connection is kept for the next one.
@@ -489,20 +489,20 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Asks `node` for the digests of a replica.
     ///
     /// # Errors
-    /// The node cannot be asked.
+    /// The request cannot be sent.
     fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String>;
 
     /// Asks `node` to create replicas.
     fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> Asked<()>;
 
-    /// Asks `node` to hand over the leadership of a range it leads.
+    /// Asks `node` to transfer the leadership of a range that it leads.
     fn transfer_leadership(
         &self,
         node: NodeId,
         request: TransferLeadershipRequest,
     ) -> Asked<TransferLeadershipResponse>;
 
-    /// Ends this node, because its program is too old for the cluster.
+    /// Stops this node, because its binary is too old for the cluster.
     fn outdated(&self, problem: String);
 }
 
@@ -511,7 +511,7 @@ pub trait SystemHandler: Send + Sync + 'static {
     /// Gives this node its identity and replicas, if it is empty.
     fn found(&self, request: FoundRequest) -> BoxFuture<'static, FoundResponse>;
 
-    /// Takes in an empty node, or says why not.
+    /// Admits an empty node to the cluster, or returns the reason why not.
     fn join(&self, request: JoinRequest) -> BoxFuture<'static, JoinResponse>;
 
     /// Executes a step of a recovery. An error says why it was refused or has failed.
@@ -545,14 +545,14 @@ pub trait SystemHandler: Send + Sync + 'static {
     /// Returns this node's copy of the map.
     fn cluster_map(&self) -> MapResponse;
 
-    /// Whether this node can take over leaderships: it is not about to stop, and its disk answers.
+    /// Whether this node can accept leaderships: it is not about to stop, and its disk responds.
     /// A successor that cannot save its vote leaves a range without a leader until it can.
     fn can_lead_more(&self) -> bool;
 
     /// Returns the settings that decide whether this node takes part in a bootstrap.
     fn bootstrap_settings(&self) -> BootstrapSettings;
 
-    /// Hands over the leadership of a range this node leads.
+    /// Transfers the leadership of a range that this node leads.
     fn transfer_leadership(
         &self,
         request: TransferLeadershipRequest,

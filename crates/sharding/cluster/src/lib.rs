@@ -1,8 +1,12 @@
-//! Range 0 and the control loops that carry out what it says: bootstrap, nodes, keyspaces, leaders,
-//! moves, splits, consistency checks, quotas, upgrades, users.
+//! The control plane of a node: bootstrap, nodes, keyspaces, leader placement, moves, splits,
+//! consistency checks, quotas, upgrades and users.
 //!
-//! Owns: the records under `sys/`, who writes them and when; the node's part in keeping ranges as
-//! range 0 wants them, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
+//! A range is a shard that one Raft group replicates. Range 0, the system range, stores the desired
+//! state of the cluster in records under `sys/`. Every node runs control loops, which compare those
+//! records with the actual state and take the missing steps.
+//!
+//! Owns: the records under `sys/`, and which node writes them when; the node's work of bringing its
+//! ranges to the desired state, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
 //! Must never know: how a client's request is served, sockets, disks.
 //! Invariants:
 //! * A cluster is bootstrapped by one explicit act; an empty node never does it by itself.

@@ -1,4 +1,4 @@
-//! The identity of this node, and the phase of its life.
+//! The identity of this node (its cluster and its id), and the phase of its life cycle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,14 +16,14 @@ pub enum Phase {
     Starting = 0,
     /// Belongs to no cluster.
     Empty = 1,
-    /// Takes requests.
+    /// Serves requests.
     Serving = 2,
-    /// Hands over and ends.
+    /// Transfers its leaderships, and exits.
     Stopping = 3,
 }
 
 impl Phase {
-    /// Its name in status answers, where the last phase is called draining.
+    /// Returns the name in status responses, where the last phase is called draining.
     pub fn name(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -103,7 +103,8 @@ impl OwnNode {
         self.phase.store(phase as u8, Ordering::Release);
     }
 
-    /// Returns why the cluster cannot be changed, while this node stores the fence of a recovery.
+    /// Returns why the cluster cannot be changed, while this node takes part in a recovery from a
+    /// lost majority and thus stores its fence.
     pub(crate) fn unfinished_recovery(&self) -> Option<String> {
         let record = self.files.recovery();
         let lost = record.fence.as_ref()?.lost_node_ids.iter().map(u64::to_string);

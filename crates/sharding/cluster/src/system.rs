@@ -1,4 +1,5 @@
-//! The composition root: builds the parts, starts their loops, and routes the requests of peers.
+//! The composition root: builds the parts (features) of this crate, starts their control loops, and
+//! routes the requests of peers to them.
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ use crate::upgrade::{Upgrades, VersionFollower};
 use crate::upkeep::RangeUpkeep;
 use crate::users::{UserConfirmation, UserMigration, Users};
 
-/// The parts of a node that keep it in its cluster. The public ones answer the node's questions.
+/// The control plane of a node. The server queries the public parts for status and metrics.
 pub struct System {
     /// The identity and the phase of this node.
     pub own: Arc<OwnNode>,

@@ -1,13 +1,25 @@
-//! The cluster's version, stored in range 0: it limits what every node may write.
+//! Rolling upgrades: raises the cluster version, which limits what every node may write.
 //!
-//! In an upgrade, nodes of a newer release replace the others one by one. They write as before
-//! until an administrator finalizes the upgrade; until then the older release can come back.
+//! The cluster version is stored in the system range (range 0). Nodes with a newer binary keep
+//! writing the old formats until an administrator *finalizes* the upgrade. Until then, the older
+//! binary can be restored. A node has *reached* a version once its data directory records it.
+//!
+//! # Example
+//!
+//! A cluster is at version 6, and its nodes restart one by one with a binary that supports 7.
+//!
+//! 1. `holdfast cluster upgrade --finalize` checks that every node supports 7, and writes 7 to
+//!    range 0.
+//! 2. Each node's [`VersionFollower`] sees that, and records 7 in its data directory. The old
+//!    binary no longer starts there, and the node may use the new formats in its own files.
+//! 3. Once all nodes have reached 7, it is the *common* version, and they use it with each other.
 //!
 //! Invariants:
-//! * The version is raised only once every node has reported that it supports it. Raising it
-//!   and admitting a node are both decisions, so each fails if the other was made meanwhile.
-//! * A node's data directory is marked with the version before the node writes by it, and every
-//!   other node's before anything is written that those nodes have to read.
+//! * The version is raised only once every node has reported that it supports it. Raising it and
+//!   admitting a node are both decisions (conflicting transactions on range 0), so each fails if
+//!   the other was made meanwhile.
+//! * A node's data directory records the version before the node uses its formats, and every other
+//!   node's does before anything is written that those nodes have to read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +40,8 @@ use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_RECORD};
 
-/// Pause before asking again those nodes that have not followed an upgrade or do not answer.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// Pause before probing again the nodes that have not reached the version or are unreachable.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports and raises the cluster's version.
 pub struct Upgrades {
@@ -53,7 +65,7 @@ impl Upgrades {
     }
 
     /// Raises the cluster to the newest version that any node supports; returns that version. The
-    /// nodes in `without` need not answer.
+    /// nodes in `without` need not respond.
     pub(crate) async fn finalize_upgrade(
         &self,
         without: &[u64],
@@ -61,18 +73,18 @@ impl Upgrades {
     ) -> Result<u32, ApiError> {
         // Each node is asked once. Waiting for an unreachable one in every attempt would let other
         // decisions win each time.
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for _ in 0..ATTEMPTS_MAX {
             let records = self.context.system_range.current_records(true, deadline).await?;
             let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
-            answers.retain(|node, _| map.nodes.contains_key(node));
-            let unasked = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
-            let asked = unasked.map(|node| async {
+            responses.retain(|node, _| map.nodes.contains_key(node));
+            let unprobed = map.nodes.values().filter(|node| !responses.contains_key(&node.id));
+            let probes = unprobed.map(|node| async {
                 (node.id, self.versions_of(node).await.map(|announced| announced.newest))
             });
-            let asked = join_all(asked).await;
-            answers.extend(asked);
-            let version = supported_by_all(&Vec::from_iter(answers.clone()), without)?;
+            let probes = join_all(probes).await;
+            responses.extend(probes);
+            let version = supported_by_all(&Vec::from_iter(responses.clone()), without)?;
             if records.cluster.is_some() && version <= records.cluster_version() {
                 return Ok(records.cluster_version());
             }
@@ -94,8 +106,8 @@ impl Upgrades {
         if node.id == self.context.own.id() {
             return Ok(self.context.versions.announced());
         }
-        let answer = self.context.transport.probe_member(node.id, &node.peer_address).await?;
-        Ok(AnnouncedVersions::from(&answer))
+        let response = self.context.transport.probe_member(node.id, &node.peer_address).await?;
+        Ok(AnnouncedVersions::from(&response))
     }
 }
 
@@ -113,7 +125,7 @@ impl VersionFollower {
     }
 
     /// Raises this node to `version`, which cannot be undone. Refuses while another node runs a
-    /// program that does not support `version`, since that node would be cut off.
+    /// binary that does not support `version`, since that node would be cut off.
     async fn raise(&self, version: u32) -> Result<(), String> {
         assert!(version <= self.context.versions.newest(), "this binary supports the version");
         let map = self.context.map.load();
@@ -131,7 +143,7 @@ impl VersionFollower {
     }
 
     /// Records that all nodes have reached this node's version; returns false if some have not.
-    async fn look_around(&self) -> bool {
+    async fn check_all_reached(&self) -> bool {
         let versions = &self.context.versions;
         let map = self.context.map.load();
         let current = versions.current();
@@ -141,10 +153,10 @@ impl VersionFollower {
         if versions.common() < current {
             let announced =
                 join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
-            let is_there = |peer: &Result<AnnouncedVersions, String>| {
+            let has_reached = |peer: &Result<AnnouncedVersions, String>| {
                 peer.as_ref().is_ok_and(|peer| peer.cluster >= current)
             };
-            if map.nodes.is_empty() || !announced.iter().all(is_there) {
+            if map.nodes.is_empty() || !announced.iter().all(has_reached) {
                 return false;
             }
             versions.all_reached(current);
@@ -195,34 +207,38 @@ impl ControlLoop for VersionFollower {
             self.context.transport.outdated(problem);
             return Trigger::Exit;
         }
-        let have_all_reached = self.look_around().await;
-        if have_all_reached && !self.is_late { Trigger::Round } else { Trigger::After(ASK_AGAIN) }
+        let have_all_reached = self.check_all_reached().await;
+        if have_all_reached && !self.is_late {
+            Trigger::Round
+        } else {
+            Trigger::After(RETRY_INTERVAL)
+        }
     }
 }
 
 /// Returns the newest version that any node supports, if all nodes support it. Only those in
-/// `without` need not answer: a program that is too old is refused when it comes back.
+/// `without` need not respond: a node whose binary is too old is rejected when it returns.
 fn supported_by_all(
-    answers: &[(NodeId, Result<u32, String>)],
+    responses: &[(NodeId, Result<u32, String>)],
     without: &[u64],
 ) -> Result<u32, ApiError> {
-    let (mut spoken, mut silent) = (Vec::new(), Vec::new());
-    for (node, answer) in answers {
-        match answer {
-            Ok(newest) => spoken.push((node.0, *newest)),
-            Err(problem) => silent.push((node.0, problem)),
+    let (mut supported, mut unreachable) = (Vec::new(), Vec::new());
+    for (node, response) in responses {
+        match response {
+            Ok(newest) => supported.push((node.0, *newest)),
+            Err(problem) => unreachable.push((node.0, problem)),
         }
     }
-    if let Some((node, problem)) = silent.iter().find(|(node, _)| !without.contains(node)) {
-        let lost: Vec<_> = silent.iter().map(|(node, _)| node.to_string()).collect();
+    if let Some((node, problem)) = unreachable.iter().find(|(node, _)| !without.contains(node)) {
+        let lost: Vec<_> = unreachable.iter().map(|(node, _)| node.to_string()).collect();
         return Err(ApiError::FailedPrecondition(format!(
             "node {node} is unreachable: {problem}; if it is permanently lost, run `holdfast \
              cluster upgrade --finalize --without {}`",
             lost.join(",")
         )));
     }
-    let version = spoken.iter().map(|(_, newest)| *newest).max().unwrap_or(OLDEST);
-    match spoken.into_iter().find(|(_, newest)| *newest < version) {
+    let version = supported.iter().map(|(_, newest)| *newest).max().unwrap_or(OLDEST);
+    match supported.into_iter().find(|(_, newest)| *newest < version) {
         None => Ok(version),
         Some((node, newest)) => Err(ApiError::FailedPrecondition(format!(
             "node {node} supports up to version {newest}, but other nodes support version \
@@ -238,14 +254,14 @@ mod tests {
     #[test]
     fn an_upgrade_waits_for_every_node_that_is_not_given_up() {
         let lost = || Err("connection refused".to_owned());
-        let answers = [(NodeId(1), Ok(3)), (NodeId(2), lost()), (NodeId(4), lost())];
+        let responses = [(NodeId(1), Ok(3)), (NodeId(2), lost()), (NodeId(4), lost())];
         for without in [vec![], vec![2]] {
-            let refused = supported_by_all(&answers, &without).unwrap_err().to_string();
+            let refused = supported_by_all(&responses, &without).unwrap_err().to_string();
             assert!(refused.contains("--finalize --without 2,4"), "{refused}");
         }
-        assert_eq!(supported_by_all(&answers, &[2, 4]), Ok(3));
-        let answers = [(NodeId(1), Ok(3)), (NodeId(2), Ok(2))];
-        let refused = supported_by_all(&answers, &[2]).unwrap_err().to_string();
+        assert_eq!(supported_by_all(&responses, &[2, 4]), Ok(3));
+        let responses = [(NodeId(1), Ok(3)), (NodeId(2), Ok(2))];
+        let refused = supported_by_all(&responses, &[2]).unwrap_err().to_string();
         assert!(refused.contains("node 2 supports up to version 2"), "it answers: {refused}");
     }
 }

@@ -1,9 +1,11 @@
-//! Maintains this node's ranges as range 0 wants them.
+//! Keeps the ranges that this node leads in the state that the system range (range 0) describes.
 //!
-//! Every node maintains the ranges it leads: it gives a new range its span, applies changed
-//! settings, publishes the copy for the map, and hands leadership to the node that should have it.
-//! Each round does whatever is missing, so it does not matter which node did the round before.
-//! While its disk hangs, a node only refuses growth and hands over what it leads.
+//! For each such range, the loop sets the span (arc of the hash ring) if the range is new, applies
+//! changed settings, publishes the range's members and leader in the cluster map, and transfers the
+//! leadership if another node should have it. Each round does whatever is missing, so it does not
+//! matter which node did the previous round.
+//!
+//! While its disk hangs, a node only rejects writes that add data, and transfers its leaderships.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use holdfast_wire::system::v1::RangeRecord;
 use prost::Message;
 
 use crate::consistency::Quarantine;
-use crate::control::{ControlLoop, LOOK, Trigger};
+use crate::control::{ControlLoop, TICK, Trigger};
 use crate::leaders::{Balancer, Evacuation, Transfers};
 use crate::own_node::Phase;
 use crate::quotas::Quotas;
@@ -31,7 +33,7 @@ use crate::versions::APPLY_SPLITS;
 
 /// The shortest pause between two rounds, even if many changes arrive.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The same for each replica of the node, up to [`LOOK`], because a round looks at all of them.
+/// The same for each replica of the node, up to [`TICK`], because a round visits all of them.
 const PAUSE_PER_REPLICA: Duration = Duration::from_micros(250);
 /// A proposal takes at most this long; the next round tries again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -99,7 +101,7 @@ impl RangeUpkeep {
     }
 
     /// Configures a range that has no configuration yet, whose keyspace's settings have changed, or
-    /// for which the cluster's version allows newer apply behaviour.
+    /// for which the cluster version allows a newer apply version.
     async fn configure(&self, hosted: &Hosted, records: &Records) {
         let range = &hosted.range;
         let keyspace = records.keyspace_with_id(range.keyspace.0).map(|(_, keyspace)| keyspace);
@@ -122,7 +124,7 @@ impl RangeUpkeep {
             .with_apply_version(apply_version)
             .with_may_split(may_split);
         let command = Command::single(Operation::Configure(configure));
-        self.context.rounds.go_on();
+        self.context.rounds.request_more();
         let proposed = hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await;
         if let Err(error) = proposed {
             tracing::debug!(range = %range.id, %error, "range is not configured now");
@@ -170,7 +172,7 @@ impl RangeUpkeep {
         if writes.is_empty() {
             return Ok(());
         }
-        self.context.rounds.go_on();
+        self.context.rounds.request_more();
         self.context.system_range.store()?.write(writes, Deadline::after(ACCESS_TIMEOUT)).await
     }
 }
@@ -190,7 +192,7 @@ impl ControlLoop for RangeUpkeep {
             self.note_leaders();
             self.round().await;
             let replicas = u32::try_from(self.context.registry.hosted().len()).unwrap_or(u32::MAX);
-            holdfast_runtime::sleep((PAUSE_PER_REPLICA * replicas).clamp(PAUSE, LOOK)).await;
+            holdfast_runtime::sleep((PAUSE_PER_REPLICA * replicas).clamp(PAUSE, TICK)).await;
         }
         Trigger::Round
     }

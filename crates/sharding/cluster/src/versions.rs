@@ -1,22 +1,25 @@
-//! Cluster versions: the ones that this program speaks, and the one that its node is at.
+//! Cluster versions: those that this binary supports, and the one that this node is at.
 //!
-//! One number governs everything that nodes write for each other and for later programs: messages,
-//! log entries, snapshots, files. Range 0 stores the version of the cluster, which
-//! `holdfast cluster upgrade --finalize` raises (`upgrade.rs`). Every node also stores it in
-//! the `VERSION` file of its data directory, so that an older program does not start there.
+//! One number governs everything that nodes write for each other and for later binaries: messages,
+//! log entries, snapshots and files. The system range (range 0) stores the version of the cluster,
+//! which `holdfast cluster upgrade --finalize` raises (`upgrade.rs`). Every node also stores it in
+//! the `VERSION` file of its data directory, so that an older binary does not start there.
+//!
+//! The *apply version* of a range selects how its state machine executes commands. It must be the
+//! same on all replicas, so it rises only once all nodes have reached the matching cluster version.
 //!
 //! | version | what nodes may write |
 //! |---|---|
-//! | 1 | formats 1 of all files, apply behaviour 1 |
-//! | 2 | formats 1 of all files, apply behaviour 2; no node mistakes newer files for damaged ones |
-//! | 3 | as 2, and the records and calls by which nodes join and leave, and replicas move |
+//! | 1 | formats 1 of all files, apply version 1 |
+//! | 2 | formats 1 of all files, apply version 2; no node mistakes newer files for damaged ones |
+//! | 3 | as 2, and the records and RPCs by which nodes join and leave, and replicas move |
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
-//! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
-//! | 7 | as 6, apply behaviour 5, preferences for leaders, owners of keyspaces |
+//! | 6 | as 5, apply version 4, bootstrap with authentication, lineage, schedule conditions |
+//! | 7 | as 6, apply version 5, preferences for leaders, owners of keyspaces |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
-//! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace,
+//! version 3, with which they can split. From version 6 on, placement spreads each keyspace,
 //! and range 0 can store tenants.
 //!
 //! Invariants:
@@ -30,11 +33,11 @@ use std::sync::{Arc, OnceLock};
 
 use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 
-/// Version of this program.
+/// The release of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The oldest version that this program speaks.
+/// The oldest cluster version that this binary supports.
 pub const OLDEST: u32 = 1;
-/// The newest version that this program speaks.
+/// The newest cluster version that this binary supports.
 pub const NEWEST: u32 = 7;
 /// The first version in which keyspaces have quotas.
 pub(crate) const QUOTAS: u32 = 2;
@@ -78,11 +81,11 @@ pub(crate) const OWNERS: u32 = 7;
 pub(crate) const BEGUN_BACKUPS: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
-/// The first version in which ranges have apply behaviour 4.
+/// The first version in which ranges have apply version 4.
 const SPLIT_LIMITS: u32 = 6;
-/// The first version in which ranges have apply behaviour 5.
+/// The first version in which ranges have apply version 5.
 const STALE_LOCKS: u32 = 7;
-/// The first apply behaviour with which a range can split.
+/// The first apply version with which a range can split.
 pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
 /// nodes must have reached it.
@@ -114,7 +117,7 @@ impl fmt::Debug for Observer {
 }
 
 impl Versions {
-    /// The versions of a node at `current` whose program speaks up to `newest`.
+    /// Returns the versions of a node at `current` whose binary supports up to `newest`.
     pub fn new(current: u32, newest: u32) -> Self {
         let common = Arc::new(AtomicU32::new(OLDEST));
         Self {
@@ -125,7 +128,7 @@ impl Versions {
         }
     }
 
-    /// The newest version that the program speaks.
+    /// The newest version that the binary supports.
     pub fn newest(&self) -> u32 {
         self.newest
     }
@@ -155,7 +158,7 @@ impl Versions {
         observer(self.common());
     }
 
-    /// The newest apply behaviour that a range may be given (`kv::command::APPLY_VERSION`).
+    /// The newest apply version that a range may be given (`kv::command::APPLY_VERSION`).
     pub fn apply_version(&self) -> u32 {
         match self.common() {
             ..2 => 1,
@@ -176,7 +179,7 @@ impl Versions {
         AnnouncedVersions { oldest: OLDEST, newest: self.newest, cluster: self.current() }
     }
 
-    /// Returns why this program cannot be part of a cluster at version `cluster`; `None` if it can.
+    /// Returns why this binary cannot be part of a cluster at version `cluster`; `None` if it can.
     pub fn outdated(&self, cluster: u32) -> Option<String> {
         (cluster > self.newest).then(|| outdated(cluster, self.newest))
     }
@@ -203,7 +206,7 @@ impl Versions {
     }
 }
 
-/// The message that a program is too old for its cluster.
+/// Returns the message that a binary is too old for its cluster.
 pub fn outdated(cluster: u32, newest: u32) -> String {
     format!(
         "this cluster is at version {cluster}, but this binary only supports up to version {newest}"
@@ -213,16 +216,16 @@ pub fn outdated(cluster: u32, newest: u32) -> String {
 /// The versions that a node announces in a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnnouncedVersions {
-    /// The oldest that its program speaks.
+    /// The oldest that its binary supports.
     pub oldest: u32,
-    /// The newest that its program speaks.
+    /// The newest that its binary supports.
     pub newest: u32,
     /// The version that the node is at.
     pub cluster: u32,
 }
 
 impl AnnouncedVersions {
-    /// A node that announces no span speaks only the version of its protocol.
+    /// A node that announces no range of versions supports only the version of its protocol.
     fn new(protocol: u32, oldest: u32, newest: u32, cluster: u32) -> Self {
         match newest {
             0 => Self { oldest: protocol, newest: protocol, cluster: protocol },

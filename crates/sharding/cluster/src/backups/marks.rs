@@ -1,4 +1,7 @@
-//! Releases the marks that cuts have kept for a holder.
+//! Releases the marks of a holder, such as a backup schedule.
+//!
+//! A mark is a revision whose data a range retains for a backup. A consistent cut sets one in each
+//! range. The release is tracked by span (arc of the hash ring), since ranges may split meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +16,8 @@ use super::BackupSchedules;
 use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 
-/// Number of ranges that are asked at once, unless some do not respond.
-const RELEASES_AT_ONCE: usize = 64;
+/// Number of concurrent release requests. More are sent if some ranges do not respond.
+const CONCURRENT_RELEASES: usize = 64;
 
 /// The spans whose marks are not released yet: the end of each, by keyspace and start.
 type Unreleased = BTreeMap<(u64, u64), u64>;
@@ -46,7 +49,8 @@ impl BackupSchedules {
                 let released = store.command_range(range, release.clone().into(), deadline);
                 releases.push(async move { (keyspace, wanted, released.await) });
             }
-            let released = few_at_once(releases.into_iter(), RELEASES_AT_ONCE, |now| now * 2).await;
+            let released =
+                few_at_once(releases.into_iter(), CONCURRENT_RELEASES, |now| now * 2).await;
             for (keyspace, wanted, outcome) in released {
                 match outcome {
                     Ok(Outcome::Marked { span, .. }) if !span.covers(wanted) => {
@@ -87,9 +91,10 @@ fn spans_of(records: &Records, names: &[String]) -> Result<Unreleased, ApiError>
         Some(keyspace.id)
     };
     let known = |name: &String| id_of(name).ok_or_else(|| ApiError::UnknownKeyspace(name.clone()));
-    let keyspaces: BTreeSet<u64> = match names.is_empty() {
-        true => records.keyspaces.keys().filter_map(id_of).collect(),
-        false => names.iter().map(known).collect::<Result<_, _>>()?,
+    let keyspaces: BTreeSet<u64> = if names.is_empty() {
+        records.keyspaces.keys().filter_map(id_of).collect()
+    } else {
+        names.iter().map(known).collect::<Result<_, _>>()?
     };
     let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let ranges = ranges.filter(|range| range.id != 0 && keyspaces.contains(&range.keyspace_id));

@@ -1,12 +1,15 @@
 //! Backup schedules: their runners, their last successes, and the marks that they keep.
 //!
-//! The cluster takes no backups itself. It records them, so that it can report a late one.
+//! The cluster takes no backups itself. It records them in the system range (range 0), so that it
+//! can report a late one. The *runner* of a schedule is the client process that takes its backups.
+//! A process becomes the runner by *claiming* the schedule, and must keep renewing that claim. A
+//! *mark* is a revision whose data a range retains for a backup.
 //!
 //! Invariants:
 //! * A schedule has at most one runner. Its record is attached to a lease in range 0, so it expires
-//!   by range time, whatever the wall clocks say.
-//! * Renewing a claim changes no key. It makes no revision, and no node rebuilds its map.
-//! * Every write compares both records of its schedule.
+//!   by range time (the range's replicated clock), regardless of wall clocks.
+//! * Renewing a claim changes no key. It creates no revision, and no node rebuilds its cluster map.
+//! * Every write is conditional on both records of its schedule: the schedule and its runner.
 
 mod marks;
 mod retirement;
@@ -168,8 +171,8 @@ impl BackupSchedules {
         Err(ApiError::NotReady(BUSY.into()))
     }
 
-    /// Makes `change` remember the last cut of the schedules that it deletes. Their backups would
-    /// otherwise look as if the cluster had lost them.
+    /// Makes `change` record the time of the last cut of the schedules that it deletes. Their
+    /// backups would otherwise look as if the cluster had lost them.
     async fn note_deletion(
         &self,
         change: &mut Transaction,
@@ -270,9 +273,10 @@ impl BackupSchedules {
     async fn current_records(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
         let newest = self.context.system_range.store()?.newest_revision(deadline).await?;
         let copy = self.context.system_range.load();
-        match copy.revision >= newest.0 {
-            true => Ok(copy),
-            false => self.context.system_range.current_records(true, deadline).await,
+        if copy.revision >= newest.0 {
+            Ok(copy)
+        } else {
+            self.context.system_range.current_records(true, deadline).await
         }
     }
 
@@ -294,7 +298,7 @@ impl BackupSchedules {
         self.context.system_range.store()?.transact(stored.compares(name), steps, deadline).await
     }
 
-    /// Writes a schedule that does not exist yet, and forgets those that it retires.
+    /// Writes a schedule that does not exist yet, and deletes the idle schedules that it displaces.
     async fn create(
         &self,
         name: &str,
@@ -303,7 +307,8 @@ impl BackupSchedules {
         steps: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        // As a decision, so that concurrent creations cannot exceed the limit.
+        // Committed as a decision (see `Transaction`), so that concurrent creations cannot exceed
+        // the limit.
         let records = self.current_records(deadline).await?;
         let retired = retirement::retired(&records, name, new, millis(self.context.clock.wall()))?;
         let compares = stored.compares(name);

@@ -1,6 +1,7 @@
-//! Chooses the schedules that are forgotten when another one is created.
+//! Chooses the idle backup schedules that are deleted ("forgotten") when another one is created.
 //!
-//! A job that backs up into a new directory each time leaves a schedule behind each time.
+//! A job that backs up into a new directory on each run leaves one schedule behind per run. Without
+//! this cleanup, such a job would reach the limit of schedules.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::BackupScheduleRecord;
@@ -13,8 +14,8 @@ const SCHEDULES_MAX: usize = 32;
 /// Maximum number of schedules that one transaction forgets.
 const RETIRED_MAX: usize = 8;
 
-/// Returns the schedules to forget for `new`: those that expect no backup and whose marks have
-/// expired, or else, at the limit, the one that is missed least.
+/// Returns the schedules to delete when `new` is created: those that expect no backup and whose
+/// marks (retained revisions) have expired, or else, at the limit, the least valuable one.
 ///
 /// # Errors
 /// The limit is reached, and no schedule can be displaced.

@@ -1,4 +1,8 @@
-//! The record of a schedule: how requests change it, and when its next backup is due or late.
+//! The record of a backup schedule: how requests change it, and when its next backup is due or
+//! late.
+//!
+//! The *runner* is the process that has claimed the schedule. The time of a backup is that of its
+//! *cut*, the consistent state that it copies. Ranges retain that state through *marks*.
 
 use std::time::Duration;
 

@@ -1,14 +1,17 @@
-//! The bootstrap that `cluster.founders` asks for, without a command.
+//! Automatic bootstrap from `cluster.founders`, without `holdfast cluster init`.
+//!
+//! The founders are the initial nodes of the cluster. The seeds are the configured peers that an
+//! empty node probes for an existing cluster. The parent module describes the bootstrap plan.
 //!
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its
-//!   store id, so the spelling of its address does not matter.
-//! * It makes one only while every founder and every seed responds and is empty. A node that is
-//!   down or still recovering may have data, so silence never leads to a second cluster.
-//! * A stored plan is retried until it is finished. It is discarded only if it cannot be carried
-//!   out as it is, and no node has joined its cluster.
-//! * Until a node has read range 0, it says what it waits for. It advises starting over only while
-//!   all of these nodes respond and none has ever read range 0.
+//!   store id (the id of its data directory), so the spelling of its address does not matter.
+//! * It makes a plan only while every founder and every seed responds and is empty. A node that is
+//!   down or still recovering may have data, so an unreachable node never causes a second cluster.
+//! * A stored plan is retried until it is finished. It is discarded only if it cannot be executed
+//!   unchanged, and no node has joined its cluster.
+//! * Until a node has read range 0, it reports what it waits for. It advises starting over only
+//!   while all of these nodes respond and none has ever read range 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,24 +29,24 @@ use crate::control::{ControlLoop, Trigger};
 use crate::own_node::Awaited;
 
 /// Pause between two attempts.
-const ROUND: Duration = Duration::from_millis(500);
-/// Time for which a bootstrap may be incomplete before the nodes give the remedy.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a bootstrap may be incomplete before the nodes report the remedy.
 const INCOMPLETE_MAX: Duration = Duration::from_secs(30);
 
 /// The response of a founder, or why there is none.
-type Probed = Result<HandshakeResponse, String>;
+type ProbeResult = Result<HandshakeResponse, String>;
 
 /// The loop that bootstraps the cluster of the founders, or waits until this node is a member by
 /// other means.
 pub(crate) struct Founder {
     bootstrap: Arc<Bootstrap>,
-    /// The end of the wait for an incomplete bootstrap.
-    patience: Option<Deadline>,
+    /// The time from which an incomplete bootstrap is reported as stuck.
+    stuck_deadline: Option<Deadline>,
 }
 
 impl Founder {
     pub(crate) fn new(bootstrap: &Arc<Bootstrap>) -> Self {
-        Self { bootstrap: bootstrap.clone(), patience: None }
+        Self { bootstrap: bootstrap.clone(), stuck_deadline: None }
     }
 }
 
@@ -54,7 +57,7 @@ impl ControlLoop for Founder {
     }
 
     async fn step(&mut self) -> Trigger {
-        let Err(awaited) = self.bootstrap.attempt(&mut self.patience).await else {
+        let Err(awaited) = self.bootstrap.attempt(&mut self.stuck_deadline).await else {
             return Trigger::Exit;
         };
         let context = &self.bootstrap.context;
@@ -66,23 +69,26 @@ impl ControlLoop for Founder {
                 tracing::info!(reason, "this node is waiting for its cluster");
             }
         }
-        Trigger::After(ROUND)
+        Trigger::After(RETRY_INTERVAL)
     }
 }
 
 impl Bootstrap {
-    /// Takes the next step. `patience` is the end of the wait for an incomplete bootstrap.
+    /// Takes the next step. From `stuck_deadline` on, an incomplete bootstrap is reported as stuck.
     ///
     /// # Errors
-    /// What this node waits for.
-    async fn attempt(self: &Arc<Self>, patience: &mut Option<Deadline>) -> Result<(), Awaited> {
+    /// The condition that this node is waiting for.
+    async fn attempt(
+        self: &Arc<Self>,
+        stuck_deadline: &mut Option<Deadline>,
+    ) -> Result<(), Awaited> {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
         // Probed without the lock, which a node needs to join, and `cluster init` too.
         if self.load_plan().await.map_err(failed)?.is_none() {
             if self.context.own.membership().is_some() && self.context.map.peek().revision.0 > 0 {
                 return Ok(());
             }
-            self.await_turn(patience).await?;
+            self.probe_before_planning(stuck_deadline).await?;
         }
         let _guard = self.in_progress.lock().await;
         let Some(plan) = self.plan_for_founders().await.map_err(failed)? else { return Ok(()) };
@@ -96,8 +102,11 @@ impl Bootstrap {
     /// Probes the founders and the seeds, and checks that this node is to make a plan now.
     ///
     /// # Errors
-    /// What it waits for.
-    async fn await_turn(&self, patience: &mut Option<Deadline>) -> Result<(), Awaited> {
+    /// The condition that this node is waiting for.
+    async fn probe_before_planning(
+        &self,
+        stuck_deadline: &mut Option<Deadline>,
+    ) -> Result<(), Awaited> {
         let mut addresses = self.context.founders.clone();
         addresses.extend(
             self.context.seeds.iter().filter(|seed| !self.context.founders.contains(seed)).cloned(),
@@ -105,8 +114,9 @@ impl Bootstrap {
         let probed =
             join_all(addresses.iter().map(|address| self.context.transport.probe(address))).await;
         if !is_incomplete(&probed) {
-            *patience = None;
-        } else if patience.get_or_insert_with(|| Deadline::after(INCOMPLETE_MAX)).has_passed() {
+            *stuck_deadline = None;
+        } else if stuck_deadline.get_or_insert_with(|| Deadline::after(INCOMPLETE_MAX)).has_passed()
+        {
             let reason = format!(
                 "the bootstrap has been incomplete for over {} s, which happens if founders lose \
                  their data during it; {START_OVER}",
@@ -118,10 +128,10 @@ impl Bootstrap {
             return Err("waiting for the first founder to finish the bootstrap".into());
         }
         let own_store = self.context.files.store().to_bytes();
-        Ok(check_turn(&addresses, self.context.founders.len(), &probed, &own_store)?)
+        Ok(check_may_plan(&addresses, self.context.founders.len(), &probed, &own_store)?)
     }
 
-    async fn probe_founders(&self) -> Vec<Probed> {
+    async fn probe_founders(&self) -> Vec<ProbeResult> {
         join_all(self.context.founders.iter().map(|address| self.context.transport.probe(address)))
             .await
     }
@@ -154,7 +164,7 @@ pub(super) fn cluster_of(response: &HandshakeResponse) -> Option<ClusterId> {
 }
 
 /// Whether all nodes respond, only some of them are members, and none has ever read range 0.
-fn is_incomplete(probed: &[Probed]) -> bool {
+fn is_incomplete(probed: &[ProbeResult]) -> bool {
     let members = probed.iter().flatten().filter_map(cluster_of).count();
     (1..probed.len()).contains(&members)
         && probed.iter().all(|p| p.as_ref().is_ok_and(|response| response.map_revision == 0))
@@ -164,11 +174,11 @@ fn is_incomplete(probed: &[Probed]) -> bool {
 /// The first `founders` of the `addresses` are the founders, and the others are seeds.
 ///
 /// # Errors
-/// What it waits for.
-fn check_turn(
+/// The condition that the node is waiting for.
+fn check_may_plan(
     addresses: &[String],
     founders: usize,
-    probed: &[Probed],
+    probed: &[ProbeResult],
     own_store: &[u8],
 ) -> Result<(), String> {
     for (address, response) in addresses.iter().zip(probed) {
@@ -178,9 +188,13 @@ fn check_turn(
     }
     let (of_founders, of_seeds) = probed.split_at(founders.min(probed.len()));
     for (setting, probed) in [("founders", of_founders), ("seeds", of_seeds)] {
-        let silent: Vec<&str> = probed.iter().filter_map(|p| Some(&**p.as_ref().err()?)).collect();
-        if !silent.is_empty() {
-            return Err(format!("waiting for all of cluster.{setting}: {}", silent.join("; ")));
+        let unreachable: Vec<&str> =
+            probed.iter().filter_map(|p| Some(&**p.as_ref().err()?)).collect();
+        if !unreachable.is_empty() {
+            return Err(format!(
+                "waiting for all of cluster.{setting}: {}",
+                unreachable.join("; ")
+            ));
         }
     }
     match addresses.iter().zip(of_founders).next() {
@@ -194,7 +208,7 @@ fn check_turn(
 ///
 /// # Errors
 /// A founder does not respond.
-fn is_obsolete(plan: &FoundingPlan, probed: &[Probed]) -> Result<bool, ApiError> {
+fn is_obsolete(plan: &FoundingPlan, probed: &[ProbeResult]) -> Result<bool, ApiError> {
     let responses: Result<Vec<_>, _> = probed.iter().map(Result::as_ref).collect();
     let responses = responses.map_err(|problem| ApiError::NotReady(problem.clone()))?;
     Ok(responses.iter().all(|response| cluster_of(response).is_none())
@@ -213,12 +227,12 @@ mod tests {
         HandshakeResponse { cluster_id: ClusterId(7).to_bytes().to_vec().into(), ..empty(store) }
     }
 
-    fn silent() -> Probed {
+    fn unreachable() -> ProbeResult {
         Err("c:1 is not responding".into())
     }
 
-    fn turn(probed: &[Probed], own: u8) -> Result<(), String> {
-        check_turn(&["a:1", "b:1", "c:1", "d:1"].map(String::from), 3, probed, &[own; 16])
+    fn turn(probed: &[ProbeResult], own: u8) -> Result<(), String> {
+        check_may_plan(&["a:1", "b:1", "c:1", "d:1"].map(String::from), 3, probed, &[own; 16])
     }
 
     #[test]
@@ -232,9 +246,9 @@ mod tests {
 
     #[test]
     fn a_founder_that_is_silent_or_has_data_prevents_the_bootstrap() {
-        let reason = turn(&[Ok(empty(1)), Ok(empty(2)), silent()], 1).unwrap_err();
+        let reason = turn(&[Ok(empty(1)), Ok(empty(2)), unreachable()], 1).unwrap_err();
         assert_eq!(reason, "waiting for all of cluster.founders: c:1 is not responding");
-        let reason = turn(&[Ok(empty(1)), Ok(member(2)), silent()], 1).unwrap_err();
+        let reason = turn(&[Ok(empty(1)), Ok(member(2)), unreachable()], 1).unwrap_err();
         assert!(reason.starts_with("waiting to join") && reason.contains("b:1"), "{reason}");
     }
 
@@ -252,7 +266,7 @@ mod tests {
         let judge = |second, third| is_incomplete(&[Ok(empty(1)), Ok(second), third]);
         assert!(judge(member(2), Ok(empty(3))));
         assert!(!judge(empty(2), Ok(empty(3))));
-        assert!(!judge(member(2), silent()));
+        assert!(!judge(member(2), unreachable()));
         assert!(!judge(member(2), Ok(HandshakeResponse { map_revision: 9, ..member(3) })));
     }
 
@@ -264,6 +278,6 @@ mod tests {
         assert_eq!(judge(empty(2), Ok(empty(3))), Some(false));
         assert_eq!(judge(empty(9), Ok(empty(3))), Some(true));
         assert_eq!(judge(empty(9), Ok(member(3))), Some(false));
-        assert_eq!(judge(empty(9), silent()), None);
+        assert_eq!(judge(empty(9), unreachable()), None);
     }
 }

@@ -1,7 +1,9 @@
-//! The conditions under which the settings of a node allow a bootstrap.
+//! Checks that the settings of a node (`cluster.id`, `cluster.initial_auth` and `cluster.founders`)
+//! allow a bootstrap.
 //!
-//! The node that makes the plan checks them for all nodes, before any has stored something. Every
-//! node that takes part checks its own again, so none is drawn into a cluster that it would refuse.
+//! The node that makes the bootstrap plan runs these checks for all nodes, before any node has
+//! stored anything. Every participating node checks its own settings again, so that it never
+//! becomes a member of a cluster that it would reject.
 
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;

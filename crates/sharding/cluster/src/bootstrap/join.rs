@@ -1,8 +1,9 @@
-//! The way of an empty node into the cluster of its seeds.
+//! Joins an empty node to a running cluster through a seed (a peer in `cluster.seeds`).
 //!
-//! The node asks any member, with the id of its data directory. The member looks for that id
-//! first, so a node that asks again, or somewhere else, is given the same node id. It may end at
-//! any moment: it belongs to the cluster once its identity says so, and asks again until then.
+//! The node sends a join request with its store id, the id of its data directory, to any member.
+//! The member first looks for a node with that store id, so a retry returns the same node id, even
+//! through another member. The node may crash at any moment. It is a member once its stored
+//! identity names the cluster, and it retries until then.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use holdfast_wire::v1;
 
 use super::seeds::{Joiner, Seed};
 
-/// Longest wait for the answer of a seed.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Timeout of a join request.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why the cluster does not admit this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,16 +33,17 @@ impl From<String> for Refusal {
 }
 
 impl Joiner {
-    /// Asks a seed to take this empty node in, and becomes a member of its cluster.
+    /// Sends a join request to a seed, and makes this empty node a member of the seed's cluster.
     ///
     /// # Errors
-    /// [`Refusal`]: the node is still empty, or becomes a member if it asks again.
+    /// [`Refusal`]: the node is still empty, or a retry makes it a member.
     pub(super) async fn join_through(&self, seed: &Seed) -> Result<(), Refusal> {
         if let Some(plan) = self.bootstrap.load_plan().await.map_err(|error| error.to_string())? {
             return Err(begun(&plan, seed.cluster));
         }
-        let (map, node) = accepted(self.ask_to_join(&seed.address).await?, seed.cluster)?;
-        // From the moment it belongs to the cluster, others write to it what this version allows.
+        let (map, node) = accepted(self.send_join_request(&seed.address).await?, seed.cluster)?;
+        // Raise the version first: once this node is a member, its peers send it everything that
+        // this cluster version allows.
         let files = self.context.files.clone();
         let version = seed.version;
         let raised = self
@@ -54,15 +56,15 @@ impl Joiner {
         Ok(())
     }
 
-    async fn ask_to_join(&self, seed: &str) -> Result<JoinResponse, String> {
+    async fn send_join_request(&self, seed: &str) -> Result<JoinResponse, String> {
         let request = JoinRequest {
             store_id: self.context.files.store().to_bytes().to_vec().into(),
             node: Some(v1::Node { id: 0, ..self.context.description.clone() }),
             newest_version: self.context.versions.newest(),
         };
-        let answer =
-            holdfast_runtime::timeout(ANSWER_MAX, self.context.transport.join(seed, request)?);
-        answer.await.map_err(|_| format!("{seed} is not responding"))?
+        let response =
+            holdfast_runtime::timeout(JOIN_TIMEOUT, self.context.transport.join(seed, request)?);
+        response.await.map_err(|_| format!("{seed} is not responding"))?
     }
 }
 
@@ -78,15 +80,15 @@ fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
     Refusal { reason: reason.into(), is_final: true }
 }
 
-/// Returns the map and the node id in the answer of a member of `cluster`.
-fn accepted(answer: JoinResponse, cluster: ClusterId) -> Result<(ClusterMap, NodeId), Refusal> {
-    if !answer.refusal.is_empty() {
-        return Err(Refusal { reason: answer.refusal, is_final: answer.is_final });
+/// Returns the map and the node id in the response of a member of `cluster`.
+fn accepted(response: JoinResponse, cluster: ClusterId) -> Result<(ClusterMap, NodeId), Refusal> {
+    if !response.refusal.is_empty() {
+        return Err(Refusal { reason: response.refusal, is_final: response.is_final });
     }
-    let node = NodeId(answer.node_id);
-    let map = ClusterMap::try_from(answer.map.unwrap_or_default());
+    let node = NodeId(response.node_id);
+    let map = ClusterMap::try_from(response.map.unwrap_or_default());
     let map = map.map_err(|error| error.to_string())?;
-    if answer.cluster_id != cluster.to_bytes().as_slice() || map.cluster != cluster {
+    if response.cluster_id != cluster.to_bytes().as_slice() || map.cluster != cluster {
         return Err(format!("the response is not from cluster {cluster}").into());
     }
     if !map.nodes.contains_key(&node) {
@@ -101,7 +103,7 @@ fn accepted(answer: JoinResponse, cluster: ClusterId) -> Result<(ClusterMap, Nod
 mod tests {
     use super::*;
 
-    fn answer(cluster: u128, node_id: u64) -> JoinResponse {
+    fn response(cluster: u128, node_id: u64) -> JoinResponse {
         let cluster_id = bytes::Bytes::copy_from_slice(&ClusterId(cluster).to_bytes());
         let nodes = [1, 4].map(|id| v1::Node { id, ..v1::Node::default() }).to_vec();
         let map = v1::MapResponse {
@@ -124,9 +126,9 @@ mod tests {
     #[test]
     fn an_answer_is_followed_only_if_its_map_has_this_node_in_the_cluster_of_the_seed() {
         let cluster = ClusterId(7);
-        let (map, node) = accepted(answer(7, 4), cluster).unwrap();
+        let (map, node) = accepted(response(7, 4), cluster).unwrap();
         assert_eq!((map.cluster, map.revision.0, node), (cluster, 9, NodeId(4)));
-        for other in [answer(8, 4), answer(7, 5), answer(7, 0), JoinResponse::default()] {
+        for other in [response(8, 4), response(7, 5), response(7, 0), JoinResponse::default()] {
             assert!(!accepted(other, cluster).unwrap_err().is_final);
         }
         let refusal = Refusal { reason: "finish the upgrade first".into(), is_final: true };

@@ -1,10 +1,14 @@
-//! Founders that lose their data while `cluster.founders` bootstraps a cluster.
+//! Finishes a bootstrap during which founders have lost their data.
+//!
+//! The founders are the initial nodes, listed in `cluster.founders`. The bootstrap plan assigns
+//! each of them a node id, and each range a first leader, which initializes the range's Raft group.
+//! A founder is *lost* if it has restarted with an empty data directory since the plan was made.
 //!
 //! Invariants:
 //! * A lost founder never gets its id again, and the stored plan never changes.
-//! * All remaining replicas initialize a range that a lost founder was to lead. One would not do:
-//!   it refuses if it has already voted for the lost founder. Several are safe, because they begin
-//!   with the same members, and nothing is committed before a majority has elected one of them.
+//! * All remaining replicas initialize a range that a lost founder was to lead. One is not enough,
+//!   because a replica refuses if it has already voted for the lost founder. Several are safe: they
+//!   begin with the same members, and nothing is committed before a majority has elected one.
 //! * A bootstrap in which a range has lost its majority is not finished, so no client can have
 //!   written to its cluster.
 
@@ -42,11 +46,11 @@ impl Bootstrap {
                 others.push((node.id, address.as_str()));
             }
         }
-        let mut asked = Vec::new();
+        let mut probes = Vec::new();
         for (node, address) in &others {
-            asked.push(self.has_lost_its_data(plan, *node, address));
+            probes.push(self.has_lost_its_data(plan, *node, address));
         }
-        let verdicts = try_join_all(asked).await?;
+        let verdicts = try_join_all(probes).await?;
         let mut addresses = Vec::new();
         for ((node, address), is_lost) in others.into_iter().zip(verdicts) {
             if is_lost {
@@ -84,8 +88,8 @@ impl Bootstrap {
         if found.store_id == *store {
             return Ok(false);
         }
-        let is_in_its_place = found.node.is_some_and(|n| n.peer_address == planned.peer_address);
-        if is_in_its_place && !plan.store_ids.contains(&found.store_id) {
+        let has_same_address = found.node.is_some_and(|n| n.peer_address == planned.peer_address);
+        if has_same_address && !plan.store_ids.contains(&found.store_id) {
             return Ok(true);
         }
         // A name may still resolve to an IP address that another node has taken over.

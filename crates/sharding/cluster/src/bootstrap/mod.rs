@@ -1,14 +1,36 @@
-//! Bootstrap of a cluster: one explicit, repeatable act that a wiped node cannot perform again.
+//! Bootstrap: forms a new cluster from empty nodes, exactly once.
 //!
-//! The founder probes every named node, stores its plan (`FOUNDING` on its disk), sends it to the
-//! others, joins the cluster itself, and finally writes range 0. After a crash at any point, the
-//! next start or a repeated call finishes the bootstrap: every step is idempotent or refuses.
+//! A node whose disk was wiped looks like a new one, so a bootstrap must be requested explicitly:
+//! by `holdfast cluster init`, or by the setting `cluster.founders`. It can safely be retried.
 //!
-//! The plan names the newest version that all nodes support. A node reaches it before it creates
-//! its first replica, so a new cluster never looks like one in the middle of an upgrade.
+//! # Terms
 //!
-//! With `cluster.initial_auth`, the first map already says that the cluster has users. A node
-//! therefore serves only administrators until it has read range 0, where authentication is enabled.
+//! * The *founders* are the initial nodes. One of them coordinates the bootstrap.
+//! * The *plan* ([`FoundingPlan`]) has the cluster id, the node ids, and the first ranges.
+//! * A *store id* identifies a data directory, so a wiped node has a new one.
+//! * A *seed* is a configured peer that an empty node probes for an existing cluster.
+//!
+//! # Example
+//!
+//! An operator asks node a to bootstrap a cluster of a, b and c.
+//!
+//! 1. Node a probes all three nodes, and checks that they are empty.
+//! 2. It makes the plan, and stores it in its file `FOUNDING`.
+//! 3. It sends the plan to b and c, which store their identities and create their replicas.
+//! 4. It does the same itself, writes the first records to the system range (range 0), and deletes
+//!    the plan.
+//!
+//! If a crashes after step 2, a restart or a repeated request finishes the same plan: every step is
+//! idempotent or is rejected.
+//!
+//! # Version and authentication
+//!
+//! The plan has the newest cluster version that all nodes support. A node adopts it before it
+//! creates its first replica, so a new cluster never looks like one in the middle of an upgrade.
+//!
+//! With `cluster.initial_auth`, the first cluster map already says that the cluster has users. A
+//! node therefore serves only administrators until it has read range 0, where authentication is
+//! enabled.
 
 mod founders;
 mod guards;
@@ -46,8 +68,8 @@ pub(crate) use self::seeds::Joiner;
 
 /// Maximum number of nodes a cluster can be bootstrapped with.
 pub const BOOTSTRAP_NODES_MAX: usize = 64;
-/// Time to carry out a plan. A bootstrap that takes longer is finished by the next start or a
-/// repeated call.
+/// Time limit for executing a plan. A bootstrap that takes longer is finished after a restart or by
+/// a repeated request.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Wait between attempts to write range 0.
 const RETRY: Duration = Duration::from_millis(100);
@@ -106,7 +128,7 @@ impl Bootstrap {
         !self.context.founders.is_empty() && self.settings().expected.is_none()
     }
 
-    /// Returns the request of a bootstrap without a command.
+    /// Returns the request for an automatic bootstrap, from this node's settings.
     fn configured_request(&self) -> v1::InitRequest {
         let splits = v1::Splits::from(self.settings().splits);
         v1::InitRequest { splits: splits.into(), ..v1::InitRequest::default() }
@@ -128,8 +150,8 @@ impl Bootstrap {
             };
             let addresses = self.addresses(&request)?;
             let begun: Option<FoundingPlan> = self.load_plan().await?;
-            if let Some(answer) = self.already(&addresses, begun.is_some())? {
-                return Ok(answer);
+            if let Some(response) = self.response_if_member(&addresses, begun.is_some())? {
+                return Ok(response);
             }
             let plan = match begun {
                 Some(plan) if same_set(&plan.peer_addresses, &addresses) => plan,
@@ -142,12 +164,12 @@ impl Bootstrap {
                 }
                 None => self.decide(addresses, &request).await?,
             };
-            let answer = v1::InitResponse {
+            let response = v1::InitResponse {
                 cluster_id: plan.cluster_id.clone(),
                 nodes: plan.nodes.clone(),
-                already: false,
+                response_if_member: false,
             };
-            // A stored plan is carried out even if the caller has gone.
+            // A stored plan is executed even if the caller cancels its request.
             let bootstrap = self.clone();
             let work = holdfast_runtime::spawn(async move {
                 let _guard = guard;
@@ -162,7 +184,7 @@ impl Bootstrap {
             let done = deadline.limit(work).await.map_err(|_| unfinished("timed out"))?;
             done.map_err(|_| unfinished("the node stopped"))?.map_err(|failed| failed.error)?;
             self.await_readers(deadline).await;
-            Ok(answer)
+            Ok(response)
         })
     }
 
@@ -203,9 +225,9 @@ impl Bootstrap {
         Ok(addresses)
     }
 
-    /// Returns the answer of a node that already belongs to a cluster; `None` if it belongs to none
-    /// or still has to finish the bootstrap.
-    fn already(
+    /// Returns the response of a node that already belongs to a cluster; `None` if it belongs to
+    /// none or still has to finish the bootstrap.
+    fn response_if_member(
         &self,
         addresses: &[String],
         is_begun: bool,
@@ -227,7 +249,7 @@ impl Bootstrap {
         Ok(Some(v1::InitResponse {
             cluster_id: cluster.to_bytes().to_vec().into(),
             nodes: map.nodes.values().map(Into::into).collect(),
-            already: true,
+            response_if_member: true,
         }))
     }
 
@@ -239,39 +261,40 @@ impl Bootstrap {
     ) -> Result<FoundingPlan, ApiError> {
         self.settings().check_expected(None)?;
         let probes = addresses.iter().map(|address| self.context.transport.probe(address));
-        let answers = try_join_all(probes).await.map_err(ApiError::NotReady)?;
+        let responses = try_join_all(probes).await.map_err(ApiError::NotReady)?;
         let own_store = self.context.files.store().to_bytes();
-        if !answers.iter().any(|a| a.store_id == own_store.as_slice()) {
+        if !responses.iter().any(|a| a.store_id == own_store.as_slice()) {
             let own = &self.context.description.peer_address;
             return Err(refused(format!(
                 "the given addresses must include this node's peer address, {own}"
             )));
         }
-        check_empty(&addresses, &answers)?;
-        let reached = addresses.iter().zip(&answers);
-        try_join_all(reached.map(|(address, answer)| self.check_advertised(address, answer)))
+        check_empty(&addresses, &responses)?;
+        let reached = addresses.iter().zip(&responses);
+        try_join_all(reached.map(|(address, response)| self.check_advertised(address, response)))
             .await?;
         self.check_founders(&addresses, None).await?;
         self.refuse_second_cluster(None).await?;
         let nodes: Vec<v1::Node> = (1..)
-            .zip(&answers)
-            .map(|(id, answer)| v1::Node { id, ..answer.node.clone().unwrap_or_default() })
+            .zip(&responses)
+            .map(|(id, response)| v1::Node { id, ..response.node.clone().unwrap_or_default() })
             .collect();
         let factor = match request.replication_factor {
             0 => REPLICATION_FACTOR_DEFAULT,
             given => given,
         };
-        let version = answers.iter().map(|answer| AnnouncedVersions::from(answer).newest).min();
+        let version =
+            responses.iter().map(|response| AnnouncedVersions::from(response).newest).min();
         let version = version.unwrap_or(OLDEST);
-        for (address, answer) in addresses.iter().zip(&answers) {
-            self.settings().check_peer(address, answer, version)?;
+        for (address, response) in addresses.iter().zip(&responses) {
+            self.settings().check_peer(address, response, version)?;
         }
         let splits = if version >= SPLITS { request.splits().into() } else { Splits::Never };
         let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
         let plan = FoundingPlan {
             cluster_id: ClusterId(self.context.entropy.u128()).to_bytes().to_vec().into(),
             nodes,
-            store_ids: answers.into_iter().map(|a| a.store_id).collect(),
+            store_ids: responses.into_iter().map(|a| a.store_id).collect(),
             peer_addresses: addresses,
             keyspaces: beginning.keyspaces,
             ranges: beginning.ranges,
@@ -284,19 +307,20 @@ impl Bootstrap {
         Ok(plan)
     }
 
-    /// Checks that the node that answers at `address` can also be reached at the address it
-    /// advertises, because the other nodes look for it there.
+    /// Checks that the node that responds at `address` is also reachable at the address that it
+    /// advertises, because the other nodes connect to that one.
     async fn check_advertised(
         &self,
         address: &str,
-        answer: &HandshakeResponse,
+        response: &HandshakeResponse,
     ) -> Result<(), ApiError> {
-        let advertised = answer.node.as_ref().map(|n| n.peer_address.as_str()).unwrap_or_default();
+        let advertised =
+            response.node.as_ref().map(|n| n.peer_address.as_str()).unwrap_or_default();
         if advertised == address {
             return Ok(());
         }
         let problem = match self.context.transport.probe(advertised).await {
-            Ok(other) if other.store_id == answer.store_id => return Ok(()),
+            Ok(other) if other.store_id == response.store_id => return Ok(()),
             Ok(_) => "but a different node responds at that address".to_owned(),
             Err(problem) => format!("but is unreachable at that address: {problem}"),
         };
@@ -347,12 +371,12 @@ impl Bootstrap {
         let own_store = self.context.files.store().to_bytes();
         let others = plan.store_ids.iter().zip(&plan.peer_addresses);
         let others = others.filter(|(store, _)| **store != own_store.as_slice());
-        let asked = others.map(|(_, address)| self.context.transport.probe(address));
-        let answers = try_join_all(asked).await.map_err(ApiError::NotReady)?;
-        let has_read = |answer: &HandshakeResponse| {
-            answer.cluster_id == plan.cluster_id && answer.map_revision > 0
+        let probes = others.map(|(_, address)| self.context.transport.probe(address));
+        let responses = try_join_all(probes).await.map_err(ApiError::NotReady)?;
+        let has_read = |response: &HandshakeResponse| {
+            response.cluster_id == plan.cluster_id && response.map_revision > 0
         };
-        Ok(self.context.map.peek().revision.0 > 0 || answers.iter().any(has_read))
+        Ok(self.context.map.peek().revision.0 > 0 || responses.iter().any(has_read))
     }
 
     async fn take_steps(
@@ -371,8 +395,8 @@ impl Bootstrap {
         let others = others.filter(|((node, store), _)| {
             **store != own_store.as_slice() && !lost.contains(&node.id)
         });
-        let told = others.map(|((node, _), address)| self.tell(address, request(node.id)));
-        deadline.limit(try_join_all(told)).await.map_err(|_| {
+        let sent = others.map(|((node, _), address)| self.send_plan(address, request(node.id)));
+        deadline.limit(try_join_all(sent)).await.map_err(|_| {
             ApiError::NotReady("not all of the listed nodes have responded".into())
         })??;
         let own = plan.nodes.iter().zip(&plan.store_ids);
@@ -380,16 +404,16 @@ impl Bootstrap {
         for node in own {
             self.take_part(request(node.id)).await.map_err(refused)?;
         }
-        Ok(self.write_beginning(plan, deadline).await?)
+        Ok(self.write_initial_records(plan, deadline).await?)
     }
 
-    async fn tell(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {
-        let answer = self.context.transport.found(address, request);
-        let answer = answer.map_err(ApiError::NotReady)?.await;
-        let answer =
-            answer.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;
-        if answer.refused {
-            return Err(refused(format!("{address} refused the request: {}", answer.reason)));
+    async fn send_plan(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {
+        let response = self.context.transport.found(address, request);
+        let response = response.map_err(ApiError::NotReady)?.await;
+        let response =
+            response.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;
+        if response.refused {
+            return Err(refused(format!("{address} refused the request: {}", response.reason)));
         }
         Ok(())
     }
@@ -439,7 +463,8 @@ impl Bootstrap {
             .await
             .map_err(|error| error.to_string())??;
         if version >= REACHED_IN_BOOTSTRAP {
-            // No node has a replica, and so anything to read, before it has come here too.
+            // No node has a replica, and thus anything to read, before it has passed this point
+            // too.
             self.context.versions.all_reached(version);
         }
         Ok(())
@@ -461,15 +486,15 @@ impl Bootstrap {
         }
     }
 
-    /// Writes the first records of range 0. The cluster's own record comes last, since it says that
-    /// all others exist.
-    async fn write_beginning(
+    /// Writes the first records of range 0. The cluster record comes last, because its presence
+    /// implies that all others exist.
+    async fn write_initial_records(
         &self,
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         loop {
-            let written = self.write_beginning_once(plan, deadline).await;
+            let written = self.write_initial_records_once(plan, deadline).await;
             match written {
                 Err(error) if deadline.has_passed() => return Err(error),
                 Err(error) => tracing::debug!(%error, "range 0 is not ready yet"),
@@ -479,7 +504,7 @@ impl Bootstrap {
         }
     }
 
-    async fn write_beginning_once(
+    async fn write_initial_records_once(
         &self,
         plan: &FoundingPlan,
         deadline: Deadline,
@@ -498,7 +523,7 @@ impl Bootstrap {
             let record = NodeRecord {
                 node: Some(node.clone()),
                 store_id: store_id.clone(),
-                // Of all nodes alike; one that speaks a newer one corrects its record.
+                // The same for all nodes. A node that supports a newer version corrects its record.
                 newest_version: plan.version,
                 ..NodeRecord::default()
             };
@@ -618,9 +643,9 @@ fn same_set(a: &[String], b: &[String]) -> bool {
     sorted(a) == sorted(b)
 }
 
-fn check_empty(addresses: &[String], answers: &[HandshakeResponse]) -> Result<(), ApiError> {
-    for (address, answer) in addresses.iter().zip(answers) {
-        if let Some(cluster) = ClusterId::from_bytes(&answer.cluster_id) {
+fn check_empty(addresses: &[String], responses: &[HandshakeResponse]) -> Result<(), ApiError> {
+    for (address, response) in addresses.iter().zip(responses) {
+        if let Some(cluster) = ClusterId::from_bytes(&response.cluster_id) {
             return Err(refused(format!(
                 "{address} already belongs to cluster {cluster}, which cannot be bootstrapped \
                  again and continues without any node whose data was lost; a new cluster requires \
@@ -628,9 +653,9 @@ fn check_empty(addresses: &[String], answers: &[HandshakeResponse]) -> Result<()
             )));
         }
     }
-    for (i, answer) in answers.iter().enumerate() {
-        let mut later = answers.iter().zip(addresses).skip(i + 1);
-        if let Some((_, address)) = later.find(|(other, _)| other.store_id == answer.store_id) {
+    for (i, response) in responses.iter().enumerate() {
+        let mut later = responses.iter().zip(addresses).skip(i + 1);
+        if let Some((_, address)) = later.find(|(other, _)| other.store_id == response.store_id) {
             return Err(ApiError::Invalid(format!(
                 "{address} refers to the same node as another listed address"
             )));

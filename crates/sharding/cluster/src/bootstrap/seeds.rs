@@ -1,11 +1,13 @@
-//! Looks for the cluster that the seeds of an empty node belong to.
+//! Discovers the cluster of an empty node through its seeds, the peers in `cluster.seeds`.
 //!
-//! A node whose directory was wiped looks like one that never belonged to a cluster, but its peers
-//! know better. So an empty node asks the peers named in its configuration before it bootstraps a
-//! cluster or takes part in bootstrapping one. If they have a cluster, it asks them to take it in,
-//! as a new node. Unreachable seeds prove nothing: `cluster init` continues without them unless
-//! they are founders (`guards.rs`), and a bootstrap without a command waits for them
-//! (`founders.rs`).
+//! A node whose data directory was wiped cannot tell that it was a member of a cluster, but its
+//! peers can. So an empty node probes its seeds before it starts or takes part in a bootstrap. If
+//! they belong to a cluster, it joins that cluster as a new node. A *round* is one probe of all
+//! seeds.
+//!
+//! An unreachable seed may or may not have data. `cluster init` continues without it unless it is a
+//! founder, an initial node in `cluster.founders` (`guards.rs`). An automatic bootstrap waits for
+//! it (`founders.rs`).
 
 use std::future::ready;
 use std::sync::Arc;
@@ -21,19 +23,19 @@ use super::join::Refusal;
 use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 
-/// Seeds asked at once.
-const ASKED_AT_ONCE: usize = 64;
-/// Pause between two rounds of questions. During a bootstrap the other nodes may belong to the
-/// cluster a moment before this one; two rounds that both find a cluster rule that out.
+/// Maximum number of concurrent probes.
+const CONCURRENT_PROBES: usize = 64;
+/// Pause between two rounds. During a bootstrap, the other nodes may become members a moment before
+/// this one. Requiring two rounds that both find a cluster rules that out.
 const ROUND: Duration = Duration::from_secs(2);
-/// Pause after an answer that stays the same until an operator acts.
+/// Pause after a rejection that persists until an operator acts.
 const ROUND_IF_REFUSED: Duration = Duration::from_secs(20);
 /// Rounds in a row that must find a cluster before the node asks to join it.
 const ROUNDS: usize = 2;
-/// The same while a seed is silent: it may belong to another cluster.
-const ROUNDS_IF_SILENT: usize = 5;
-/// Rounds after which the log says that no seed has answered.
-const ROUNDS_OF_SILENCE: usize = 5;
+/// The same while a seed is unreachable, because it may belong to another cluster.
+const ROUNDS_IF_UNREACHABLE: usize = 5;
+/// Rounds after which a warning is logged if no seed responds.
+const ROUNDS_BEFORE_WARNING: usize = 5;
 
 /// The advice of an empty node that has no reason to believe that a cluster exists.
 pub(super) const NO_CLUSTER: &str = "run `holdfast cluster init` to bootstrap a cluster";
@@ -49,15 +51,15 @@ pub(super) struct Seed {
     pub(super) version: u32,
 }
 
-/// The knowledge that an empty node has from its seeds.
+/// The results of the rounds so far.
 #[derive(Debug, Default)]
 struct Search {
     rounds: usize,
-    /// The latest rounds that found a cluster.
+    /// The number of consecutive rounds, up to the latest, that saw a cluster.
     found_in_a_row: usize,
     /// The first seed of each cluster that any round has found.
     clusters: Vec<Seed>,
-    /// The latest reason why the node was not taken in.
+    /// The reason why the latest join request was rejected.
     refusal: Option<Refusal>,
 }
 
@@ -67,8 +69,9 @@ impl Search {
         if is_refused { ROUND_IF_REFUSED } else { ROUND }
     }
 
-    /// Takes the result of a round; returns the seed to ask now, another one each time.
-    fn choose<'a>(&mut self, found: &'a [Seed], is_any_silent: bool) -> Option<&'a Seed> {
+    /// Records the result of a round. Returns the seed to send a join request to, in rotation, once
+    /// enough rounds have seen a cluster.
+    fn choose<'a>(&mut self, found: &'a [Seed], is_any_unreachable: bool) -> Option<&'a Seed> {
         for seed in found {
             if self.clusters.iter().all(|known| known.cluster != seed.cluster) {
                 self.clusters.push(seed.clone());
@@ -76,14 +79,15 @@ impl Search {
         }
         self.found_in_a_row = if found.is_empty() { 0 } else { self.found_in_a_row + 1 };
         let next = found.get(self.rounds.checked_rem(found.len())?);
-        let rounds = if is_any_silent { ROUNDS_IF_SILENT } else { ROUNDS };
+        let rounds = if is_any_unreachable { ROUNDS_IF_UNREACHABLE } else { ROUNDS };
         next.filter(|_| self.found_in_a_row >= rounds)
     }
 
-    /// Records why the node was not taken in; returns whether that is news.
+    /// Records why a join request was rejected. Returns whether to log the reason: only if it
+    /// changed.
     ///
-    /// It is none for a member: a cluster that is bootstrapped with this node, while this node asks
-    /// to join it, answers that the node belongs to it and must have lost its data.
+    /// A member never logs it. If a bootstrap includes this node while its join request is in
+    /// flight, the cluster responds that the node is already a member and must have lost its data.
     fn note(&mut self, refusal: &Refusal, is_member: bool) -> bool {
         self.refusal.replace(refusal.clone()).as_ref() != Some(refusal) && !is_member
     }
@@ -101,27 +105,30 @@ impl Joiner {
         Self { context: context.clone(), bootstrap: bootstrap.clone(), search: Search::default() }
     }
 
-    async fn look_at_seeds(&self, search: &mut Search) {
+    async fn run_round(&self, search: &mut Search) {
         search.rounds += 1;
-        let answers: Vec<_> = self.bootstrap.ask_seeds().collect().await;
-        let silent: Vec<String> = answers.iter().filter_map(|a| a.clone().err()).collect();
-        let is_any_silent = !silent.is_empty();
-        if search.rounds == ROUNDS_OF_SILENCE && is_any_silent && silent.len() == answers.len() {
-            let problem = silent.join("; ");
+        let responses: Vec<_> = self.bootstrap.probe_seeds().collect().await;
+        let unreachable: Vec<String> = responses.iter().filter_map(|a| a.clone().err()).collect();
+        let is_any_unreachable = !unreachable.is_empty();
+        if search.rounds == ROUNDS_BEFORE_WARNING
+            && is_any_unreachable
+            && unreachable.len() == responses.len()
+        {
+            let problem = unreachable.join("; ");
             tracing::warn!(problem, "no node in cluster.seeds is reachable; check the addresses");
         }
-        let mut found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
+        let mut found: Vec<Seed> = responses.into_iter().flatten().flatten().collect();
         let expected = self.bootstrap.settings().expected;
         if !self.bootstrap.follows_founders() && self.context.own.membership().is_none() {
-            let reason = awaited(expected, &found, &silent);
+            let reason = awaited(expected, &found, &unreachable);
             if self.context.own.set_awaited(&*reason) && expected.is_some() {
                 tracing::info!(reason, "this node is waiting for its cluster");
             }
         }
         found.retain(|seed| expected.is_none_or(|expected| seed.cluster == expected));
-        let Some(seed) = search.choose(&found, is_any_silent) else { return };
-        // A node that is being bootstrapped is not taken in as well.
-        let Ok(_turn) = self.bootstrap.in_progress.try_lock() else {
+        let Some(seed) = search.choose(&found, is_any_unreachable) else { return };
+        // A node that is bootstrapping a cluster must not join one at the same time.
+        let Ok(_guard) = self.bootstrap.in_progress.try_lock() else {
             search.found_in_a_row = 0;
             return;
         };
@@ -135,7 +142,7 @@ impl Joiner {
         if let Err(refusal) = joined
             && search.note(&refusal, self.context.own.membership().is_some())
         {
-            tracing::error!("{}", not_taken_in(seed, &refusal));
+            tracing::error!("{}", join_failure_text(seed, &refusal));
         }
     }
 }
@@ -151,18 +158,18 @@ impl ControlLoop for Joiner {
     /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
     async fn step(&mut self) -> Trigger {
         let mut search = std::mem::take(&mut self.search);
-        self.look_at_seeds(&mut search).await;
+        self.run_round(&mut search).await;
         self.search = search;
         self.first_trigger()
     }
 }
 
-/// Describes what an empty node waits for. `silent` has the errors of the unreachable seeds.
-fn awaited(expected: Option<ClusterId>, found: &[Seed], silent: &[String]) -> String {
+/// Describes what an empty node waits for. `unreachable` has the errors of the unreachable seeds.
+fn awaited(expected: Option<ClusterId>, found: &[Seed], unreachable: &[String]) -> String {
     // The order of the responses must not change the text.
     let is_foreign = |seed: &Seed| expected.is_some_and(|expected| seed.cluster != expected);
     let seed = found.iter().min_by_key(|seed| (is_foreign(seed), &seed.address));
-    let seen = match (seed, silent.iter().min()) {
+    let seen = match (seed, unreachable.iter().min()) {
         (Some(seed @ Seed { address, cluster, .. }), _) if !is_foreign(seed) => {
             return format!("waiting to join cluster {cluster}, to which {address} belongs");
         }
@@ -191,7 +198,7 @@ fn several_clusters(found: &[Seed]) -> Option<Refusal> {
     Some(Refusal { reason, is_final: true })
 }
 
-fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
+fn join_failure_text(seed: &Seed, refusal: &Refusal) -> String {
     let (Seed { address, cluster, .. }, reason) = (seed, &refusal.reason);
     format!(
         "this node is empty and cannot join cluster {cluster} through {address}: {reason}; if it \
@@ -202,19 +209,18 @@ fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
 }
 
 impl Bootstrap {
-    /// Asks all seeds whether they belong to a cluster; returns the answers, or why there is none,
-    /// in the order in which they arrive.
-    fn ask_seeds(&self) -> BoxStream<'_, Result<Option<Seed>, String>> {
+    /// Probes all seeds for their cluster. Returns the responses or errors in the order of arrival.
+    fn probe_seeds(&self) -> BoxStream<'_, Result<Option<Seed>, String>> {
         let own = &self.context.description.peer_address;
         let others: Vec<String> =
             self.context.seeds.iter().filter(|seed| *seed != own).cloned().collect();
-        let answers = stream::iter(others).map(move |address| async move {
-            let answer = self.context.transport.probe(&address).await?;
-            let cluster = ClusterId::from_bytes(&answer.cluster_id).filter(|c| c.0 != 0);
-            let version = answer.cluster_version;
+        let responses = stream::iter(others).map(move |address| async move {
+            let response = self.context.transport.probe(&address).await?;
+            let cluster = ClusterId::from_bytes(&response.cluster_id).filter(|c| c.0 != 0);
+            let version = response.cluster_version;
             Ok::<_, String>(cluster.map(|cluster| Seed { address, cluster, version }))
         });
-        answers.buffer_unordered(ASKED_AT_ONCE).boxed()
+        responses.buffer_unordered(CONCURRENT_PROBES).boxed()
     }
 
     /// Refuses to join a second cluster beside the one the seeds belong to; `wanted` is the cluster
@@ -223,7 +229,7 @@ impl Bootstrap {
         &self,
         wanted: Option<ClusterId>,
     ) -> Result<(), ApiError> {
-        let mut found = self.ask_seeds().filter_map(|answer| ready(answer.ok().flatten()));
+        let mut found = self.probe_seeds().filter_map(|response| ready(response.ok().flatten()));
         match found.next().await {
             Some(seed) if Some(seed.cluster) != wanted && !defect!(WIPED_FOUNDER_FOUNDS_AGAIN) => {
                 let Seed { address, cluster, .. } = seed;
@@ -264,8 +270,8 @@ mod tests {
     fn a_silent_seed_is_waited_for_some_rounds() {
         let mut search = Search::default();
         let chosen =
-            [(); ROUNDS_IF_SILENT].map(|()| search.choose(&[seed("a", 7)], true).is_some());
-        assert_eq!(chosen.iter().position(|is_chosen| *is_chosen), Some(ROUNDS_IF_SILENT - 1));
+            [(); ROUNDS_IF_UNREACHABLE].map(|()| search.choose(&[seed("a", 7)], true).is_some());
+        assert_eq!(chosen.iter().position(|is_chosen| *is_chosen), Some(ROUNDS_IF_UNREACHABLE - 1));
     }
 
     #[test]
@@ -298,11 +304,11 @@ mod tests {
 
     #[test]
     fn a_bootstrap_is_advised_only_if_no_cluster_can_exist() {
-        let (found, silent) = ([seed("a", 7), seed("b", 8)], ["c is down".to_owned()]);
+        let (found, unreachable) = ([seed("a", 7), seed("b", 8)], ["c is down".to_owned()]);
         assert_eq!(awaited(None, &[], &[]), NO_CLUSTER);
         for (reason, part) in [
-            (awaited(None, &[], &silent), "may have data: c is down"),
-            (awaited(None, &found, &silent), "to which a belongs"),
+            (awaited(None, &[], &unreachable), "may have data: c is down"),
+            (awaited(None, &found, &unreachable), "to which a belongs"),
             (awaited(Some(ClusterId(8)), &found, &[]), "to which b belongs"),
             (awaited(Some(ClusterId(9)), &found, &[]), "but a belongs to cluster"),
             (awaited(Some(ClusterId(9)), &[], &[]), "restore a backup"),

@@ -1,9 +1,13 @@
-//! Compares the replicas of the ranges that are led here, periodically and on command.
+//! The leader's side of a consistency check, which compares the replicas of one range.
 //!
-//! The leader chooses an entry that no replica has applied yet, has each of them hold its state
-//! right after it, and compares their digests. [`holdfast_placement::judge`] decides what a
-//! difference means. The result is recorded in range 0, so that it outlives this leader.
-//! Before a replica is replaced, a check on command searches for the records that differ.
+//! The leader first reserves the node of each replica, because a node reads only one replica at a
+//! time. It then chooses a log entry that no replica has applied yet. Each replica captures its
+//! state right after that entry, and returns digests (hashes) of it. [`holdfast_placement::judge`]
+//! decides what a difference means. That verdict is recorded in the system range (range 0), so that
+//! it outlives this leader.
+//!
+//! A check is periodic, or *manual* if an operator requested it. Before a replica is replaced, a
+//! manual check searches for the records that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +25,7 @@ use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::{Comparison, Content, Judgement, judge};
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Backoff, Deadline};
-use holdfast_wire::peer::v1::digest_response::State as Answered;
+use holdfast_wire::peer::v1::digest_response::State as DigestState;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
 use holdfast_wire::v1;
 use tokio::sync::oneshot;
@@ -35,23 +39,24 @@ use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::versions::{MOVES, OLD_VERSION, VERSION};
 
-/// Longest wait for a replica to say that it waits for the entry.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the next answer of a replica that waits or reads.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
-/// Longest time until the log of the range has grown up to the entry.
+/// Timeout of the first response, with which a replica accepts a request.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of each later response of a replica that is waiting for the entry or reading.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Timeout for the range's log to reach the chosen entry.
 const REACH_MAX: Duration = Duration::from_secs(10);
-/// Longest time for which a range waits until no member's node reads another one.
-const TURN_MAX: Duration = Duration::from_secs(3600);
-/// The delay between two requests for turns doubles until it is at least this long.
+/// Longest wait for the members' nodes to finish checks of other ranges.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The delay between two attempts to reserve the nodes doubles until it is at least this long.
 const PAUSE_MAX_MS: u64 = 32_000;
-/// Maximum number of entries that are chosen, if members have applied them before all of them wait.
+/// Maximum number of entries to try, if members apply them before all have accepted the request.
 const ENTRIES_MAX: usize = 16;
-/// Distance of the entry from the last one in the log, if others follow too fast: the greatest.
+/// Maximum distance of the chosen entry from the end of the log. The distance grows whenever writes
+/// pass the entry too soon.
 const AHEAD_MAX: u64 = 4_096;
 /// Maximum number of comparisons in one check, if other verdicts are recorded during each.
 const COMPARISONS_MAX: usize = 3;
-/// Interval at which the caller of a check hears of its progress.
+/// Interval between two progress reports to the caller of a check.
 const PROGRESS: Duration = Duration::from_millis(500);
 
 /// Bytes read and to be read, by replica.
@@ -60,7 +65,7 @@ pub(super) struct Progress(Mutex<BTreeMap<ReplicaId, (u64, u64)>>);
 
 impl Progress {
     /// Returns the progress of the replica that is furthest behind.
-    fn told(&self) -> v1::CheckResponse {
+    fn to_response(&self) -> v1::CheckResponse {
         let all = self.0.lock();
         let share =
             |(read, total): &(u64, u64)| u128::from(*read) * 1_000 / u128::from(*total).max(1);
@@ -69,21 +74,21 @@ impl Progress {
     }
 }
 
-/// The answers of a replica's node.
-struct Answers {
-    /// The version that it runs.
+/// The response stream of a replica's node.
+struct ResponseStream {
+    /// The release that the node runs.
     version: String,
-    /// Its answers after the first.
+    /// The responses after the first.
     later: Digests,
 }
 
-/// The first answers of the nodes of all members.
-type AllAnswers = BTreeMap<ReplicaId, Result<Answers, Failure>>;
+/// The response stream of each member that has accepted a request, or its failure.
+type ResponseStreams = BTreeMap<ReplicaId, Result<ResponseStream, Failure>>;
 
-/// The reason why a replica gave no digests.
+/// The reason why a replica returned no digests.
 #[derive(Clone, Debug)]
 enum Failure {
-    /// It had applied the entry already.
+    /// It had already applied the chosen entry.
     Passed,
     /// Its node reads another replica.
     Busy,
@@ -92,8 +97,8 @@ enum Failure {
 }
 
 impl Failure {
-    /// Whether it makes the answers of the other replicas worthless: all are asked again, or no
-    /// comparison without this one was requested.
+    /// Whether this failure makes the other replicas' responses useless: either all replicas get a
+    /// new request, or the check is periodic and needs every replica.
     fn ends_comparison(&self, is_manual: bool) -> bool {
         !is_manual || matches!(self, Self::Passed | Self::Busy)
     }
@@ -117,13 +122,13 @@ struct Hold {
 }
 
 impl Hold {
-    /// Keeps polling `answers`, because only then does this node's own replica notice its limits.
-    fn new(index: LogIndex, mut answers: Digests) -> Self {
+    /// Keeps polling `responses`, because a local replica checks its limits only when polled.
+    fn new(index: LogIndex, mut responses: Digests) -> Self {
         let (release, released) = oneshot::channel::<()>();
         drop(holdfast_runtime::spawn(async move {
             tokio::select! {
                 _ = released => {}
-                _ = answers.next() => {}
+                _ = responses.next() => {}
             }
         }));
         Self { index, _release: release }
@@ -142,11 +147,11 @@ struct Compared<'a> {
     hosted: &'a Hosted,
     members: BTreeMap<ReplicaId, NodeId>,
     contents: BTreeMap<ReplicaId, Content>,
-    /// Sentences about members that could not be compared.
+    /// A message for each member that could not be compared.
     absent: Vec<String>,
 }
 
-/// A check that is under way for a caller.
+/// A manual check in progress.
 struct Running {
     work: BoxFuture<'static, Result<v1::CheckResult, ApiError>>,
     progress: Arc<Progress>,
@@ -157,7 +162,8 @@ pub(crate) struct Checker {
     context: Arc<Context>,
     digests: Arc<DigestReader>,
     verdicts: Arc<Verdicts>,
-    /// The lineages of all members when they were last seen to agree, of ranges led here.
+    /// For each range led here, the lineages of all members when they last agreed. A lineage is a
+    /// number that changes when a replica's node restarts or the replica installs a snapshot.
     agreed: Mutex<BTreeMap<RangeId, BTreeMap<ReplicaId, u64>>>,
 }
 
@@ -185,15 +191,15 @@ impl Checker {
             tokio::select! {
                 result = &mut running.work => Some((result.map(last), None)),
                 () = holdfast_runtime::sleep(PROGRESS) => {
-                    Some((Ok(running.progress.told()), Some(running)))
+                    Some((Ok(running.progress.to_response()), Some(running)))
                 }
             }
         };
         stream::unfold(Some(Running { work, progress }), next).boxed()
     }
 
-    /// Compares the replicas of a range that is led here. One that differs is replaced, if nothing
-    /// speaks against it.
+    /// Compares the replicas of a range that is led here. A replica that differs is replaced if
+    /// that is safe.
     pub(super) async fn check_range(
         &self,
         range: RangeId,
@@ -256,9 +262,10 @@ impl Checker {
             ..v1::CheckResult::default()
         };
         // The range may change meanwhile, so the remedy is chosen afterwards.
-        let listings = match is_manual {
-            true => self.search(&compared, holds, &mut baseline, progress).await,
-            false => BTreeMap::new(),
+        let listings = if is_manual {
+            self.search(&compared, holds, &mut baseline, progress).await
+        } else {
+            BTreeMap::new()
         };
         let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
         match judgement {
@@ -338,7 +345,7 @@ impl Checker {
         list_records(&holders, &replicas, model.is_some(), &read).await
     }
 
-    /// Has a replica read the level in `request`.
+    /// Requests the Merkle tree level in `request` from a replica.
     async fn subtrees(
         &self,
         node: NodeId,
@@ -346,25 +353,26 @@ impl Checker {
         progress: &Progress,
     ) -> Result<Subtrees, Failure> {
         let replica = ReplicaId(request.replica_id);
-        let mut answers = self.ask(node, request).await?.later;
-        let subtrees = follow(replica, &mut answers, progress).await?.subtrees.into_iter();
+        let mut responses = self.send_request(node, request).await?.later;
+        let subtrees = follow(replica, &mut responses, progress).await?.subtrees.into_iter();
         let subtrees = subtrees.map(|one| {
             (one.prefix, Subtree { hash: one.hash, records: one.records, key: one.key })
         });
         Ok(subtrees.collect())
     }
 
-    /// Judges a comparison. Without a command, one replica a day may be replaced, so the revision
-    /// of the record of the last one is returned, too.
+    /// Judges a comparison. Periodic checks may replace one replica a day, so this also returns the
+    /// revision of the record of the last replacement.
     async fn judgement(&self, compared: &Compared<'_>, is_manual: bool) -> (Judgement, u64) {
         let judgement = self.judge_contents(compared, false);
         if !matches!(&judgement, Judgement::Different { remedy: Ok(_), .. }) {
             return (judgement, 0);
         }
         let (is_spent, revision) = self.verdicts.has_replaced_lately().await;
-        match is_spent && !is_manual {
-            true => (self.judge_contents(compared, true), revision),
-            false => (judgement, revision),
+        if is_spent && !is_manual {
+            (self.judge_contents(compared, true), revision)
+        } else {
+            (judgement, revision)
         }
     }
 
@@ -392,8 +400,8 @@ impl Checker {
         })
     }
 
-    /// Reads the contents of all members after one entry. Without a command, nothing is read unless
-    /// all of them can be compared.
+    /// Reads the contents of all members after one entry. A periodic check reads nothing unless all
+    /// members can be compared.
     async fn compare<'a>(
         &self,
         hosted: &'a Hosted,
@@ -402,10 +410,10 @@ impl Checker {
         progress: &Progress,
     ) -> Result<(Compared<'a>, Holds), ApiError> {
         let range = hosted.group.range;
-        let mut turns = self.take_turns(range, &members, is_manual).await?;
+        let mut reservations = self.reserve_nodes(range, &members, is_manual).await?;
         let mut ahead = 1;
         for _ in 0..ENTRIES_MAX {
-            let absent = obstacles(&members, &turns);
+            let absent = obstacles(&members, &reservations);
             if !is_manual && !absent.is_empty() {
                 let contents = BTreeMap::new();
                 return Ok((Compared { hosted, members, contents, absent }, Holds::new()));
@@ -413,9 +421,9 @@ impl Checker {
             progress.0.lock().clear();
             let found = self.compare_at(hosted, &members, ahead, is_manual, progress).await?;
             if found.iter().any(|(_, content)| matches!(content, Err(Failure::Busy))) {
-                // Its turn has ended, or it had none because it did not answer then.
-                drop(turns);
-                turns = self.take_turns(range, &members, is_manual).await?;
+                // Its reservation has expired, or it had none because it did not respond in time.
+                drop(reservations);
+                reservations = self.reserve_nodes(range, &members, is_manual).await?;
                 continue;
             }
             if found.iter().any(|(_, content)| matches!(content, Err(Failure::Passed))) {
@@ -439,46 +447,46 @@ impl Checker {
         Err(ApiError::NotReady("the replicas could not be compared at the same log entry".into()))
     }
 
-    /// Has the nodes of all members read no replicas of other ranges, until the result is dropped.
-    /// No member holds a state before all of them have their turns: that costs a flush.
-    async fn take_turns(
+    /// Reserves the nodes of all members, so that they read no other range until the result is
+    /// dropped. No member captures its state before all are reserved, because that costs a flush.
+    async fn reserve_nodes(
         &self,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
-    ) -> Result<AllAnswers, ApiError> {
-        let deadline = Deadline::after(TURN_MAX);
-        // Two leaders that wait for each other's nodes do not ask again at the same time.
+    ) -> Result<ResponseStreams, ApiError> {
+        let deadline = Deadline::after(RESERVE_TIMEOUT);
+        // Staggered, so that two leaders that wait for each other's nodes do not retry together.
         let first_ms = 1_000 + 61 * (range.0 % 32);
         let last_ms = first_ms * PAUSE_MAX_MS.div_ceil(first_ms).next_power_of_two();
         let mut backoff =
             Backoff::new(Duration::from_millis(first_ms), Duration::from_millis(last_ms));
         while !deadline.has_passed() {
-            let turns = self.ask_all(range, members, LogIndex(0), false).await;
-            if !is_worth_waiting(&turns, is_manual) {
-                return Ok(turns);
+            let reservations = self.send_to_all(range, members, LogIndex(0), false).await;
+            if !is_worth_waiting(&reservations, is_manual) {
+                return Ok(reservations);
             }
-            drop(turns);
+            drop(reservations);
             backoff.sleep().await;
         }
         Err(ApiError::NotReady("the range's nodes are busy checking other ranges".into()))
     }
 
-    /// Asks the nodes of all members for their contents after the entry at `index`, or for their
-    /// turns if that is 0. With `hold`, they keep their states afterwards.
-    async fn ask_all(
+    /// Requests the contents of all members after the entry at `index`, or reserves their nodes if
+    /// `index` is 0. With `hold`, the members keep their states afterwards.
+    async fn send_to_all(
         &self,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
         index: LogIndex,
         hold: bool,
-    ) -> AllAnswers {
-        let asked = members.iter().map(|(replica, node)| (*replica, *node));
-        let asked = asked.map(|(replica, node)| async move {
+    ) -> ResponseStreams {
+        let streams = members.iter().map(|(replica, node)| (*replica, *node));
+        let streams = streams.map(|(replica, node)| async move {
             let request = DigestRequest { index: index.0, hold, ..self.request(range, replica) };
-            (replica, self.ask(node, request).await)
+            (replica, self.send_request(node, request).await)
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(streams).await.into_iter().collect()
     }
 
     /// Reads the contents after the entry that is `ahead` of the last one in the log, up to the
@@ -493,16 +501,17 @@ impl Checker {
     ) -> Result<Contents, ApiError> {
         let last = hosted.replica.status().last_log.map_or(0, |index| index.0);
         let index = LogIndex(last + ahead);
-        let asked = self.ask_all(hosted.group.range, members, index, is_manual).await;
+        let streams = self.send_to_all(hosted.group.range, members, index, is_manual).await;
         let ends = |failure: &Failure| failure.ends_comparison(is_manual);
-        if asked.values().any(|answers| answers.as_ref().is_err_and(ends)) {
-            let failed = asked.into_iter().filter_map(|(id, answers)| Some((id, answers.err()?)));
+        if streams.values().any(|responses| responses.as_ref().is_err_and(ends)) {
+            let failed =
+                streams.into_iter().filter_map(|(id, responses)| Some((id, responses.err()?)));
             return Ok(failed.map(|(id, failure)| (id, Err(failure))).collect());
         }
         reach(hosted, index).await?;
-        let read = asked.into_iter().map(|(replica, answers)| async move {
-            let content = match answers {
-                Ok(answers) => content(replica, index, answers.later, progress).await,
+        let read = streams.into_iter().map(|(replica, responses)| async move {
+            let content = match responses {
+                Ok(responses) => content(replica, index, responses.later, progress).await,
                 Err(failure) => Err(failure),
             };
             (replica, content)
@@ -510,7 +519,7 @@ impl Checker {
         Ok(read_together(read.collect(), is_manual).await)
     }
 
-    /// Returns the request for a replica's turn.
+    /// Returns the request that reserves a replica's node.
     fn request(&self, range: RangeId, replica: ReplicaId) -> DigestRequest {
         DigestRequest {
             cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
@@ -521,7 +530,11 @@ impl Checker {
     }
 
     /// Sends a request to the node of a replica, and waits until that has accepted it.
-    async fn ask(&self, node: NodeId, request: DigestRequest) -> Result<Answers, Failure> {
+    async fn send_request(
+        &self,
+        node: NodeId,
+        request: DigestRequest,
+    ) -> Result<ResponseStream, Failure> {
         let mut later = if node == self.context.own.id() {
             self.digests.clone().digest_here(request)
         } else if self.context.transport.is_connected(node) {
@@ -529,40 +542,44 @@ impl Checker {
         } else {
             return Err(Failure::Absent("it is unreachable".into()));
         };
-        let first = next(&mut later, ANSWER_MAX).await?;
+        let first = next(&mut later, ACCEPT_TIMEOUT).await?;
         match first.state() {
-            Answered::Passed => Err(Failure::Passed),
-            Answered::Busy => Err(Failure::Busy),
-            Answered::Unspecified | Answered::Done => Ok(Answers { version: first.version, later }),
+            DigestState::Passed => Err(Failure::Passed),
+            DigestState::Busy => Err(Failure::Busy),
+            DigestState::Unspecified | DigestState::Done => {
+                Ok(ResponseStream { version: first.version, later })
+            }
         }
     }
 }
 
-/// Whether nodes that are busy are asked again for their turns. Without a command that is worth it
-/// only if all others can be compared.
-fn is_worth_waiting(turns: &AllAnswers, is_manual: bool) -> bool {
-    let is_busy = |turn: &Result<Answers, Failure>| matches!(turn, Err(Failure::Busy));
-    let is_able = |turn: &Result<Answers, Failure>| {
-        is_busy(turn) || turn.as_ref().is_ok_and(|answers| answers.version == VERSION)
+/// Whether to retry the reservation because nodes are busy. A periodic check retries only if all
+/// other members can be compared.
+fn is_worth_waiting(reservations: &ResponseStreams, is_manual: bool) -> bool {
+    let is_busy =
+        |reservation: &Result<ResponseStream, Failure>| matches!(reservation, Err(Failure::Busy));
+    let is_able = |reservation: &Result<ResponseStream, Failure>| {
+        is_busy(reservation)
+            || reservation.as_ref().is_ok_and(|responses| responses.version == VERSION)
     };
-    turns.values().any(is_busy) && (is_manual || turns.values().all(is_able))
+    reservations.values().any(is_busy) && (is_manual || reservations.values().all(is_able))
 }
 
-/// Returns a sentence for each member that this node cannot compare.
-fn obstacles(members: &BTreeMap<ReplicaId, NodeId>, asked: &AllAnswers) -> Vec<String> {
-    let obstacle = |(replica, answers): (&ReplicaId, &Result<Answers, Failure>)| {
-        let why = match answers {
-            Ok(answers) if answers.version == VERSION => return None,
-            Ok(answers) => format!("it runs version {}", answers.version),
+/// Returns a message for each member that this node cannot compare.
+fn obstacles(members: &BTreeMap<ReplicaId, NodeId>, streams: &ResponseStreams) -> Vec<String> {
+    let obstacle = |(replica, responses): (&ReplicaId, &Result<ResponseStream, Failure>)| {
+        let why = match responses {
+            Ok(responses) if responses.version == VERSION => return None,
+            Ok(responses) => format!("it runs version {}", responses.version),
             Err(failure) => failure.to_string(),
         };
         Some(format!("node {}: {why}", members.get(replica).map_or(0, |node| node.0)))
     };
-    asked.iter().filter_map(obstacle).collect()
+    streams.iter().filter_map(obstacle).collect()
 }
 
-/// Whether a range that met an obstacle is compared again before its next turn. Reading replicas
-/// costs the same every time, so they are read once.
+/// Whether a check that met an obstacle is retried before the next interval. It is not once reading
+/// has begun, because every attempt would cost as much again.
 pub(super) fn is_repeated(obstacle: &str, progress: &Progress) -> bool {
     !obstacle.is_empty() && progress.0.lock().is_empty()
 }
@@ -578,14 +595,14 @@ fn last(result: v1::CheckResult) -> v1::CheckResponse {
     v1::CheckResponse { result: Some(result), ..v1::CheckResponse::default() }
 }
 
-/// Waits for the next answer of a replica.
-async fn next(answers: &mut Digests, patience: Duration) -> Result<DigestResponse, Failure> {
+/// Waits for the next response of a replica.
+async fn next(responses: &mut Digests, time_limit: Duration) -> Result<DigestResponse, Failure> {
     let absent = |why: &str| Failure::Absent(why.to_owned());
-    let answer = holdfast_runtime::timeout(patience, answers.next()).await;
-    let answer = answer.map_err(|_| absent("it is not responding"))?;
-    match answer.ok_or_else(|| absent("it aborted the check"))? {
-        Ok(answer) => Ok(answer),
-        // A node of an earlier release does not know the call, and says no more about it.
+    let response = holdfast_runtime::timeout(time_limit, responses.next()).await;
+    let response = response.map_err(|_| absent("it is not responding"))?;
+    match response.ok_or_else(|| absent("it aborted the check"))? {
+        Ok(response) => Ok(response),
+        // A node of an earlier release does not know the RPC, and returns an empty error.
         Err(why) if why.is_empty() => Err(absent("it runs an older version")),
         Err(why) => Err(Failure::Absent(why)),
     }
@@ -612,36 +629,36 @@ async fn read_together(
 async fn content(
     replica: ReplicaId,
     index: LogIndex,
-    mut answers: Digests,
+    mut responses: Digests,
     progress: &Progress,
 ) -> Read {
     let DigestResponse { digests, version, lineage, held, .. } =
-        follow(replica, &mut answers, progress).await?;
-    Ok((Content { digests, version, lineage }, held.then(|| Hold::new(index, answers))))
+        follow(replica, &mut responses, progress).await?;
+    Ok((Content { digests, version, lineage }, held.then(|| Hold::new(index, responses))))
 }
 
-/// Follows a replica until it has read everything, and returns the answer with the result.
+/// Records a replica's progress until it has read everything, and returns its final response.
 async fn follow(
     replica: ReplicaId,
-    answers: &mut Digests,
+    responses: &mut Digests,
     progress: &Progress,
 ) -> Result<DigestResponse, Failure> {
     loop {
-        let answer = next(answers, SILENCE_MAX).await?;
-        match answer.state() {
-            Answered::Unspecified => {
-                let bytes = (answer.read_bytes, answer.total_bytes);
+        let response = next(responses, RESPONSE_TIMEOUT).await?;
+        match response.state() {
+            DigestState::Unspecified => {
+                let bytes = (response.read_bytes, response.total_bytes);
                 progress.0.lock().insert(replica, bytes);
             }
-            Answered::Done => return Ok(answer),
-            Answered::Passed => return Err(Failure::Passed),
-            Answered::Busy => return Err(Failure::Busy),
+            DigestState::Done => return Ok(response),
+            DigestState::Passed => return Err(Failure::Passed),
+            DigestState::Busy => return Err(Failure::Busy),
         }
     }
 }
 
-/// Has the log of a led range grow up to `index`. If clients do not write enough, entries are added
-/// that only remove what has expired anyway.
+/// Advances the log of a range that is led here to `index`. If clients do not write enough, it
+/// proposes entries that only remove keys that have expired anyway.
 async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
     let deadline = Deadline::after(REACH_MAX);
     let command = Command::single(Expire { keys_max: 1 });
@@ -654,8 +671,8 @@ async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns the parts in which the replicas differ from the model, and their listed records.
-/// `before` is the span of the range before the comparison.
+/// Returns the parts in which the replicas differ from the reference replica `model`, and their
+/// listed records. `before` is the span of the range before the comparison.
 fn differences(
     compared: &Compared<'_>,
     before: Option<Span>,
@@ -711,32 +728,33 @@ mod tests {
     #[test]
     fn without_all_members_of_one_version_there_is_an_obstacle_before_anything_is_read() {
         let members: BTreeMap<_, _> = (1..=3).map(|id| (ReplicaId(id), NodeId(10 + id))).collect();
-        let answers = |version: &str| {
-            Ok(Answers { version: version.to_owned(), later: stream::pending().boxed() })
+        let responses = |version: &str| {
+            Ok(ResponseStream { version: version.to_owned(), later: stream::pending().boxed() })
         };
-        let mut asked: AllAnswers = members.keys().map(|id| (*id, answers(VERSION))).collect();
-        assert_eq!(obstacles(&members, &asked), Vec::<String>::new());
-        asked.insert(ReplicaId(2), Err(Failure::Absent("it does not answer".into())));
-        asked.insert(ReplicaId(3), answers("0.0.1"));
+        let mut streams: ResponseStreams =
+            members.keys().map(|id| (*id, responses(VERSION))).collect();
+        assert_eq!(obstacles(&members, &streams), Vec::<String>::new());
+        streams.insert(ReplicaId(2), Err(Failure::Absent("it does not answer".into())));
+        streams.insert(ReplicaId(3), responses("0.0.1"));
         let expected = ["node 12: it does not answer", "node 13: it runs version 0.0.1"];
-        assert_eq!(obstacles(&members, &asked), expected);
+        assert_eq!(obstacles(&members, &streams), expected);
     }
 
     #[test]
     fn busy_nodes_are_waited_for_only_if_the_comparison_can_take_place_then() {
-        let answers = |version: &str| {
-            Ok(Answers { version: version.to_owned(), later: stream::pending().boxed() })
+        let responses = |version: &str| {
+            Ok(ResponseStream { version: version.to_owned(), later: stream::pending().boxed() })
         };
         let absent = || Err(Failure::Absent("it does not answer".into()));
-        let is_worth = |others: [Result<Answers, Failure>; 2], is_manual| {
+        let is_worth = |others: [Result<ResponseStream, Failure>; 2], is_manual| {
             let all = others.into_iter().chain([Err(Failure::Busy)]);
             is_worth_waiting(&(1..).map(ReplicaId).zip(all).collect(), is_manual)
         };
-        assert!(is_worth([answers(VERSION), Err(Failure::Busy)], false));
-        assert!(!is_worth([answers(VERSION), absent()], false));
-        assert!(!is_worth([answers(VERSION), answers("0.0.1")], false));
-        assert!(is_worth([answers(VERSION), absent()], true));
-        let free = (1..=3).map(|id| (ReplicaId(id), answers(VERSION))).collect();
+        assert!(is_worth([responses(VERSION), Err(Failure::Busy)], false));
+        assert!(!is_worth([responses(VERSION), absent()], false));
+        assert!(!is_worth([responses(VERSION), responses("0.0.1")], false));
+        assert!(is_worth([responses(VERSION), absent()], true));
+        let free = (1..=3).map(|id| (ReplicaId(id), responses(VERSION))).collect();
         assert!(!is_worth_waiting(&free, true));
     }
 
@@ -745,7 +763,7 @@ mod tests {
         let ends = |failure: Failure, is_manual| async move {
             let reads = [pending().boxed(), ready((ReplicaId(2), Err(failure))).boxed()];
             let read = read_together(reads.into_iter().collect(), is_manual);
-            holdfast_runtime::timeout(SILENCE_MAX, read).await.is_ok()
+            holdfast_runtime::timeout(RESPONSE_TIMEOUT, read).await.is_ok()
         };
         assert!(ends(Failure::Passed, true).await && ends(Failure::Busy, true).await);
         let absent = || Failure::Absent("it gave up".into());
@@ -765,10 +783,10 @@ mod tests {
     #[test]
     fn progress_is_that_of_the_slowest_replica() {
         let progress = Progress::default();
-        assert_eq!(progress.told(), v1::CheckResponse::default());
+        assert_eq!(progress.to_response(), v1::CheckResponse::default());
         let bytes = [(1, (50, 100)), (2, (60, 300)), (3, (9, 9))];
         *progress.0.lock() = bytes.map(|(id, bytes)| (ReplicaId(id), bytes)).into();
-        let told = progress.told();
-        assert_eq!((told.read_bytes, told.total_bytes), (60, 300));
+        let to_response = progress.to_response();
+        assert_eq!((to_response.read_bytes, to_response.total_bytes), (60, 300));
     }
 }

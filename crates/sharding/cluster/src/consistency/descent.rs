@@ -1,6 +1,8 @@
-//! Finds the records in which replicas differ, in the states that they still hold for a check.
+//! Finds the records in which replicas differ, after a consistency check has found unequal digests.
 //!
-//! [`holdfast_kv::Descent`] chooses the levels of their Merkle trees; this module requests them.
+//! Each replica still holds the state that was compared. The search descends the Merkle trees of
+//! those states, into the subtrees whose hashes differ. [`holdfast_kv::Descent`] chooses the levels
+//! to read, and this module requests them.
 //! The verdict does not depend on the result, so a failure only leaves the records unlisted.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
-//! The records in range 0 of replicas whose content differs from that of the others, and their
-//! replacement.
+//! Records the *verdicts* of consistency checks: which replicas of a range differ from the others,
+//! and which one is *distrusted*, that is, to be replaced.
 //!
-//! The records outlive the leader that found the difference. Each later leader shows them,
-//! until a comparison finds its replicas equal or the replica is gone. The planner finds in them
-//! which replica to replace.
+//! The records are in the system range (range 0), so they outlive the leader that found the
+//! difference. Each later leader reports them, until a comparison finds the replicas equal or the
+//! replica is gone. The planner of moves reads them to replace the distrusted replica.
 //!
 //! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
 //! verdict on the range was recorded since before the comparison began: see [`Baseline`].
@@ -30,7 +30,7 @@ use crate::system_range::store::{
 use crate::system_range::transaction::revision_of;
 use crate::versions::AGREEMENTS;
 
-/// Time in which one replica may be replaced without a command.
+/// Periodic checks replace at most one replica in this time.
 const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// The verdict on a range that was recorded before a comparison began. It is about an earlier log
@@ -164,7 +164,7 @@ impl Verdicts {
     }
 
     /// Records a difference for `cluster status`, and for the planner if a replica is to be
-    /// replaced. This goes on if the caller leaves. Returns what happens, in a sentence for people.
+    /// replaced. This continues if the caller is cancelled. Returns the consequence, for operators.
     pub(crate) async fn report_difference(
         self: &Arc<Self>,
         divergence: Divergence,

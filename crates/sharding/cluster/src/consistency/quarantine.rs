@@ -1,4 +1,7 @@
-//! Isolates a replica that has diverged, until it is replaced.
+//! Isolates a replica whose data has diverged, until it is replaced.
+//!
+//! A consistency check records such a replica as *distrusted* in the system range (range 0). The
+//! replica's own node reads that record and enforces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +23,8 @@ impl Quarantine {
         Self { context: context.clone(), transfers: transfers.clone() }
     }
 
-    /// Keeps the replicas here that are replaced because they differ from leading, from answering
-    /// reads and from sending snapshots. They go on voting.
+    /// Keeps this node's distrusted replicas from leading, from serving reads and from sending
+    /// snapshots. They continue to vote.
     pub(crate) async fn enforce(&self, records: &Records) {
         for (range, hosted) in &*self.context.registry.hosted() {
             let is_distrusted = records.distrusted(*range) == Some(hosted.group.replica);
@@ -29,8 +32,8 @@ impl Quarantine {
             if !is_distrusted || !hosted.leads() {
                 continue;
             }
-            self.context.rounds.go_on();
-            // One that waits for a disk that hangs cannot hand over.
+            self.context.rounds.request_more();
+            // A replica that is blocked on a hanging disk cannot transfer its leadership.
             if hosted.replica.waits_for_disk() {
                 continue;
             }
@@ -42,7 +45,7 @@ impl Quarantine {
             for to in
                 successors(&members, differing, &self.transfers.staying_voters(hosted), &short)
             {
-                match self.transfers.give_away(*range, to).await {
+                match self.transfers.transfer_to(*range, to).await {
                     Ok(_) => break,
                     Err(error) => tracing::debug!(%range, %error, "a replica that differs leads"),
                 }
@@ -51,10 +54,11 @@ impl Quarantine {
     }
 }
 
-/// Returns the nodes that are asked, in order, to lead instead of a replica that differs: those
-/// whose replicas agree, last any other (0). One that is about to go would hand the range back, so
-/// those that are `staying` come first. Those `short` of room come after all others that agree: a
-/// leader that refuses growth does less harm than one with wrong data.
+/// Returns the candidates, in order, to lead instead of a replica that differs: the nodes whose
+/// replicas agree, and finally any other node (0). A replica that is about to be removed would
+/// transfer the leadership back, so those that are `staying` come first. Nodes that are `short` of
+/// disk space come after all others that agree: a leader that rejects writes that add data does
+/// less harm than one with wrong data.
 fn successors(
     members: &BTreeMap<ReplicaId, NodeId>,
     differing: &[u64],

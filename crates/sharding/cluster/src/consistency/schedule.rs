@@ -1,7 +1,8 @@
-//! Compares each range that is led here once per interval, each at its own time.
+//! Schedules the periodic consistency checks of the ranges that this node leads.
 //!
-//! A child is also compared as soon as the replicas of its parent are found to differ. It may have
-//! inherited the difference, which no later check of the parent would see.
+//! Each range is checked once per interval, at its own offset. The child of a split (the new range)
+//! is also checked as soon as the replicas of its parent are found to differ. It may have inherited
+//! the difference, which no later check of the parent would see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use crate::control::{ControlLoop, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
 
-/// Pause between two looks for ranges that are due.
-const ROUND: Duration = Duration::from_secs(1);
+/// Interval between two polls for ranges that are due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a range that is due could not be compared.
 const RETRY: Duration = Duration::from_secs(600);
 
@@ -64,13 +65,17 @@ impl CheckScheduler {
 
 impl ControlLoop for CheckScheduler {
     fn first_trigger(&self) -> Trigger {
-        if self.context.checks.interval.is_zero() { Trigger::Exit } else { Trigger::Tick(ROUND) }
+        if self.context.checks.interval.is_zero() {
+            Trigger::Exit
+        } else {
+            Trigger::Tick(POLL_INTERVAL)
+        }
     }
 
     /// Checks the ranges that this node leads and that are due, one after another.
     async fn step(&mut self) -> Trigger {
         if self.context.own.phase() != Phase::Serving {
-            return Trigger::Tick(ROUND);
+            return Trigger::Tick(POLL_INTERVAL);
         }
         let interval = self.context.checks.interval;
         let leading = self.leading_ranges();
@@ -89,12 +94,11 @@ impl ControlLoop for CheckScheduler {
                 self.schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));
             }
         }
-        Trigger::Tick(ROUND)
+        Trigger::Tick(POLL_INTERVAL)
     }
 }
 
-/// The next comparison of each range: each has its own moment in every interval, so that they are
-/// spread.
+/// The next check of each range. Each range has its own offset in the interval, to spread the load.
 #[derive(Debug, Default)]
 struct Schedule(BTreeMap<RangeId, Slot>);
 
@@ -107,8 +111,8 @@ struct Slot {
 }
 
 impl Schedule {
-    /// Returns those of the ranges led here whose turn has come, and takes them for done. A range
-    /// that is new here waits for its next turn.
+    /// Returns the ranges in `leading` that are due, and marks them as checked. A range that this
+    /// node has just begun to lead waits for its next interval.
     fn due(
         &mut self,
         leading: &BTreeSet<RangeId>,
@@ -120,24 +124,24 @@ impl Schedule {
         for range in leading {
             let number = number(*range, interval, now);
             let first = Slot { number, not_before: Duration::ZERO };
-            let turn = self.0.entry(*range).or_insert(first);
-            if turn.number < number && turn.not_before <= now {
-                *turn = first;
+            let slot = self.0.entry(*range).or_insert(first);
+            if slot.number < number && slot.not_before <= now {
+                *slot = first;
                 due.push(*range);
             }
         }
         due
     }
 
-    /// Has a range that was due come again, not before `time`.
+    /// Makes a range that was due become due again, not before `time`.
     fn postpone(&mut self, range: RangeId, time: Duration) {
-        if let Some(turn) = self.0.get_mut(&range) {
-            *turn = Slot { number: turn.number.saturating_sub(1), not_before: time };
+        if let Some(slot) = self.0.get_mut(&range) {
+            *slot = Slot { number: slot.number.saturating_sub(1), not_before: time };
         }
     }
 }
 
-/// Returns the number of the interval that a range is in; it changes at the range's own moment.
+/// Returns the number of the interval that a range is in. It changes at the range's own offset.
 fn number(range: RangeId, interval: Duration, now: Duration) -> u128 {
     let interval = interval.as_millis().max(1);
     let position = u128::from(holdfast_model::position(&range.0.to_le_bytes()));

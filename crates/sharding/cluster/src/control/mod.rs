@@ -29,7 +29,7 @@ use holdfast_runtime::{Stop, sleep, timeout};
 use tokio::sync::watch;
 
 use self::rounds::Following;
-pub(crate) use self::rounds::{LOOK, Rounds};
+pub(crate) use self::rounds::{Rounds, TICK};
 pub(crate) use self::task_pool::TaskPool;
 
 /// The event that starts the next step of a loop.
@@ -39,7 +39,7 @@ pub(crate) enum Trigger {
     Now,
     /// The end of a delay.
     After(Duration),
-    /// The end of a delay that is a multiple of [`LOOK`]. It is rounded to the node's shared timer,
+    /// The end of a delay that is a multiple of [`TICK`]. It is rounded to the node's shared timer,
     /// so that an idle node wakes up once for all loops.
     Tick(Duration),
     /// The next round; see [`Rounds`].

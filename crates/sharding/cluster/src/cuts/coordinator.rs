@@ -1,4 +1,8 @@
-//! The part of range 0's leader in a cut: it runs one attempt at a time, until one is valid.
+//! The coordinator of consistent cuts, which runs on the leader of the system range (range 0).
+//!
+//! It runs one attempt at a time, until one is valid. An attempt closes a *gate* in every range,
+//! which holds back writes. It then has each range commit a *mark*, whose revision is that range's
+//! share of the cut. The parent module has an example.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +28,7 @@ use crate::system_range::layout::Records;
 use crate::system_range::past;
 use crate::versions::SCHEDULE_CONDITIONS;
 
-/// Maximum number of cuts in progress, including those that wait for their turn.
+/// Maximum number of cuts in progress, including those that are queued.
 const CUTS_WAITING_MAX: usize = 64;
 /// Time that a client is asked to wait if there are more.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -37,13 +41,13 @@ const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Coordinator {
     context: Arc<Context>,
     steps: Arc<Steps>,
-    places: Semaphore,
+    permits: Semaphore,
     /// Held during an attempt, on purpose. It is released between attempts, so that a cut of an
     /// unavailable keyspace does not delay the cuts of others.
-    turn: Mutex<Carried>,
+    attempt_lock: Mutex<SharedState>,
 }
 
-/// The use of a cut.
+/// What a cut is used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The cut contains the causes of each of its writes, and has the current range times.
@@ -55,7 +59,7 @@ pub(super) enum Purpose {
 
 /// The state that carries over from one attempt to the next.
 #[derive(Debug, Default)]
-struct Carried {
+struct SharedState {
     hold: Hold,
     /// The time of the last valid cut.
     wall_ms: u64,
@@ -98,8 +102,8 @@ impl Job<'_> {
         self.deadline.min(Deadline::after(self.step_timeouts.peek() + wait))
     }
 
-    /// Notes the keyspaces that an attempt has found unavailable. One that is so twice in a row is
-    /// left out, once the others have waited long enough.
+    /// Records the keyspaces that an attempt has found unavailable. A keyspace that is unavailable
+    /// in two consecutive attempts is left out, once the others have waited long enough.
     fn note_unavailable(&mut self, found: BTreeSet<u64>) {
         if self.leaves_out_from.is_some_and(|from| from.has_passed()) {
             self.left_out.extend(self.unavailable.intersection(&found));
@@ -124,8 +128,8 @@ impl Coordinator {
         Self {
             context: context.clone(),
             steps: steps.clone(),
-            places: Semaphore::new(CUTS_WAITING_MAX),
-            turn: Mutex::default(),
+            permits: Semaphore::new(CUTS_WAITING_MAX),
+            attempt_lock: Mutex::default(),
         }
     }
 
@@ -139,8 +143,8 @@ impl Coordinator {
         purpose: Purpose,
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
-        let _place = self.places.try_acquire().map_err(|_| overloaded())?;
-        let patience = Deadline::after(UNAVAILABLE_MAX.min(deadline.remaining() / 2));
+        let _permit = self.permits.try_acquire().map_err(|_| overloaded())?;
+        let leave_out_deadline = Deadline::after(UNAVAILABLE_MAX.min(deadline.remaining() / 2));
         let may_leave_out = request.all_available && request.keyspaces.is_empty();
         let mut job = Job {
             request,
@@ -152,15 +156,15 @@ impl Coordinator {
             split_waits: 0,
             waits_for_split: false,
             paused_us: 0,
-            leaves_out_from: may_leave_out.then_some(patience),
+            leaves_out_from: may_leave_out.then_some(leave_out_deadline),
             left_out: BTreeSet::new(),
             unavailable: BTreeSet::new(),
         };
         let mut error = overloaded();
-        while let Ok(mut carried) = deadline.limit(self.turn.lock()).await {
+        while let Ok(mut shared) = deadline.limit(self.attempt_lock.lock()).await {
             let system = self.context.registry.hosted().get(&RangeId(0)).cloned();
             let Some(system) = system.filter(|system| system.leads()) else { return Ok(None) };
-            match self.attempt(&system, &mut job, &mut carried).await {
+            match self.attempt(&system, &mut job, &mut shared).await {
                 Ok(cut) => {
                     tracing::debug!(
                         failures = job.failures,
@@ -170,11 +174,11 @@ impl Coordinator {
                     return Ok(Some(cut));
                 }
                 Err(failure) if !failure.is_retryable() => return Err(failure),
-                // An attempt that the deadline interrupted says less than the one before it.
+                // The previous error is more informative than one that the deadline caused.
                 Err(_) if job.failures + job.split_waits > 0 && deadline.has_passed() => {}
                 Err(failure) => error = failure,
             }
-            drop(carried);
+            drop(shared);
             tracing::debug!(%error, "an attempt to take a cut failed");
             let pause = job.note_failure();
             if deadline.remaining() <= pause {
@@ -189,7 +193,7 @@ impl Coordinator {
         &self,
         system: &Hosted,
         job: &mut Job<'_>,
-        carried: &mut Carried,
+        shared: &mut SharedState,
     ) -> Result<v1::CutResponse, ApiError> {
         let current = system.replica.read(&ReadRequest::new(ReadLevel::Lease, job.step())).await;
         let current = current.map_err(|_| system_unavailable())?.point.revision;
@@ -199,7 +203,7 @@ impl Coordinator {
             Purpose::Backup => self.keep_ms(job.request, &records),
             Purpose::Scan => 0,
         };
-        let marks = self.mark(&planned, keep_ms, job, &mut carried.hold).await?;
+        let marks = self.mark(&planned, keep_ms, job, &mut shared.hold).await?;
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
         let records = self.records_at(system, Revision(point.revision), job).await?;
@@ -211,12 +215,12 @@ impl Coordinator {
             let count = up_to(keyspace.id + 1) - up_to(keyspace.id);
             keyspace.ranges = u32::try_from(count).unwrap_or(u32::MAX);
         }
-        carried.hold.note_valid(Duration::from_micros(job.paused_us));
-        carried.wall_ms = cut_time_ms(carried.wall_ms, marks.wall_ms);
+        shared.hold.note_valid(Duration::from_micros(job.paused_us));
+        shared.wall_ms = cut_time_ms(shared.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
             cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
             id: marks.id,
-            wall_ms: carried.wall_ms,
+            wall_ms: shared.wall_ms,
             system_revision: point.revision,
             keyspaces,
             spans,
@@ -237,7 +241,7 @@ impl Coordinator {
         }
     }
 
-    /// Closes the gates of all ranges of `scope`, and then has each range marked.
+    /// Closes the gates of all ranges of `scope`, and then commits a mark in each range.
     async fn mark(
         &self,
         scope: &Scope,

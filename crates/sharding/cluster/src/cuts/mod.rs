@@ -1,8 +1,32 @@
-//! Consistent cuts: one read point for each span, as of one instant.
+//! Consistent cuts: one revision of each range, which together are the state at one instant.
 //!
-//! Any node accepts a request, and forwards it to the leader of range 0. That node is the
-//! `coordinator`. It sends three steps to the `participant` of each node that leads ranges of the
-//! cut, and checks their marks against the `scope`. `docs/internals/backups.md` has the protocol.
+//! Backups and snapshot scans read at a cut. Asking each range for its revision is not enough: a
+//! write to one range could be missed while a later write to another range is included.
+//!
+//! # Terms
+//!
+//! * A *gate* is a barrier at which a range's leader holds back new commands.
+//! * A *mark* is the command that waits first at the gate. Its revision is the range's share of the
+//!   cut, and the range retains the data of that revision for a backup.
+//! * The *coordinator* is the leader of the system range (range 0). Any node accepts a request for
+//!   a cut, and forwards it there.
+//! * A *participant* is a node that leads ranges of the cut.
+//! * The *scope* is the set of keyspaces and ranges that the cut must cover.
+//!
+//! # Example
+//!
+//! A keyspace has the ranges 1 and 2. The coordinator sends three steps to their leaders, and to
+//! the leader of range 0:
+//!
+//! 1. *Prepare.* Each leader confirms its leadership, and *drains*: it delays the commit decisions
+//!    of cross-range transactions, and waits for the decided ones to finish.
+//! 2. *Close.* Each leader closes its gate. A client's order for range 1 now waits behind the mark.
+//! 3. *Open.* Once all gates are closed, each range commits its mark. The order is acknowledged,
+//!    and the client writes an invoice to range 2, where it also lands behind the mark.
+//!
+//! The cut has neither write, and can never have the invoice alone. The coordinator finally checks
+//! the marks against the scope, and retries if they do not cover it. `docs/internals/backups.md`
+//! has the proof.
 //!
 //! Invariants:
 //! * No gate is opened for a mark before the gates of all ranges of the cut have closed.
@@ -60,7 +84,7 @@ impl Cuts {
         }
     }
 
-    /// Has the leader of range 0 take a cut.
+    /// Requests a cut from the leader of range 0.
     pub(crate) async fn cut(
         &self,
         request: v1::CutRequest,

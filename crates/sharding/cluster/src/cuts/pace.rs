@@ -1,4 +1,8 @@
-//! The timers of a cut, which adapt so that a slow cluster still gets its cuts.
+//! The timers of a consistent cut, which adapt so that cuts also succeed in a slow cluster.
+//!
+//! During a cut, each range holds back writes at a *gate*. The *hold* is the time after which a
+//! gate opens by itself, which fails the attempt. The *drain* is the time for which the commit
+//! decisions of cross-range transactions are held back. Both double if they prove too short.
 
 use std::time::Duration;
 
@@ -6,7 +10,7 @@ use holdfast_runtime::{Backoff, Deadline};
 
 /// Shortest time after which a gate opens by itself.
 const HOLD_MIN: Duration = Duration::from_millis(10);
-/// Longest time for which a gate holds before any has opened too early.
+/// Longest hold, unless an attempt has failed because a gate opened too early.
 const FIRST_HOLD_MAX: Duration = Duration::from_secs(1);
 /// Longest time for which a cut can hold back writes. It allows for a few commits on slow disks.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(8);
@@ -27,7 +31,7 @@ pub(super) const RETRY_DELAYS: Backoff =
 pub(super) const SPLIT_WAITS_MAX: u32 = 100;
 /// Longest time that is reserved for a response to travel back.
 const RESPONSE_MAX: Duration = Duration::from_millis(250);
-/// Largest step back of the wall clock that the times of cuts do not follow.
+/// Largest backward jump of the wall clock that the timestamps of cuts ignore.
 const STEP_BACK_MS_MAX: u64 = 60_000;
 
 /// The time after which gates open by themselves. It carries over from one cut to the next.

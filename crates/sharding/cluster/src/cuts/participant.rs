@@ -1,4 +1,9 @@
-//! One node's part in a cut: it drains the ranges that it leads, closes their gates and opens them.
+//! One node's side of a consistent cut: executes the coordinator's steps on the ranges it leads.
+//!
+//! * *Prepare* drains each range: it holds back new commit decisions of cross-range transactions,
+//!   and waits for the decided transactions to finish.
+//! * *Close* queues a *mark* command behind a closed *gate*, so that all later commands wait.
+//! * *Open* commits the marks, and returns their revisions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,8 +66,8 @@ impl Participant {
         }
     }
 
-    /// Has a quorum confirm each leader, so that no writer waits for a cut that cannot succeed, or
-    /// for a sleeping range to wake up.
+    /// Confirms each leader with a quorum, so that no writer waits for a cut that cannot succeed,
+    /// or for an idle range to wake up.
     async fn prepare(&self, prepare: &CutPrepare, deadline: Deadline) -> CutStepResponse {
         let began = self.context.clock.monotonic();
         let hosted = self.context.registry.hosted();
@@ -210,8 +215,8 @@ impl Participant {
         response
     }
 
-    /// Notes a cut. Returns false if it is known: its gate closes at most once, and never after a
-    /// request to open it has overtaken the request to close it.
+    /// Records a cut. Returns false if it is already known: its gate closes at most once, and never
+    /// after the request to open it has overtaken the request to close it.
     fn remember(&self, id: u64) -> bool {
         let mut cuts = self.cuts.lock();
         if cuts.iter().any(|(known, _)| *known == id) {

@@ -1,4 +1,8 @@
-//! The keyspaces and ranges that a cut has to cover, and the check that its marks do.
+//! The keyspaces and ranges that a consistent cut must cover, and the checks that it does.
+//!
+//! Each range contributes a *mark*: a revision, with the *span* (arc of the hash ring) that the
+//! range owned at that revision. The marked spans must cover the ring of each keyspace exactly
+//! once. A range or keyspace is *suspended* while it rejects all clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +18,7 @@ use crate::keyspaces::is_out_of_service;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
 
-/// The reason why a range cannot be marked if no node can speak for it.
+/// The reason why a range cannot be marked if no node responds as its leader.
 const NO_QUORUM: &str = "it has no reachable leader with a quorum";
 
 /// The requested keyspaces and their ranges, as of one revision of range 0.

@@ -1,4 +1,7 @@
-//! The cuts of snapshot scans, which are shared and paced because each one pauses writers.
+//! Shares consistent cuts among snapshot scans, and limits their rate.
+//!
+//! A snapshot scan reads all ranges of a keyspace at one cut. Each cut briefly pauses writers, so
+//! the scans that wait at the same time use the same cut.
 //!
 //! Invariants:
 //! * A scan gets only a cut that began after its request arrived. An earlier one could lack an
@@ -21,21 +24,22 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SCANS_WAITING_MAX: usize = 16_384;
 
 /// A cut; `None` if this node does not lead range 0.
-type Taken = Option<v1::CutResponse>;
+type CutOutcome = Option<v1::CutResponse>;
 
 /// The scans that wait for a cut at the leader of range 0.
 pub(super) struct SharedCuts {
-    places: Semaphore,
+    permits: Semaphore,
     /// The cut of each keyspace that has not begun. A lock, because requests arrive on any reactor.
-    next: Mutex<BTreeMap<String, Weak<OnceCell<Taken>>>>,
-    /// The earliest start of a cut. Held while waiting for it, so that keyspaces take turns.
+    next: Mutex<BTreeMap<String, Weak<OnceCell<CutOutcome>>>>,
+    /// The earliest start of a cut. Held while waiting for it, so that keyspaces are served in
+    /// order.
     start: tokio::sync::Mutex<Option<Deadline>>,
 }
 
 impl SharedCuts {
     pub(super) fn new() -> Self {
-        let places = Semaphore::new(SCANS_WAITING_MAX);
-        Self { places, next: Mutex::default(), start: tokio::sync::Mutex::default() }
+        let permits = Semaphore::new(SCANS_WAITING_MAX);
+        Self { permits, next: Mutex::default(), start: tokio::sync::Mutex::default() }
     }
 
     /// Returns the next cut of `keyspace`. One of the waiting scans runs its `take`. If that fails
@@ -44,15 +48,15 @@ impl SharedCuts {
         &self,
         keyspace: &str,
         deadline: Deadline,
-        take: impl Future<Output = Result<Taken, ApiError>>,
-    ) -> Result<Taken, ApiError> {
-        let _place = self.places.try_acquire().map_err(|_| ApiError::Overloaded {
+        take: impl Future<Output = Result<CutOutcome, ApiError>>,
+    ) -> Result<CutOutcome, ApiError> {
+        let _permit = self.permits.try_acquire().map_err(|_| ApiError::Overloaded {
             what: format!("{SCANS_WAITING_MAX} snapshot scans are waiting for a cut"),
             retry_after: INTERVAL_MIN,
         })?;
         let cut = self.join(keyspace);
         let taken = cut.get_or_try_init(|| async {
-            self.await_turn().await;
+            self.await_rate_limit().await;
             self.next.lock().retain(|_, next| !next.ptr_eq(&Arc::downgrade(&cut)));
             take.await
         });
@@ -60,7 +64,7 @@ impl SharedCuts {
         deadline.limit(taken).await.map_err(late)?.cloned()
     }
 
-    fn join(&self, keyspace: &str) -> Arc<OnceCell<Taken>> {
+    fn join(&self, keyspace: &str) -> Arc<OnceCell<CutOutcome>> {
         let mut next = self.next.lock();
         if let Some(cut) = next.get(keyspace).and_then(Weak::upgrade) {
             assert!(!cut.initialized(), "a scan joins only a cut that has not been taken");
@@ -72,7 +76,7 @@ impl SharedCuts {
         cut
     }
 
-    async fn await_turn(&self) {
+    async fn await_rate_limit(&self) {
         let mut start = self.start.lock().await;
         if let Some(earliest) = *start {
             sleep(earliest.remaining()).await;

@@ -1,4 +1,7 @@
-//! Sends the steps of one attempt to the nodes, and collects their responses.
+//! Sends the steps of one attempt at a consistent cut to the nodes, and collects their responses.
+//!
+//! *Prepare* finds the leaders. *Close* has them hold back writes at their gates. *Open* has them
+//! commit their marks, whose revisions form the cut, and resume the writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,7 +138,7 @@ impl Steps {
         responses
     }
 
-    /// Has `node` execute a step. An error says why there is no response.
+    /// Executes a step on `node`. An error says why there is no response.
     pub(super) async fn send(
         &self,
         node: NodeId,

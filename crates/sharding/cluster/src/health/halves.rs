@@ -1,8 +1,11 @@
 //! The health of ranges that are being split.
 //!
-//! A child is no range of the cluster until it is published: it may be empty, restart to be seeded,
-//! or have no leader, and none of that is a problem. But once its parent has split, the child alone
-//! can serve the upper half of the span that the map still shows as the parent's. So a child that
+//! A split gives the upper half of a range's span to a new range, the *child*. The *parent* *seeds*
+//! the child with its data, and the child is later *published* in the cluster map.
+//!
+//! Until then, the child does not count as a range of the cluster: it may be empty, restart to be
+//! seeded, or have no leader, and none of that is a problem. But once its parent has split, only
+//! the child can serve the upper half, which the map still shows as the parent's. So a child that
 //! stays without a leader makes its parent unavailable.
 //!
 //! A parent that cannot seed its child is a problem of its node, whether or not it leads.
@@ -14,7 +17,7 @@ use holdfast_replica::Hosted;
 
 use super::Health;
 
-/// Time from the split of its parent on this node within which a child counts as being elected.
+/// Time after the parent has split on this node within which the child should have a leader.
 const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Health {
@@ -24,8 +27,8 @@ impl Health {
             && !self.context.map.peek().ranges.contains_key(&hosted.group.range)
     }
 
-    /// Returns the unpublished upper half of `parent`, if that is overdue for a leader. A child
-    /// that does not run here knows of none.
+    /// Returns the unpublished child of `parent`, if it is overdue for a leader. A child that does
+    /// not run here counts as having none.
     pub(super) fn leaderless_half(&self, parent: &Hosted) -> Option<RangeId> {
         let (child, age) = self.splits.unpublished_half(parent)?;
         let is_led =

@@ -1,4 +1,7 @@
 //! The margins that ranges could have, and those of the ranges that this node leads.
+//!
+//! The *margin* of a range is how many voters, and which zones, it can still lose without losing
+//! its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +17,7 @@ use crate::system_range::convert;
 use crate::system_range::layout::Records;
 use crate::versions;
 
-/// The voters that keyspaces ask for, and the machines that can hold them.
+/// The numbers of voters that keyspaces request, and the machines that can hold them.
 pub(super) struct Goals {
     /// The zones of the machines that take replicas or are about to, by peer address. It does not
     /// matter whether they respond now.
@@ -32,9 +35,9 @@ impl Goals {
         let nodes = records.nodes.values().map(|record| &record.value).filter(|record| {
             matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
         });
-        let takers = nodes.filter_map(|record| record.node.as_ref());
-        let takers = takers.filter(|node| node.weight_milli > 0 && records.allows_moves());
-        let zones = takers.map(|node| (node.peer_address.to_lowercase(), node.zone.clone()));
+        let hosts = nodes.filter_map(|record| record.node.as_ref());
+        let hosts = hosts.filter(|node| node.weight_milli > 0 && records.allows_moves());
+        let zones = hosts.map(|node| (node.peer_address.to_lowercase(), node.zone.clone()));
         let factors = records.keyspaces.values().filter_map(|record| {
             Some((
                 record.value.keyspace.as_ref()?.id,
@@ -99,7 +102,7 @@ impl Goals {
 }
 
 impl Health {
-    /// Returns the margins of the ranges that this node leads, by keyspace. Cost: a look at each.
+    /// Returns the margins of the ranges that this node leads, by keyspace. Cost: a pass over them.
     pub fn margins(&self) -> BTreeMap<String, Vec<RangeMargin>> {
         let (map, view, hosted) =
             (self.context.map.load(), self.context.fitness.view(), self.context.registry.hosted());

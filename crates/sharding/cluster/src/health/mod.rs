@@ -1,4 +1,9 @@
-//! The health of this node: its status, its readiness and its problems.
+//! The health of this node, for `cluster status`, readiness probes and metrics.
+//!
+//! * *Readiness* is a list of named checks. A ready node can serve clients, and its replicas have
+//!   caught up, so that it is safe to stop the next node (`settling.rs`).
+//! * A *problem* keeps the node from doing part of its work, as a full disk does.
+//! * A *warning* needs attention but does no harm yet, like a certificate that expires soon.
 
 mod certificates;
 mod halves;
@@ -57,7 +62,7 @@ pub struct Health {
     blocked: OnceLock<BlockedParts>,
     /// The time at which the node started.
     started: Duration,
-    /// Written by [`Health::settle`] and read by probes; `None` while the node is settled.
+    /// Written by [`Health::settle`] and read by probes; `None` once the replicas have caught up.
     progress: Mutex<Option<Progress>>,
 }
 
@@ -91,7 +96,7 @@ impl Health {
         let mut warnings = self.warnings();
         let mut growth_warning = String::new();
         let unready = match self.failed_check() {
-            // Growth is no fault, and older clients take any `unready` for one.
+            // Waiting for more voters is not a fault, but older clients treat any `unready` as one.
             Some((GROWTH, reason)) => {
                 // Those of version 0.3.0 recognize this warning by its first words.
                 growth_warning = format!("not ready: {reason}");
@@ -176,8 +181,9 @@ impl Health {
         }
         let request =
             ReportRequest { cluster_id: self.context.own.cluster().to_bytes().to_vec().into() };
-        let asked = self.context.transport.status(node, request).map_err(|error| failed(&error))?;
-        match timeout(deadline.remaining().min(PEER_STATUS_MAX), asked).await {
+        let pending =
+            self.context.transport.status(node, request).map_err(|error| failed(&error))?;
+        match timeout(deadline.remaining().min(PEER_STATUS_MAX), pending).await {
             Ok(Ok(status)) if status.node_id == node.0 => Ok(status),
             Ok(Ok(_)) => Err(failed("another node has its address")),
             Ok(Err(error)) if error.is_empty() => Err(failed("it runs an older version")),
@@ -204,8 +210,8 @@ impl Health {
     }
 
     /// Whether the node can be used: it belongs to a cluster, knows the map, and is not
-    /// [isolated](holdfast_health::View::isolation). Its voters must count towards the margins, so
-    /// that it is safe to stop the next node.
+    /// [isolated](holdfast_health::View::isolation). Its voters must have caught up, so that it is
+    /// safe to stop the next node.
     ///
     /// # Errors
     /// The problem of the first check that fails.
@@ -238,7 +244,7 @@ impl Health {
             _ => Ok(()),
         };
         let [leaders, replicas, repairs, growth] = if state.is_ok() && map.is_ok() {
-            let leaders = self.deafness().or_else(|| self.isolation()).map_or(Ok(()), Err);
+            let leaders = self.all_leaderless().or_else(|| self.isolation()).map_or(Ok(()), Err);
             let waits = self.waits();
             [leaders, verdict(&waits.replicas), verdict(&waits.repairs), verdict(&waits.growth)]
         } else {
@@ -256,11 +262,11 @@ impl Health {
         checks
     }
 
-    /// Describes the replicas that hear no leader, if that makes the node useless.
-    fn deafness(&self) -> Option<String> {
+    /// Describes the ranges without a known leader, if none of this node's voters has one.
+    fn all_leaderless(&self) -> Option<String> {
         let voters = self.voters();
-        let is_deaf = !voters.is_empty() && voters.iter().all(|h| !h.replica.is_led());
-        if is_deaf { self.silence() } else { None }
+        let has_no_leader = !voters.is_empty() && voters.iter().all(|h| !h.replica.is_led());
+        if has_no_leader { self.leaderless_ranges() } else { None }
     }
 
     /// Returns the problems that keep the node from doing all of its work, a sentence each. A node
@@ -268,10 +274,10 @@ impl Health {
     pub fn problems(&self) -> Vec<String> {
         let found = [
             self.context.own.unfinished_recovery(),
-            self.want_of_room(),
+            self.space_shortage(),
             self.stall(),
             self.context.fitness.poor_connection(),
-            self.silence(),
+            self.leaderless_ranges(),
             self.history_conflict(),
             self.unfinished_split(),
             self.blocked_transaction(),
@@ -318,14 +324,15 @@ impl Health {
         warnings
     }
 
-    /// Returns everything that the readiness check of a ready node should mention: its problems,
-    /// the ranges that cannot be written through it, and its warnings.
+    /// Returns everything that the readiness check of a ready node should report: its problems, the
+    /// ranges that cannot be written through it, and its warnings.
     pub fn remarks(&self) -> Vec<String> {
         [self.problems(), self.limitations(), self.warnings()].concat()
     }
 
-    /// Describes why growth is refused: no room here, or on most nodes of a range it leads.
-    fn want_of_room(&self) -> Option<String> {
+    /// Describes why writes that add data are rejected: this node is out of disk space, or most
+    /// nodes of a range that it leads are.
+    fn space_shortage(&self) -> Option<String> {
         let megabytes = |bytes: u64| bytes / 1_000_000;
         let space = self.context.registry.space();
         let what = if self.context.fitness.is_disk_full() {
@@ -356,28 +363,28 @@ impl Health {
         hang.or(space.do_logs_stand_still.then_some(LOGS_STAND_STILL)).map(str::to_owned)
     }
 
-    fn silence(&self) -> Option<String> {
+    fn leaderless_ranges(&self) -> Option<String> {
         let voters = self.voters();
-        let silent = voters.iter().filter(|h| !h.replica.is_led()).map(|h| h.group.range);
-        without_leader(&silent.collect::<Vec<_>>(), voters.len())
+        let leaderless = voters.iter().filter(|h| !h.replica.is_led()).map(|h| h.group.range);
+        without_leader(&leaderless.collect::<Vec<_>>(), voters.len())
     }
 
     /// Returns the replicas here that have a vote. The others may be without a leader for long: a
-    /// newcomer until its turn comes, one that was removed until it is destroyed, a child until
-    /// its parent has split.
+    /// new replica until it is added to its range, a removed one until it is destroyed, and the
+    /// child of a split until its parent has split.
     fn voters(&self) -> Vec<Arc<Hosted>> {
         let counts = |hosted: &&Arc<Hosted>| votes(hosted) && !self.is_unpublished(hosted);
         self.context.registry.hosted().values().filter(counts).cloned().collect()
     }
 
-    fn count(&self, is_so: impl Fn(&Hosted) -> bool) -> usize {
-        self.context.registry.hosted().values().filter(|hosted| is_so(hosted)).count()
+    fn count(&self, predicate: impl Fn(&Hosted) -> bool) -> usize {
+        self.context.registry.hosted().values().filter(|hosted| predicate(hosted)).count()
     }
 }
 
 /// Describes the ranges of a node that have no known leader, out of `all`.
-fn without_leader(silent: &[RangeId], all: usize) -> Option<String> {
-    match silent {
+fn without_leader(leaderless: &[RangeId], all: usize) -> Option<String> {
+    match leaderless {
         [] => None,
         [one] => Some(format!("range {} has no known leader", one.0)),
         some => Some(format!("{} of {} have no known leader", some.len(), ranges(all))),
@@ -394,9 +401,9 @@ mod tests {
 
     #[test]
     fn ranges_without_a_leader_are_counted_and_a_single_one_is_named() {
-        let told = |silent: &[u64]| {
-            let silent: Vec<_> = silent.iter().map(|id| RangeId(*id)).collect();
-            without_leader(&silent, 15)
+        let told = |leaderless: &[u64]| {
+            let leaderless: Vec<_> = leaderless.iter().map(|id| RangeId(*id)).collect();
+            without_leader(&leaderless, 15)
         };
         assert_eq!(told(&[]), None);
         assert_eq!(told(&[5]).as_deref(), Some("range 5 has no known leader"));

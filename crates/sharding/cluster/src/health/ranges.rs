@@ -1,4 +1,7 @@
-//! The availability of ranges, as this node sees it.
+//! The availability of ranges, as this node sees it: whether each can commit, and accepts writes.
+//!
+//! A range with a voter on this node is judged by that replica. Any other range is judged by the
+//! cluster map and by what its nodes report about their connections and disks.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,6 @@ use crate::shared::voters::{voter_nodes, votes};
 /// The state of a range, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeView {
-    /// The range.
     pub range: RangeId,
     /// The name of its keyspace.
     pub keyspace: String,
@@ -26,7 +28,7 @@ pub struct RangeView {
 }
 
 impl Health {
-    /// Returns the state of every range in the map. Cost: a look at each of them.
+    /// Returns the state of every range in the map. Cost: a pass over all ranges.
     pub fn ranges(&self) -> Vec<RangeView> {
         self.ranges_in(&self.context.fitness.view())
     }
@@ -135,7 +137,7 @@ impl Health {
     /// Returns why clients should use other nodes, if this one is cut off from the cluster.
     pub(super) fn isolation(&self) -> Option<String> {
         let mut view = self.context.fitness.view();
-        // A load balancer should not drop a node because of a momentary disturbance.
+        // A load balancer should not drop a node because of a transient failure.
         if let Some(unreachable) = view.unreachable.get_mut(&view.own) {
             unreachable.retain(|node| self.context.transport.is_away(*node));
         }

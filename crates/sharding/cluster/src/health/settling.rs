@@ -1,16 +1,20 @@
-//! The wait until the margins count this node's voters again, so that the next node may stop.
+//! Keeps a node unready until its replicas have caught up, so that it is safe to stop the next
+//! node.
 //!
-//! Automation stops one node after another, each as soon as all are ready. So a node that has
-//! started must not be ready while any range still lacks what its stop took away. Later, a voter
-//! *lapses* if its log stalls, it is cut off from its range, or it is damaged. The node then waits
-//! in the same way, but only for that range.
+//! A rolling restart stops one node after another, each as soon as all are ready. So a node that
+//! has started must not be ready while any range still lacks the redundancy that its stop took
+//! away. Once no range does, the node has *settled*. The *margin* of a range is how many voters it
+//! can still lose.
+//!
+//! Later, a voter *lapses* if its log stalls, it is cut off from its range, or it is damaged. The
+//! node then waits in the same way, but only for that range.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
 //!   everything that was committed before the start.
 //! * No wait for data has a time limit. A range that stays without a leader is left out, but only
 //!   while it has none: its outage must not take the node's other ranges out of service.
-//! * Once a node has been ready, it waits only for ranges that continue without it.
+//! * Once a node has been ready, it waits only for ranges that remain available without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +57,7 @@ pub(super) struct Waits {
     pub(super) repairs: Vec<String>,
     /// Ranges have yet to gain the voters with which they survive a stop.
     pub(super) growth: Vec<String>,
-    /// The ranges that were left out, because they do not continue.
+    /// The ranges that were left out, because they are unavailable.
     outages: BTreeSet<RangeId>,
 }
 
@@ -75,7 +79,7 @@ pub(super) struct Progress {
 
 impl Health {
     /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
-    /// a look at every range.
+    /// a pass over all ranges.
     pub(super) fn waits(&self) -> Waits {
         let is_stalled = self.stall().is_some();
         let mut guard = self.progress.lock();
@@ -93,7 +97,7 @@ impl Health {
         waits
     }
 
-    /// Discards the evidence for the voters that are out of their margins now.
+    /// Marks the voters that have lapsed as no longer caught up.
     fn note_lapses(&self, progress: &mut Option<Progress>, is_stalled: bool) {
         if let Some(first) = progress.as_mut().filter(|progress| progress.lapsed.is_none()) {
             if is_stalled {
@@ -125,13 +129,13 @@ impl Health {
         }
     }
 
-    /// Collects the evidence whenever the node is not settled. Never returns.
+    /// Checks whether the voters have caught up, whenever the node is not settled. Never returns.
     pub(crate) async fn settle(self: Arc<Self>) {
         let mut maps = self.context.map.watch();
         // It fails only without a sender, which the cache holds.
         let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
         let files = self.context.files.clone();
-        // In doubt, it waits for more.
+        // If the file cannot be read, assume a newcomer, which waits for more.
         let mut is_newcomer =
             !matches!(self.context.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
         self.update(|progress| progress.is_newcomer = is_newcomer);
@@ -229,10 +233,10 @@ impl Health {
         Margin::of(voters).spare_voters.is_some()
     }
 
-    /// Adds the ranges whose margin is short without any other node's probe failing for it.
+    /// Adds the ranges that lack a voter although no other node's readiness probe fails for it.
     ///
     /// A node that is merely down is no reason to wait: its own probe fails. But no probe fails for
-    /// a node whose volume was replaced, so the node that takes its place has to. That is any node
+    /// a node whose volume was replaced, so the probe of its replacement has to. That is any node
     /// at its peer address, or a newcomer, which may replace it at another address.
     fn note_vacancies<'a>(
         &self,

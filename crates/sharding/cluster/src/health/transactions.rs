@@ -1,4 +1,7 @@
-//! Transactions across ranges that keep keys claimed.
+//! Reports cross-range transactions that keep keys locked for too long.
+//!
+//! The *home* range of a transaction decides its outcome. Each other range prepares a *part*, which
+//! locks its keys until the outcome is known there.
 
 use std::time::Duration;
 

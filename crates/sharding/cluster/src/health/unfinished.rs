@@ -1,4 +1,8 @@
-//! Work that an operator's command has begun, and that only another command finishes.
+//! Reports operations that an operator has begun and that only another command finishes, such as an
+//! interrupted recovery or restore.
+//!
+//! They leave ranges *suspended*, that is, rejecting all clients. A recovery *fills* the ranges
+//! that it has recreated from a backup.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};

@@ -1,4 +1,7 @@
 //! Creates replicas on this node, for a new keyspace, a move or a split.
+//!
+//! A request can arrive late, so the node first checks that the system range (range 0) still wants
+//! the replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use crate::system_range::layout::{self, Records};
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::{POLL, decode};
 
-/// Longest time for which cuts delay the creation of a child.
+/// Longest time for which consistent cuts delay the creation of a split's new range, the child.
 const CUT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Creates the replicas that range 0 still wants.
@@ -29,8 +32,8 @@ impl ReplicaCreator {
         Self { context: context.clone() }
     }
 
-    /// Creates replicas on this node, unless they were removed, their split is void or their
-    /// keyspace was dropped: the asking node may not know that yet.
+    /// Creates replicas on this node, unless they were removed, their split was cancelled or their
+    /// keyspace was dropped. The requesting node may not know that yet.
     pub(crate) async fn create_here(&self, replicas: Vec<ReplicaDescriptor>) -> Result<(), String> {
         if replicas.iter().any(|replica| replica.parent_range_id != 0) {
             self.yield_to_cuts().await;
@@ -53,8 +56,8 @@ impl ReplicaCreator {
         self.context.registry.create(replicas).await
     }
 
-    /// Waits while this node takes part in a cut. A cut needs an instant at which every child has a
-    /// leader, which a long series of splits would never leave it.
+    /// Waits while this node takes part in a consistent cut. A cut needs an instant at which every
+    /// child has a leader, and a long series of splits would never leave such an instant.
     async fn yield_to_cuts(&self) {
         let deadline = Deadline::after(CUT_WAIT_MAX);
         while self.context.cut_pause.is_active() && !deadline.has_passed() {
@@ -111,8 +114,8 @@ fn find(records: &Records, id: u64) -> Option<(&str, &KeyspaceRecord)> {
 }
 
 /// Checks that this node's copy of range 0 marks none of the replicas as removed. On a full disk,
-/// such a replica is destroyed although its id cannot be noted. A missing record proves nothing:
-/// the copy may be older than the replica, and the record stays until the id is noted.
+/// such a replica is destroyed although its id cannot be stored. A missing record proves nothing:
+/// the copy may be older than the replica, and the record stays until the id is stored.
 fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Result<(), String> {
     if records.cluster.is_none() {
         return Err("the node has not read the system range (range 0) yet".into());

@@ -1,7 +1,8 @@
-//! Removal of keyspaces: a name is freed only when no range can serve under it any more.
+//! Drops keyspaces. A name is freed only when no range can serve requests under it any more.
 //!
-//! A range does not read range 0 before it serves a request. Replicas that are cut off from range 0
-//! keep serving for as long as they form a quorum, so a drop takes these steps, each idempotent:
+//! A range does not read the system range (range 0) before it serves a request. Replicas that are
+//! cut off from range 0 keep serving for as long as they form a quorum, so a drop takes these
+//! steps, each idempotent:
 //!
 //! 1. The keyspace's record is marked. The map hides the keyspace, and no more moves or splits are
 //!    planned.
@@ -10,8 +11,8 @@
 //!    are left, one of them may hold a leader's lease, which is waited out.
 //! 4. The records of the ranges and of the keyspace are deleted, which frees the name.
 //!
-//! The child of a planned split may serve requests before it is published. It counts as a range in
-//! all steps, so the record of its split stays until the last one.
+//! The child of a planned split (its new range) may serve requests before it is in the map. It
+//! counts as a range in all steps, so the record of its split stays until the last step.
 //!
 //! Invariants:
 //! * Only a forced drop frees the name of a keyspace with a range that is not closed.
@@ -215,7 +216,8 @@ async fn free_name(
     store.write(vec![gone], Deadline::after(ACCESS_TIMEOUT)).await
 }
 
-/// Says that the keyspace `name` is being dropped, with what that waits for and the remedy.
+/// Returns the message that keyspace `name` is being dropped, with what it waits for and the
+/// remedy.
 pub(super) fn still_dropping(records: &Records, name: &str) -> String {
     let text = format!("keyspace {name:?} is still being dropped");
     let record = records.keyspaces.get(name).filter(|record| record.value.dropping);
@@ -236,8 +238,8 @@ pub(super) fn still_dropping(records: &Records, name: &str) -> String {
     )
 }
 
-/// Waits until a keyspace that is marked as dropped is no longer known. The mark cannot be taken
-/// back, so a failed check says nothing about the drop: its outcome is then unknown, for `reason`.
+/// Waits until a keyspace that is marked as dropped no longer exists. The mark is irreversible, so
+/// a failed check does not mean that the drop failed. Its outcome is then unknown, for `reason`.
 async fn until_gone<F: Future<Output = Result<bool, ApiError>>>(
     deadline: Deadline,
     is_known: impl Fn() -> F,
@@ -290,7 +292,7 @@ fn evidence(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
 
 /// Returns the writes that remove the ranges of a dropped keyspace.
 fn removal(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
-    // The evidence comes first: a range whose record is gone is not looked at again.
+    // Mark the replicas first: a range whose record is deleted is never processed again.
     let mut writes = evidence(records, dropped);
     let ranges = ranges_of(records, dropped);
     // Then the splits, so that no child is published after its record was deleted.
@@ -338,8 +340,8 @@ fn remainders(records: &Records, dropped: &KeyspaceRecord) -> Vec<Remainder> {
 ///
 /// The range may be one move ahead of its copy, even a move that was withdrawn since. So replicas
 /// are counted whether or not the copy has them as voters. Fewer than half of its voters are no
-/// majority even if the range has given up one voter. It gives up more only for a replication
-/// factor of 1, for which the caller waits for all replicas.
+/// majority even if the range has removed one voter. It removes more only for a replication factor
+/// of 1, for which the caller waits for all replicas.
 fn may_be_quorum(left: &BTreeSet<u64>, copy: &v1::Range, moving: Option<&MoveRecord>) -> bool {
     let voters = copy.replicas.iter().filter(|replica| replica.voter).map(|replica| replica.id);
     let mut voters: BTreeSet<u64> = voters.collect();

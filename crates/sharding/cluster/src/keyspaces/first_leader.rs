@@ -1,8 +1,9 @@
-//! Bootstraps planned ranges through another replica if their founder does not do it.
+//! Bootstraps the ranges of a new keyspace through another replica if their founder fails to.
 //!
-//! The founder may have lost its disk before the others heard of it, or its disk may hang. Several
-//! replicas may bootstrap the same range: all of them begin with the same members, and nothing is
-//! committed before a majority has elected one of them.
+//! The *founder* of a range is the replica that initializes its Raft group. It may have lost its
+//! disk before it contacted the others, or its disk may hang. Several replicas may safely bootstrap
+//! the same range: all of them begin with the same members, and nothing is committed before a
+//! majority has elected one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -20,7 +21,7 @@ use crate::shared::first_placement::descriptors;
 use crate::system_range::layout::{Records, has_published_leader};
 
 /// Time that each founder has before the next replica bootstraps the range as well.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keyspaces that wait for the leaders of their ranges.
 #[derive(Debug, Default)]
@@ -29,18 +30,18 @@ pub(super) struct Leaderless(Mutex<BTreeMap<u64, Waiting>>);
 #[derive(Debug)]
 struct Waiting {
     since: Duration,
-    /// Number of founders that were given up.
-    given_up: u32,
+    /// Number of founders that have timed out.
+    timeouts: u32,
 }
 
 impl Leaderless {
-    /// Returns how many founders of `keyspace` have been given up, each time that it is one more.
-    fn given_up(&self, keyspace: u64, now: Duration) -> Option<u32> {
+    /// Returns the number of founders of `keyspace` that have timed out, if it has just increased.
+    fn timeouts(&self, keyspace: u64, now: Duration) -> Option<u32> {
         let mut all = self.0.lock();
-        let waiting = all.entry(keyspace).or_insert(Waiting { since: now, given_up: 0 });
-        let is_due = now.saturating_sub(waiting.since) >= PATIENCE * (waiting.given_up + 1);
-        waiting.given_up += u32::from(is_due);
-        is_due.then_some(waiting.given_up)
+        let waiting = all.entry(keyspace).or_insert(Waiting { since: now, timeouts: 0 });
+        let is_due = now.saturating_sub(waiting.since) >= FOUNDER_TIMEOUT * (waiting.timeouts + 1);
+        waiting.timeouts += u32::from(is_due);
+        is_due.then_some(waiting.timeouts)
     }
 
     /// Forgets a keyspace that waits no longer.
@@ -48,7 +49,7 @@ impl Leaderless {
         self.0.lock().remove(&keyspace);
     }
 
-    /// Forgets all keyspaces: another node looks after them.
+    /// Forgets all keyspaces, because another node is responsible for them now.
     pub(super) fn clear(&self) {
         self.0.lock().clear();
     }
@@ -60,11 +61,11 @@ fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
     records.ranges.contains_key(&RangeId(planned.id)) && !has_published_leader(records, planned)
 }
 
-/// Returns a planned range whose founder is the one after `given_up` others.
-fn with_next_founder(planned: &v1::Range, given_up: u32) -> v1::Range {
+/// Returns a planned range with its next founder, after `timeouts` others have timed out.
+fn with_next_founder(planned: &v1::Range, timeouts: u32) -> v1::Range {
     let nodes = planned.replicas.iter().map(|replica| replica.node_id);
     let first = nodes.clone().position(|node| node == planned.leader_node_id).unwrap_or_default();
-    let next = nodes.cycle().nth(first + given_up as usize);
+    let next = nodes.cycle().nth(first + timeouts as usize);
     v1::Range { leader_node_id: next.unwrap_or_default(), ..planned.clone() }
 }
 
@@ -74,22 +75,22 @@ impl KeyspaceReconciler {
     pub(super) async fn bootstrap_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
         let Some(keyspace) = &record.keyspace else { return };
         let now = self.context.clock.monotonic();
-        let Some(given_up) = self.leaderless.given_up(keyspace.id, now) else { return };
+        let Some(timeouts) = self.leaderless.timeouts(keyspace.id, now) else { return };
         let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
-        let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, given_up)).collect();
+        let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, timeouts)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
         let (cluster, _) = self.context.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
-        let asked = founders.into_iter().map(|node| {
+        let requests = founders.into_iter().map(|node| {
             let mut replicas = descriptors(&cluster, slice::from_ref(keyspace), &ranges, node);
             replicas.retain(|replica| replica.founder);
             let count = replicas.len();
             async move { (node, count, self.create_on(node, replicas).await) }
         });
-        for (node, ranges, founded) in join_all(asked).await {
+        for (node, ranges, result) in join_all(requests).await {
             let keyspace = &keyspace.name;
-            match founded {
-                Ok(()) if given_up == 1 => tracing::warn!(
+            match result {
+                Ok(()) if timeouts == 1 => tracing::warn!(
                     keyspace,
                     %node,
                     ranges,
@@ -129,8 +130,8 @@ mod tests {
         let planned = v1::Range { replicas, leader_node_id: 7, ..v1::Range::default() };
         let leaderless = Leaderless::default();
         let founder = |seconds| {
-            let given_up = leaderless.given_up(3, Duration::from_secs(seconds))?;
-            Some(with_next_founder(&planned, given_up).leader_node_id)
+            let timeouts = leaderless.timeouts(3, Duration::from_secs(seconds))?;
+            Some(with_next_founder(&planned, timeouts).leader_node_id)
         };
         let founders = [10, 14, 15, 16, 20, 25].map(founder);
         assert_eq!(founders, [None, None, Some(9), None, Some(4), Some(7)]);

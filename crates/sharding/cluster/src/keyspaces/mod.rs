@@ -1,9 +1,15 @@
-//! Creation, change and replacement of keyspaces, through records that any node can take up.
+//! Creates, alters, replaces and drops keyspaces.
 //!
-//! A creation takes these steps, each idempotent: one transaction allocates ids and writes the plan
-//! into the keyspace's record; the range and replica records follow; the nodes create their
-//! replicas; once every range has a leader, the record loses its `creating` mark and the map shows
-//! the keyspace. The ranges of a suspended keyspace are suspended before that.
+//! A request only writes its intent to the keyspace's record in the system range (range 0), and
+//! waits. The leader of range 0 takes the remaining steps (`reconciler.rs`), so any later leader
+//! can continue them. A creation takes these steps, each idempotent:
+//!
+//! 1. One transaction allocates the ids, and writes the planned ranges into the keyspace's record.
+//! 2. The records of the ranges and replicas are written.
+//! 3. The nodes create their replicas.
+//! 4. Once every range has a leader, the record's `creating` flag is cleared, and the cluster map
+//!    shows the keyspace. If the keyspace is to start *suspended* (rejecting all clients), its
+//!    ranges are suspended before that.
 
 mod creation;
 mod dropping;
@@ -42,7 +48,7 @@ pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
 pub(crate) use replacement::{ReplacementProblems, cancel_replacement, is_out_of_service};
 
-/// Longest wait for silent nodes before a keyspace starts with fewer replicas than it should have.
+/// Longest wait for unreachable nodes before a keyspace starts with too few replicas.
 /// By default, a node tries to reconnect at least once per second.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of pauses into which that wait is divided. A read of range 0 follows each, so time in
@@ -83,12 +89,13 @@ impl Keyspaces {
         }
     }
 
-    /// Refuses changes that this node could begin but not see the end of: while its disk hangs, its
-    /// copy of range 0 does not advance. Another node can make them.
+    /// Rejects changes whose completion this node could not observe: while its disk hangs, its copy
+    /// of range 0 does not advance. Another node can make them.
     fn can_see_changes(&self) -> Result<(), ApiError> {
-        match self.context.registry.space().does_disk_hang {
-            true => Err(ApiError::NotReady("this node's disk is not responding".into())),
-            false => Ok(()),
+        if self.context.registry.space().does_disk_hang {
+            Err(ApiError::NotReady("this node's disk is not responding".into()))
+        } else {
+            Ok(())
         }
     }
 
@@ -100,10 +107,10 @@ impl Keyspaces {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
         self.context.fitness.check_room()?;
         let store = self.context.system_range.store()?;
-        let mut heard = NodeReports::default();
+        let mut reports = NodeReports::default();
         let known = self.context.system_range.records_for_version(MOVES, deadline).await?;
         if known.allows_moves() {
-            self.context.reporter.gather(&known, &mut heard).await;
+            self.context.reporter.gather(&known, &mut reports).await;
         }
         let pause = RECONNECT_TIMEOUT.min(deadline.remaining() / 2) / RECONNECT_PAUSES;
         let mut pauses = 0;
@@ -131,11 +138,13 @@ impl Keyspaces {
                 .await?;
             replacement::check_unreserved(&records, &request.name)?;
             // This node may have been cut off until it could read range 0. If all others still
-            // counted as silent, it would get the only replica of each range.
-            self.context.reporter.update_silences(&records, &mut heard);
+            // counted as unreachable, it would get the only replica of each range.
+            self.context.reporter.update_silences(&records, &mut reports);
             let mut transaction = Transaction::new(&records);
-            let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
-            if lacks_replicas(&record) && !heard.silences.is_empty() && pauses < RECONNECT_PAUSES {
+            let record =
+                self.plan_keyspace(request, &records, &reports, &mut transaction.cluster)?;
+            if lacks_replicas(&record) && !reports.silences.is_empty() && pauses < RECONNECT_PAUSES
+            {
                 pauses += 1;
                 holdfast_runtime::sleep(pause).await;
                 continue;
@@ -179,12 +188,12 @@ impl Keyspaces {
         wanted.clamp(1, most.max(1))
     }
 
-    /// Plans a keyspace with its ranges, and takes their ids from `cluster`.
+    /// Plans a keyspace with its ranges, and allocates their ids from `cluster`.
     fn plan_keyspace(
         &self,
         request: &v1::CreateKeyspaceRequest,
         records: &Records,
-        heard: &NodeReports,
+        reports: &NodeReports,
         cluster: &mut Cluster,
     ) -> Result<KeyspaceRecord, ApiError> {
         let factor = match request.replication_factor {
@@ -222,9 +231,9 @@ impl Keyspaces {
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();
-        let planned = match cluster_view(records, heard).filter(|_| allows_moves) {
+        let planned = match cluster_view(records, reports).filter(|_| allows_moves) {
             Some(view) => self.place(&keyspace, factor, &view, &mut next)?,
-            None => self.place_for_good(&keyspace, &mut next)?,
+            None => self.place_permanently(&keyspace, &mut next)?,
         };
         cluster.next_keyspace_id += 1;
         (cluster.next_range_id, cluster.next_replica_id) = (next.range, next.replica);
@@ -260,12 +269,12 @@ impl Keyspaces {
         let existing = leader_preferences(&map);
         let mut keyspaces = keyspaces(&map);
         keyspaces.extend(ids.iter().map(|id| (*id, holdfast_model::KeyspaceId(keyspace.id))));
-        let able = self.context.fitness.ranking().best_of_all();
-        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &able, next))
+        let best_leaders = self.context.fitness.ranking().best_of_all();
+        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &best_leaders, next))
     }
 
     /// Plans the ranges of a keyspace in a cluster whose version does not let replicas move.
-    fn place_for_good(
+    fn place_permanently(
         &self,
         keyspace: &v1::Keyspace,
         next: &mut NextIds,
@@ -275,8 +284,8 @@ impl Keyspaces {
         let silence = |node| self.context.transport.silence(node).unwrap_or_default();
         let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
         let existing = leader_preferences(&map);
-        let able = self.context.fitness.ranking().best_of_all();
-        Ok(first_placement::ranges(keyspace, &nodes, &existing, &able, next))
+        let best_leaders = self.context.fitness.ranking().best_of_all();
+        Ok(first_placement::ranges(keyspace, &nodes, &existing, &best_leaders, next))
     }
 
     /// Changes the given settings; the leaders of the ranges apply them when they see the record.
@@ -298,7 +307,8 @@ impl Keyspaces {
             return Err(ApiError::FailedPrecondition(text));
         }
         let change = |record: &mut KeyspaceRecord| -> Result<(), ApiError> {
-            // Two nodes show 2 although 3 replicas are wanted; to repeat it changes nothing.
+            // With two nodes, the factor shows as 2 although 3 is wanted. Setting 2 then changes
+            // nothing.
             let shown = record.keyspace.as_ref().map_or(0, |k| k.replication_factor);
             let factor = request.replication_factor.filter(|factor| [*factor, shown] != [2, 2]);
             if let Some(factor) = factor {

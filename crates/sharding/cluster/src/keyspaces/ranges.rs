@@ -1,4 +1,8 @@
-//! Commands to all ranges of a keyspace: suspending, advancing and resuming them.
+//! Sends commands to all ranges of a keyspace, when it is created or replaced.
+//!
+//! *Suspend* makes a range reject all clients, and *resume* undoes that. *Advance* raises its
+//! revision to a *floor*. Each command carries an *order*, a revision of the system range
+//! (range 0), by which ranges ignore delayed commands.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;
@@ -15,7 +19,7 @@ use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore};
 
-/// Maximum number of ranges that are asked at the same time.
+/// Maximum number of concurrent requests to ranges.
 pub(super) const AT_ONCE: usize = 64;
 /// An order below that of all real commands, which follow the records of the bootstrap.
 const PROBE_ORDER: u64 = 2;
@@ -27,7 +31,7 @@ pub(super) struct Summary {
     pub(super) revision: u64,
     /// Whether all are empty. Only a suspension examines this.
     pub(super) is_empty: bool,
-    /// The number of parts of transactions.
+    /// The number of prepared parts of cross-range transactions.
     parts: u64,
 }
 

@@ -1,4 +1,7 @@
-//! Completes creations, replacements and removals of keyspaces, on the node that leads range 0.
+//! Completes the creations, replacements and drops of keyspaces.
+//!
+//! Requests only record their intent in the system range (range 0). This loop runs on the leader of
+//! range 0, and takes the steps that each record still needs.
 //!
 //! Invariants:
 //! * Every step of every keyspace proceeds independently: a node whose disk hangs delays only its
@@ -48,7 +51,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
 enum KeyspaceStep {
     /// Create its ranges and replicas.
     Create,
-    /// See to it that all of its ranges are bootstrapped.
+    /// Make sure that all of its ranges are bootstrapped.
     Bootstrap,
     /// Open it for use: all of its ranges have a leader.
     Open,
@@ -81,8 +84,8 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
 }
 
 /// Returns the steps to begin, in order: first those that a caller waits for, then the late
-/// replicas of keyspaces already in use. The keyspaces start after `last`, so that each gets its
-/// turn however many hang.
+/// replicas of keyspaces already in use. The keyspaces start after `last`, so that none starves
+/// however many hang.
 fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     let behind = (Bound::Excluded(last), Bound::Unbounded);
     let before = (Bound::Unbounded, Bound::Included(last));
@@ -243,7 +246,7 @@ impl KeyspaceReconciler {
         let missing: BTreeSet<u64> = record.unconfirmed_replicas.iter().copied().collect();
         let nodes = first_placement::by_node(&record.planned).into_keys();
         let name = keyspaces.first().map(|k| k.name.clone()).unwrap_or_default();
-        let asked = nodes.map(|node| {
+        let requests = nodes.map(|node| {
             let name = name.clone();
             let mut wanted = descriptors(&cluster, &keyspaces, &record.planned, node);
             wanted.retain(|d| missing.contains(&d.replica_id));
@@ -264,10 +267,10 @@ impl KeyspaceReconciler {
                 if is_created { ids } else { Vec::new() }
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Has a node create replicas. It goes on after a timeout, and can be asked again.
+    /// Asks a node to create replicas. The node continues after a timeout, and a retry is safe.
     pub(super) async fn create_on(
         &self,
         node: NodeId,
@@ -279,34 +282,35 @@ impl KeyspaceReconciler {
                 return self.creator.create_here(replicas).await;
             }
             let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
-            self.ask_to_create(node, cluster, replicas).await
+            self.request_creation(node, cluster, replicas).await
         };
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
         created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 
-    /// Logs that a node has not created its replicas of a keyspace, once per reason, and the end.
+    /// Logs that a node has not created its replicas of a keyspace, once per reason, and when it
+    /// has.
     fn note_creation(&self, node: NodeId, keyspace: String, problem: Option<String>) {
         let mut uncreated = self.uncreated.lock();
-        let place = (node, keyspace);
+        let entry_key = (node, keyspace);
         let Some(problem) = problem else {
-            if uncreated.remove(&place).is_some() {
-                tracing::info!(%node, keyspace = place.1, "created the replicas");
+            if uncreated.remove(&entry_key).is_some() {
+                tracing::info!(%node, keyspace = entry_key.1, "created the replicas");
             }
             return;
         };
-        if uncreated.get(&place) != Some(&problem) {
+        if uncreated.get(&entry_key) != Some(&problem) {
             tracing::warn!(
                 %node,
-                keyspace = place.1,
+                keyspace = entry_key.1,
                 problem,
                 "cannot create the replicas yet; will retry"
             );
-            uncreated.insert(place, problem);
+            uncreated.insert(entry_key, problem);
         }
     }
 
-    async fn ask_to_create(
+    async fn request_creation(
         &self,
         node: NodeId,
         cluster_id: Bytes,
@@ -352,7 +356,7 @@ impl ReconcilerLoop {
         }
         if !self.tasks.running().is_empty() {
             // A step that fails is taken again.
-            reconciler.context.rounds.go_on();
+            reconciler.context.rounds.request_more();
         }
     }
 }

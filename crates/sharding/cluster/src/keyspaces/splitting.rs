@@ -1,4 +1,4 @@
-//! The settings by which the ranges of a keyspace split, as requests create and alter them.
+//! Validates and applies the split settings of a keyspace, when it is created or altered.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;

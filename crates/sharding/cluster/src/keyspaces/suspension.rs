@@ -1,6 +1,7 @@
-//! The mark of a keyspace that is suspended and resumed under its own name, as in a migration.
+//! Sets the `suspended` flag of a keyspace that rejects all clients for a while, as during a
+//! migration from etcd.
 //!
-//! Backups leave a marked keyspace out, and the map shows it as suspended.
+//! Backups leave such a keyspace out, and the cluster map shows it as suspended.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::KeyspaceId;
@@ -15,8 +16,8 @@ use crate::system_range::store::{at_revision, put_step};
 use crate::system_range::{ATTEMPTS_MAX, BUSY};
 
 impl Keyspaces {
-    /// Sets or clears the mark of keyspace `id`, and waits until the nodes show that. A replacement
-    /// manages the marks of its keyspaces itself, so they stay unchanged.
+    /// Sets or clears the flag of keyspace `id`, and waits until the nodes show that. A replacement
+    /// manages the flags of its keyspaces itself, so they stay unchanged.
     pub(crate) async fn mark_suspended(
         &self,
         id: KeyspaceId,

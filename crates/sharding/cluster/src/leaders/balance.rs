@@ -1,4 +1,8 @@
-//! Balances leaders: each node transfers the ranges that the [`LeaderRule`] wants elsewhere.
+//! Balances leaders: each node transfers the leaderships that the [`LeaderRule`] assigns elsewhere.
+//!
+//! All nodes compute the same *targets*, the desired leader of each range. A target counts only
+//! after the nodes and the range's members have been stable for [`SETTLED`], so that all nodes have
+//! had time to reach the same result. A *pin* protects an operator's manual transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,11 +20,11 @@ use crate::shared::ranking::{Obstacle, Ranking};
 use crate::shared::voters::{all_voters, voters_of};
 use crate::system_range::layout::Records;
 
-/// A round moves one in this many misplaced leaders, so that it does not stop many ranges at once.
+/// A round moves one in this many misplaced leaders, so that it does not pause many ranges at once.
 const MISPLACED_PER_TRANSFER: usize = 16;
 /// Maximum number of leaders moved per round.
 const TRANSFERS_PER_ROUND_MAX: usize = 16;
-/// Time for which a new leader is left alone. After a manual transfer, its pin is on the way.
+/// Time for which a new leader is not moved. After a manual transfer, its pin may be in flight.
 const TENURE_MIN: Duration = Duration::from_secs(2);
 
 /// Transfers leaderships to the nodes that should have them.
@@ -28,7 +32,7 @@ pub(crate) struct Balancer {
     context: Arc<Context>,
     transfers: Arc<Transfers>,
     targets: Targets,
-    /// The term of each range that is led here, and the time since which it is.
+    /// The term of each range that is led here, and the time at which that term was first seen.
     tenures: BTreeMap<RangeId, (Term, Duration)>,
 }
 
@@ -42,7 +46,7 @@ impl Balancer {
         }
     }
 
-    /// Hands led ranges to the nodes that should lead them, a few at a time.
+    /// Transfers leaderships of this node to their targets, a few at a time.
     pub(crate) async fn balance(&mut self, records: &Records) {
         let ranking = self.context.fitness.ranking();
         // The rule that the other nodes follow is not known before range 0 has been read.
@@ -59,35 +63,36 @@ impl Balancer {
         let misplaced = led.into_iter().filter_map(|h| Some((h, self.target(h, &ranking)?)));
         let misplaced: Vec<_> = misplaced.collect();
         if !misplaced.is_empty() {
-            // Some have to wait until a replica has caught up, which no look shows.
-            self.context.rounds.go_on();
+            // Some transfers wait for a replica to catch up, which does not start a round.
+            self.context.rounds.request_more();
         }
         let count = transfers_per_round(misplaced.len());
-        let connected = self.context.fitness.answering();
-        // The operator's wish does not wait for a third node that is down or behind.
-        let is_caught_up = |h: &Hosted, target: NodeId, is_wished: bool| {
+        let connected = self.context.fitness.reachable();
+        // A transfer that an obstacle or preference calls for does not wait for a third node that
+        // is down or behind.
+        let is_caught_up = |h: &Hosted, target: NodeId, is_preferred: bool| {
             h.is_fully_replicated(&connected)
-                || is_wished && !h.status(&connected).behind_node_ids.contains(&target.0)
+                || is_preferred && !h.status(&connected).behind_node_ids.contains(&target.0)
         };
         // A new leader would have to confirm the children of a split again.
-        let may_go = misplaced
+        let movable = misplaced
             .into_iter()
             .filter(|(h, _)| self.tenures[&h.group.range].1 + TENURE_MIN <= now)
             .filter(|(h, _)| records.planned_child(h.group.range).is_none())
             .filter(|(h, _)| !self.transfers.is_changing(h))
-            .filter(|(h, (target, is_wished))| is_caught_up(h, *target, *is_wished))
+            .filter(|(h, (target, is_preferred))| is_caught_up(h, *target, *is_preferred))
             .filter(|(h, (target, _))| !self.context.fitness.would_lose_quorum(h, *target))
             .map(|(h, (target, _))| (h.group.range, target));
-        let chosen: Vec<_> = may_go.take(count).collect();
+        let chosen: Vec<_> = movable.take(count).collect();
         let ranges = chosen.iter().map(|(range, _)| *range).collect();
         let transfers = &self.transfers;
-        let handed = chosen.into_iter().map(|(range, target)| async move {
-            match transfers.hand_over(range, target).await {
+        let attempts = chosen.into_iter().map(|(range, target)| async move {
+            match transfers.transfer_if_stable(range, target).await {
                 Ok(_) => tracing::info!(%range, to = %target, "rebalanced leadership"),
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
         });
-        self.context.cut_pause.transfer(ranges, join_all(handed)).await;
+        self.context.cut_pause.transfer(ranges, join_all(attempts)).await;
     }
 
     fn note_tenures(&mut self, led: &[&Hosted], now: Duration) {
@@ -99,7 +104,8 @@ impl Balancer {
         self.tenures = led.iter().map(tenure).collect();
     }
 
-    /// Returns the node to which a led range should go, and whether the operator wishes that.
+    /// Returns the node that should lead a range that is led here, and whether this node has an
+    /// obstacle, such as an operator's preference, that the target lacks.
     fn target(&self, hosted: &Hosted, ranking: &Ranking) -> Option<(NodeId, bool)> {
         let own = self.context.own.id();
         let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
@@ -118,18 +124,18 @@ fn transfers_per_round(misplaced: usize) -> usize {
     (misplaced / MISPLACED_PER_TRANSFER).clamp(1, TRANSFERS_PER_ROUND_MAX)
 }
 
-/// The wanted leaders. A range whose members change is left alone, and counts for the others as it
-/// was before.
+/// The desired leaders. A range whose members are changing gets no target. It counts towards the
+/// targets of other ranges with its previous members.
 #[derive(Debug, Default)]
 struct Targets {
     rule: LeaderRule,
     healthy: BTreeSet<NodeId>,
     nodes: Vec<RingNode>,
-    /// Time at which all three count as stable.
+    /// The time from which `rule`, `healthy` and `nodes` count as stable.
     settled_at: Duration,
-    /// The entry that set the members of each range, and those that should lead it.
+    /// For each range, the log position of its membership, and the voters best suited to lead it.
     memberships: BTreeMap<RangeId, ((u64, u64), BTreeSet<NodeId>)>,
-    /// Ranges that came, went or got other members, and the time at which they count as stable.
+    /// Ranges that were added, removed or got other members, and the time at which each is stable.
     unsettled: BTreeMap<RangeId, Duration>,
     /// The placement that `targets` was computed from.
     placement: Placement,
@@ -146,8 +152,8 @@ impl Targets {
         }
     }
 
-    /// Returns the wanted leaders of the ranges that were stable for [`SETTLED`]; none before the
-    /// healthy nodes were.
+    /// Returns the desired leaders of the ranges that have been stable for [`SETTLED`]. Returns
+    /// none until the set of healthy nodes has been stable for as long.
     fn update(
         &mut self,
         map: &ClusterMap,
@@ -161,8 +167,8 @@ impl Targets {
             self.targets.clear();
         }
         self.note_changes(map, ranking, now);
-        let has_news = self.unsettled.values().any(|settled_at| *settled_at <= now);
-        if now >= self.settled_at && (has_news || self.targets.is_empty()) {
+        let has_newly_settled = self.unsettled.values().any(|settled_at| *settled_at <= now);
+        if now >= self.settled_at && (has_newly_settled || self.targets.is_empty()) {
             self.unsettled.retain(|_, settled_at| *settled_at > now);
             self.compute(map, ranking);
         }

@@ -1,5 +1,7 @@
-//! Moves leaderships away from a node with a fault: a leader that is slow, cannot write or cannot
-//! be reached holds up its range, and a follower does not.
+//! Transfers leaderships away from a node with a fault.
+//!
+//! A leader that is slow, cannot write or cannot be reached stalls its range, whereas a follower
+//! with the same fault does not.
 
 use std::sync::Arc;
 
@@ -12,10 +14,10 @@ use crate::shared::Context;
 use crate::shared::preferences::{LeaderRule, eligible};
 use crate::shared::ranking::Obstacle;
 
-/// Maximum number of leaderships that a node hands over at once.
-const LEAVING_AT_ONCE: usize = 8;
-/// The same if it is slow or poorly connected: requests fail until its leaderships have left.
-const URGENTLY_LEAVING_AT_ONCE: usize = 128;
+/// Maximum number of concurrent transfers.
+const CONCURRENT_TRANSFERS: usize = 8;
+/// The same for a slow or poorly connected node, whose requests fail until the transfers finish.
+const CONCURRENT_URGENT_TRANSFERS: usize = 128;
 
 /// Transfers the leaderships that this node is unfit to keep.
 pub(crate) struct Evacuation {
@@ -28,8 +30,9 @@ impl Evacuation {
         Self { context: context.clone(), transfers: transfers.clone() }
     }
 
-    /// Hands over the ranges in which this node has a fault that another voter lacks. Unlike
-    /// balancing, this does not wait until nodes have settled: requests are being refused, or wait.
+    /// Transfers the ranges in which this node has a fault that another voter lacks. Unlike
+    /// balancing, this does not wait for the nodes to be stable, because requests fail or stall
+    /// meanwhile.
     pub(crate) async fn evacuate(&self) {
         let Context { own, system_range, fitness, .. } = &*self.context;
         let (registry, map) = (&self.context.registry, &self.context.map);
@@ -44,32 +47,36 @@ impl Evacuation {
         if leaving.is_empty() {
             return;
         }
-        self.context.rounds.go_on();
-        // A replica that waits for a disk that hangs takes up nothing. Usually it has to save its
-        // vote for the next leader, and does not know yet that it was deposed.
+        self.context.rounds.request_more();
+        // A replica that is blocked on a hanging disk processes no request. Usually it is saving
+        // its vote for the next leader, and does not know yet that it was deposed.
         leaving.retain(|(hosted, _)| !hosted.replica.waits_for_disk());
         // Start at a different range each time: the first ones may have no node that can take them.
-        let turn = self.context.clock.monotonic().as_millis() % leaving.len().max(1) as u128;
-        leaving.rotate_left(usize::try_from(turn).unwrap_or_default());
+        let offset = self.context.clock.monotonic().as_millis() % leaving.len().max(1) as u128;
+        leaving.rotate_left(usize::try_from(offset).unwrap_or_default());
         let mut faults = leaving.iter().flat_map(|(_, better)| better).map(|(_, fault)| fault);
         let is_urgent = faults.any(|f| matches!(f, Obstacle::Slow | Obstacle::PoorConnection));
-        leaving.truncate(if is_urgent { URGENTLY_LEAVING_AT_ONCE } else { LEAVING_AT_ONCE });
+        leaving.truncate(if is_urgent {
+            CONCURRENT_URGENT_TRANSFERS
+        } else {
+            CONCURRENT_TRANSFERS
+        });
 
         let (map, rule) = (map.load(), LeaderRule::of(&system_range.peek()));
         let targets = rule.leaders(&map, &eligible(&map, &ranking));
         let left = leaving.into_iter().map(|(hosted, mut better)| {
             // First the node to which balancing would move the range next.
             better.sort_by_key(|(node, _)| targets.get(&hosted.group.range) != Some(node));
-            self.leave(hosted, better)
+            self.evacuate_range(hosted, better)
         });
         join_all(left).await;
     }
 
-    /// Hands the range to the first of the `better` voters that can take it.
-    async fn leave(&self, hosted: &Hosted, better: Vec<(NodeId, Obstacle)>) {
+    /// Transfers the leadership to the first of the `better` voters that can accept it.
+    async fn evacuate_range(&self, hosted: &Hosted, better: Vec<(NodeId, Obstacle)>) {
         let range = hosted.group.range;
         for (to, fault) in better {
-            match self.transfers.give_away(range, to).await {
+            match self.transfers.transfer_to(range, to).await {
                 Ok(to) => {
                     let why = fault.text();
                     tracing::info!(%range, %to, "transferred leadership because this node {why}");

@@ -1,6 +1,25 @@
-//! Transfers of leadership: on request, for balance, and away from a node that is unfit to lead.
+//! Leader placement: transfers the leadership of ranges on request, for balance, and away from a
+//! node that is unfit to lead.
 //!
-//! This file has what they share: the choice of a successor, and the transfer itself.
+//! Raft elects any up-to-date voter, so leaders would otherwise pile up on some nodes, or stay on a
+//! faulty one. There is no central plan. Every node computes the desired leaders from the same
+//! cluster map, and transfers only the leaderships that it holds itself.
+//!
+//! # Terms
+//!
+//! * An [`Obstacle`] is a reason why a node should rather not lead. It is either the operator's
+//!   wish, such as a drain, or a *fault*, such as a full disk or a poor connection.
+//! * A node's *strain* is the set of its obstacles, by which the [`Ranking`] orders the voters.
+//! * A *pin* keeps the balancer from undoing a transfer that an operator requested.
+//!
+//! # Example
+//!
+//! Six ranges have voters on a, b and c. Node c restarts, so a and b lead three ranges each. Once c
+//! has been healthy for a while, all nodes compute two leaders per node, and a and b transfer the
+//! ranges that are assigned elsewhere (`balance`). If the disk of a then fills up, a transfers its
+//! leaderships without that delay (`evacuation`).
+//!
+//! This file has the common part: the choice of a successor, and the transfer itself.
 
 mod balance;
 mod evacuation;
@@ -50,7 +69,7 @@ impl From<Error> for TransferError {
     fn from(cause: Error) -> Self {
         let reason = cause.to_string();
         let error = match cause {
-            // A replica may stop after it has asked its successor.
+            // A replica may stop after it has already told its successor to campaign.
             Error::Unconfirmed(_) | Error::Stopped(_) => {
                 ApiError::OutcomeUnknown { reason, deadline: false }
             }
@@ -65,9 +84,10 @@ impl Transfers {
         Self { context: context.clone(), pins: Mutex::default() }
     }
 
-    /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
-    /// unless its members change, or `to` has a fault for which it would hand the range back.
-    pub(crate) async fn hand_over(
+    /// Transfers the leadership of a range led here to node `to` (0: any). Refuses if the range's
+    /// members are changing, or if `to` has a fault for which it would transfer the leadership
+    /// back.
+    pub(crate) async fn transfer_if_stable(
         &self,
         range: RangeId,
         to: NodeId,
@@ -91,12 +111,12 @@ impl Transfers {
                 return refused(format!("node {} {}", to.0, fault.text()));
             }
         }
-        self.give_away(range, to).await
+        self.transfer_to(range, to).await
     }
 
-    /// Hands a range led here to node `to` (0: any), whether or not its members change, and
-    /// whatever faults `to` has.
-    pub(crate) async fn give_away(
+    /// Transfers the leadership of a range led here to node `to` (0: any), even if the range's
+    /// members are changing or `to` has faults.
+    pub(crate) async fn transfer_to(
         &self,
         range: RangeId,
         to: NodeId,
@@ -105,7 +125,7 @@ impl Transfers {
         let hosted = hosted.ok_or_else(|| {
             ApiError::NotHere(format!("this node has no replica of range {}", range.0))
         })?;
-        let mut ended = TransferError::from(ApiError::FailedPrecondition(
+        let mut failure = TransferError::from(ApiError::FailedPrecondition(
             "no other replica is available to take over leadership".to_owned(),
         ));
         for to in self.successors(&hosted, (to.0 != 0).then_some(to)) {
@@ -128,16 +148,16 @@ impl Transfers {
                     Err(error) => error.into(),
                 }
             };
-            // A replica that was asked before may lead by now.
-            if !ended.error.is_unknown() {
-                ended = refusal;
+            // Keep an unknown outcome: a successor that was tried earlier may lead by now.
+            if !failure.error.is_unknown() {
+                failure = refusal;
             }
         }
-        Err(ended)
+        Err(failure)
     }
 
-    /// Whether the members of a led range change, or are about to. Its leader then hands leadership
-    /// over if the change needs it, and balancing leaders would undo that.
+    /// Whether the members of a led range are changing, or are about to. Its leader then transfers
+    /// the leadership if the change requires that, and the balancer would undo the transfer.
     fn is_changing(&self, hosted: &Hosted) -> bool {
         is_changing(
             &self.context.system_range.peek(),
@@ -146,7 +166,7 @@ impl Transfers {
         )
     }
 
-    /// Whether a range that is led here can go to a node with a better disk.
+    /// Whether a range that is led here can be transferred to a node with a better disk.
     pub fn is_leaving_for_room(&self, range: RangeId) -> bool {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         hosted.is_some_and(|hosted| {
@@ -156,8 +176,8 @@ impl Transfers {
 
     /// Returns the nodes of the other voters, without those that the range is about to lose.
     pub(crate) fn staying_voters(&self, hosted: &Hosted) -> BTreeSet<NodeId> {
-        let going = going(&self.context.system_range.peek(), hosted.group.range);
-        staying(&hosted.replica.membership(), hosted.group.replica, &going)
+        let leaving = leaving(&self.context.system_range.peek(), hosted.group.range);
+        staying(&hosted.replica.membership(), hosted.group.replica, &leaving)
     }
 
     /// Returns the voters that lack a fault of this node, each with that fault, the best first.
@@ -174,9 +194,10 @@ impl Transfers {
         better.filter(|(node, _)| can_lead(*node)).collect()
     }
 
-    /// Returns the nodes to hand a range to, in the order in which they are asked. Without a
-    /// requested node (`to`), and if any voter would do, the range chooses the most up-to-date
-    /// one (`None`). A node that is worse than this one is asked only if all others are.
+    /// Returns the candidates for the leadership of a range, in the order in which they are tried.
+    /// If no node is requested (`to`) and every voter is suitable, the range chooses the most
+    /// up-to-date one (`None`). A node that is worse than this one is tried only if all others are
+    /// worse too.
     fn successors(&self, hosted: &Hosted, to: Option<NodeId>) -> Vec<Option<NodeId>> {
         if to.is_some() {
             return vec![to];
@@ -190,10 +211,10 @@ impl Transfers {
             return if staying == other_voters(hosted) { vec![None] } else { Vec::new() };
         };
         // A voter that can be reached may be up to date even if it reaches no other node.
-        let would_do = |(strain, node): &(_, NodeId)| {
+        let is_suitable = |(strain, node): &(_, NodeId)| {
             *strain == best && !self.context.fitness.would_lose_quorum(hosted, *node)
         };
-        if staying == other_voters(hosted) && others.iter().all(would_do) {
+        if staying == other_voters(hosted) && others.iter().all(is_suitable) {
             return vec![None];
         }
         others.retain(|(strain, _)| *strain <= own || best > own);
@@ -201,8 +222,8 @@ impl Transfers {
     }
 }
 
-/// Whether the members of `range` change, or are about to: no move is planned yet for a while after
-/// a member was found to differ.
+/// Whether the members of `range` are changing, or are about to. After a consistency check has
+/// distrusted a member, it takes a while until its move is planned.
 fn is_changing(records: &Records, range: RangeId, membership: &MembershipInfo) -> bool {
     let is_member = |replica| membership.members.contains_key(&replica);
     records.moves.contains_key(&range)
@@ -212,21 +233,21 @@ fn is_changing(records: &Records, range: RangeId, membership: &MembershipInfo) -
 
 /// Returns the replicas that `range` is about to lose, including one whose replacement is not
 /// planned yet.
-fn going(records: &Records, range: RangeId) -> BTreeSet<ReplicaId> {
+fn leaving(records: &Records, range: RangeId) -> BTreeSet<ReplicaId> {
     let planned_move = records.moves.get(&range).map(|record| convert::planned_move(&record.value));
     let removed = planned_move.into_iter().flat_map(|planned_move| planned_move.remove);
     removed.chain(records.distrusted(range)).collect()
 }
 
-/// Returns the nodes of the voters that stay without `own` and those that are `going`: these would
-/// hand leadership back at once.
+/// Returns the nodes of the voters other than `own` and those that are `leaving`, which would
+/// transfer the leadership back at once.
 fn staying(
     membership: &MembershipInfo,
     own: ReplicaId,
-    going: &BTreeSet<ReplicaId>,
+    leaving: &BTreeSet<ReplicaId>,
 ) -> BTreeSet<NodeId> {
     let voters = membership.voters.last().into_iter().flatten();
-    let staying = voters.filter(|id| **id != own && !going.contains(*id));
+    let staying = voters.filter(|id| **id != own && !leaving.contains(*id));
     staying.filter_map(|id| membership.members.get(id).copied()).collect()
 }
 
@@ -289,12 +310,12 @@ mod tests {
     #[test]
     fn a_replica_that_differs_goes_although_no_move_is_planned_yet() {
         let (range, mut records) = (RangeId(4), Records::default());
-        assert_eq!(going(&records, range), BTreeSet::new());
+        assert_eq!(leaving(&records, range), BTreeSet::new());
         let value = DivergenceRecord { distrusted_replica_id: 2, ..DivergenceRecord::default() };
         records.divergences.insert(range, Versioned { value, revision: 1 });
-        assert_eq!(going(&records, range), [ReplicaId(2)].into());
+        assert_eq!(leaving(&records, range), [ReplicaId(2)].into());
         let value = MoveRecord { remove_replica_ids: vec![3], ..MoveRecord::default() };
         records.moves.insert(range, Versioned { value, revision: 2 });
-        assert_eq!(going(&records, range), [2, 3].map(ReplicaId).into());
+        assert_eq!(leaving(&records, range), [2, 3].map(ReplicaId).into());
     }
 }

@@ -1,11 +1,15 @@
-//! Leadership transfers that a user asks for: the way to the leader, and its answer.
+//! Manual leadership transfers: routes a user's request to the range's leader, and returns the
+//! result.
+//!
+//! A node that does not lead responds with a *referral* to the node that it believes to lead. After
+//! the transfer, the new leader *pins* its leadership, so that the balancer does not undo it.
 //!
 //! Invariants:
-//! * A transfer succeeds only if the node that it returns has led the range during the call. What a
-//!   node knows of the leader only says whom to ask.
-//! * A leader's reason to refuse a named node counts only if a quorum confirms that leader.
+//! * A transfer succeeds only if the node that it returns has led the range during the request. A
+//!   node's cached leader only determines where the request is sent.
+//! * A leader's reason to reject a named node counts only if a quorum confirms that leader.
 //!
-//! A leader of the first release asks no quorum, and is taken at its word in both cases.
+//! A leader of the first release does not consult a quorum, and is trusted in both cases.
 
 use std::time::Duration;
 
@@ -18,27 +22,27 @@ use holdfast_wire::v1::{ErrorInfo, TransferLeaderResponse};
 
 use super::{TransferError, Transfers};
 
-/// Longest time to hand over a leadership.
+/// Timeout of a transfer request to another node.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Leaders that are asked one after another on the way to one node.
-const LEADERS_ASKED_MAX: usize = 8;
-/// Longest wait of a leader for a quorum to confirm it. After a second the SDK asks another node.
+/// Maximum number of successive leaders that one transfer contacts.
+const REFERRALS_MAX: usize = 8;
+/// Timeout for a quorum to confirm a leader. After a second, the SDK tries another node.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(750);
-/// Longest wait of a node that was asked to hand over, and no longer leads, to learn who does.
+/// Time for which a node that gets a request but no longer leads waits to learn the new leader.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which it looks.
+/// Interval at which it polls for the new leader.
 const SUCCESSOR_POLL: Duration = Duration::from_millis(10);
 /// Longest wait for a new leader to pin its leadership.
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The answer of a leader of the first release that is asked to hand over to itself.
+/// The error of a leader of the first release that is asked to transfer the leadership to itself.
 const LEADS_ALREADY: &str = "membership change refused: there is no other voter to hand over to";
 
-/// The answer of a node that was asked to hand over.
+/// The successful response to a transfer request.
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
-    /// This node has led since the question.
+enum TransferOutcome {
+    /// This node has led at some time since the request was sent.
     Leads(NodeId),
-    /// The asked node does not lead, and takes this one for the leader.
+    /// The responding node does not lead, and believes that this one does.
     Referral(NodeId),
 }
 
@@ -58,29 +62,30 @@ impl Transfers {
             "the request did not name a node".into()
         } else {
             let limit = PIN_TIMEOUT.min(deadline.remaining() / 2);
-            let reason = holdfast_runtime::timeout(limit, self.ask_to_pin(range, to)).await;
+            let reason = holdfast_runtime::timeout(limit, self.request_pin(range, to)).await;
             reason.ok().flatten().unwrap_or_else(|| {
                 format!("node {} did not confirm it in time, or runs a version before 0.4.0", to.0)
             })
         };
         let pinned = unpinned_reason.is_empty();
         if !pinned && to.0 != 0 {
-            // The response of the etcd API has no place for it.
+            // Logged, because the response of the etcd API has no field for it.
             tracing::warn!(%range, reason = unpinned_reason, "the transfer may not last");
         }
         Ok(TransferLeaderResponse { leader_node_id: leader.0, pinned, unpinned_reason })
     }
 
     /// Returns why `leader` has not pinned its leadership: empty if it has, `None` if unknown.
-    async fn ask_to_pin(&self, range: RangeId, leader: NodeId) -> Option<String> {
+    async fn request_pin(&self, range: RangeId, leader: NodeId) -> Option<String> {
         if leader == self.context.own.id() {
             return self.pin_if_named(range, leader);
         }
-        let call = self.context.transport.transfer_leadership(leader, self.request(range, leader));
-        call.ok()?.await.ok()?.unpinned_reason
+        let pending =
+            self.context.transport.transfer_leadership(leader, self.request(range, leader));
+        pending.ok()?.await.ok()?.unpinned_reason
     }
 
-    /// Pins the leadership of a range if `to` is this node and leads it; see [`Self::ask_to_pin`].
+    /// Pins the leadership of a range if `to` is this node and leads it; see [`Self::request_pin`].
     fn pin_if_named(&self, range: RangeId, to: NodeId) -> Option<String> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.filter(|hosted| to == self.context.own.id() && hosted.leads())?;
@@ -92,17 +97,17 @@ impl Transfers {
         wire::TransferLeadershipRequest { cluster_id, range_id: range.0, to_node_id: to.0 }
     }
 
-    /// Hands the leadership of a range to node `to` (0: any other).
+    /// Transfers the leadership of a range to node `to` (0: any other).
     ///
-    /// A leader that is asked to hand over twice at once, as by a user and to balance leaders,
-    /// obeys one of the requests. The other one then goes on to the new leader, as does one that
-    /// comes just after the handover.
+    /// A leader that gets two concurrent requests, as from a user and from the balancer, executes
+    /// one of them. The other request then continues at the new leader, as does one that arrives
+    /// just after the transfer.
     async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let mut leader = self.leader_of(range)?;
-        for _ in 0..LEADERS_ASKED_MAX {
-            leader = match self.ask_to_hand_over(leader, range, to).await {
-                Ok(Answer::Leads(next)) if next == to || to.0 == 0 => return Ok(next),
-                Ok(Answer::Leads(next) | Answer::Referral(next)) => next,
+        for _ in 0..REFERRALS_MAX {
+            leader = match self.request_transfer(leader, range, to).await {
+                Ok(TransferOutcome::Leads(next)) if next == to || to.0 == 0 => return Ok(next),
+                Ok(TransferOutcome::Leads(next) | TransferOutcome::Referral(next)) => next,
                 Err(error) if to.0 != 0 && error.is_not_leader => return Err(leaderless(range)),
                 Err(failed) => return Err(failed.error),
             };
@@ -126,32 +131,32 @@ impl Transfers {
         })
     }
 
-    /// Has `leader` hand a range over to `to`, or confirm that it leads if it is that node.
-    async fn ask_to_hand_over(
+    /// Asks `leader` to transfer a range to `to`, or to confirm that it leads if it is that node.
+    async fn request_transfer(
         &self,
         leader: NodeId,
         range: RangeId,
         to: NodeId,
-    ) -> Result<Answer, TransferError> {
+    ) -> Result<TransferOutcome, TransferError> {
         if leader == self.context.own.id() {
-            return match self.obey(range, to).await {
+            return match self.transfer_here(range, to).await {
                 Err(error) if to.0 != 0 => {
-                    self.referral(range, &error).await.map(Answer::Referral).ok_or(error)
+                    self.referral(range, &error).await.map(TransferOutcome::Referral).ok_or(error)
                 }
-                ended => ended.map(Answer::Leads),
+                outcome => outcome.map(TransferOutcome::Leads),
             };
         }
-        let call = self.context.transport.transfer_leadership(leader, self.request(range, to));
-        let call = call.map_err(ApiError::NotReady)?;
-        let answer = holdfast_runtime::timeout(TRANSFER_TIMEOUT, call).await;
-        let unanswered = |reason: String, deadline| match leader == to {
+        let pending = self.context.transport.transfer_leadership(leader, self.request(range, to));
+        let pending = pending.map_err(ApiError::NotReady)?;
+        let response = holdfast_runtime::timeout(TRANSFER_TIMEOUT, pending).await;
+        let no_response = |reason: String, deadline| match leader == to {
             true => ApiError::NoQuorum(reason),
             false => ApiError::OutcomeUnknown { reason, deadline },
         };
-        let answer = answer
-            .map_err(|_| unanswered(format!("node {} is not responding", leader.0), true))?
-            .map_err(|problem| unanswered(problem, false))?;
-        decode(answer, leader, to)
+        let response = response
+            .map_err(|_| no_response(format!("node {} is not responding", leader.0), true))?
+            .map_err(|problem| no_response(problem, false))?;
+        decode(response, leader, to)
     }
 
     pub(crate) async fn on_transfer(
@@ -160,7 +165,7 @@ impl Transfers {
     ) -> wire::TransferLeadershipResponse {
         let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
         let unpinned_reason = self.pin_if_named(range, to);
-        let result = self.obey(range, to).await;
+        let result = self.transfer_here(range, to).await;
         let leader = match &result {
             Ok(leader) => *leader,
             Err(failed) => self.referral(range, failed).await.unwrap_or_default(),
@@ -176,12 +181,12 @@ impl Transfers {
         }
     }
 
-    /// Hands a range over to `to` at the request of a user. If that is this node, it has a quorum
-    /// confirm that it leads.
-    async fn obey(&self, range: RangeId, to: NodeId) -> Result<NodeId, TransferError> {
+    /// Transfers a range to `to` at the request of a user. If that is this node, it confirms its
+    /// leadership with a quorum.
+    async fn transfer_here(&self, range: RangeId, to: NodeId) -> Result<NodeId, TransferError> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let Some(hosted) = hosted.filter(|_| to.0 != 0) else {
-            return self.hand_over(range, to).await;
+            return self.transfer_if_stable(range, to).await;
         };
         if !hosted.leads() {
             return Err(Error::NotLeader { leader: None }.into());
@@ -189,20 +194,20 @@ impl Transfers {
         if to == self.context.own.id() {
             return confirm(&hosted).await.map(|()| to);
         }
-        match self.hand_over(range, to).await {
+        match self.transfer_if_stable(range, to).await {
             // The reasons of a leader that has been deposed do not count: `to` may even lead.
             Err(refusal) if !refusal.error.is_unknown() => confirm(&hosted).await.and(Err(refusal)),
-            ended => ended,
+            outcome => outcome,
         }
     }
 
-    /// Returns the leader of a range if this node has refused to hand it over only because it does
-    /// not lead it.
+    /// Returns the leader of a range, if this node has rejected a transfer only because it does not
+    /// lead.
     async fn referral(&self, range: RangeId, refusal: &TransferError) -> Option<NodeId> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.filter(|_| refusal.is_not_leader)?;
-        let patience = Deadline::after(SUCCESSOR_TIMEOUT);
-        while !patience.has_passed() {
+        let deadline = Deadline::after(SUCCESSOR_TIMEOUT);
+        while !deadline.has_passed() {
             match hosted.replica.leader() {
                 LeaderInfo { role: Role::Stopped, .. } => break,
                 LeaderInfo { leader: Some((_, node)), .. } => return Some(node),
@@ -217,8 +222,8 @@ fn leaderless(range: RangeId) -> ApiError {
     ApiError::NoQuorum(format!("range {} has no known leader", range.0))
 }
 
-/// Has a quorum confirm that a replica leads. One that is cut off does not know that it no longer
-/// does.
+/// Confirms with a quorum that a replica leads. A partitioned leader does not know that it was
+/// deposed.
 async fn confirm(hosted: &Hosted) -> Result<(), TransferError> {
     let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CONFIRM_TIMEOUT));
     let before = hosted.replica.leader();
@@ -226,7 +231,7 @@ async fn confirm(hosted: &Hosted) -> Result<(), TransferError> {
     confirmation(hosted.group.range, before, read, hosted.replica.leader())
 }
 
-/// Judges a linearizable read of a replica by what that knew of the leader before and after it.
+/// Interprets a replica's linearizable read, given its view of the leader before and after it.
 fn confirmation(
     range: RangeId,
     before: LeaderInfo,
@@ -237,7 +242,7 @@ fn confirmation(
         return Err(Error::NotLeader { leader: after.leader }.into());
     }
     match read {
-        // `Behind` is only returned once the quorum has answered.
+        // `Behind` is only returned once the quorum has responded.
         Ok(()) | Err(ReadError::Behind { .. }) => Ok(()),
         Err(error) => Err(ApiError::NoQuorum(format!(
             "cannot confirm the leader of range {}: {error}",
@@ -247,24 +252,24 @@ fn confirmation(
     }
 }
 
-/// Decodes the answer of the node `asked` to hand over to `to`. A referral is of no use to a caller
-/// that names no node: it would hand the range on once more.
+/// Decodes the response of node `asked` to a transfer to `to`. A request that names no node does
+/// not follow a referral, because it would then move the leadership a second time.
 fn decode(
-    answer: wire::TransferLeadershipResponse,
+    response: wire::TransferLeadershipResponse,
     asked: NodeId,
     to: NodeId,
-) -> Result<Answer, TransferError> {
-    let leader = NodeId(answer.leader_node_id);
-    match answer.error {
-        None => Ok(Answer::Leads(leader)),
-        Some(_) if leader.0 != 0 && to.0 != 0 => Ok(Answer::Referral(leader)),
+) -> Result<TransferOutcome, TransferError> {
+    let leader = NodeId(response.leader_node_id);
+    match response.error {
+        None => Ok(TransferOutcome::Leads(leader)),
+        Some(_) if leader.0 != 0 && to.0 != 0 => Ok(TransferOutcome::Referral(leader)),
         Some(error) => {
-            let legacy = answer.is_not_leader.is_none().then(|| legacy_refusal(&error)).flatten();
+            let legacy = response.is_not_leader.is_none().then(|| legacy_refusal(&error)).flatten();
             if asked == to && legacy == Some(LegacyRefusal::LeadsAlready) {
-                return Ok(Answer::Leads(to));
+                return Ok(TransferOutcome::Leads(to));
             }
             let is_not_leader =
-                answer.is_not_leader.unwrap_or(legacy == Some(LegacyRefusal::NotLeader));
+                response.is_not_leader.unwrap_or(legacy == Some(LegacyRefusal::NotLeader));
             Err(TransferError { error: ApiError::from_info(error), is_not_leader })
         }
     }
@@ -316,10 +321,10 @@ mod tests {
     }
 
     /// Decodes a refusal of node 1, which runs a version before 0.4.0.
-    fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, TransferError> {
+    fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<TransferOutcome, TransferError> {
         let error = Some(ApiError::FailedPrecondition(why.into()).info());
-        let answer = wire::TransferLeadershipResponse { leader_node_id, error, ..<_>::default() };
-        decode(answer, NodeId(1), NodeId(to))
+        let response = wire::TransferLeadershipResponse { leader_node_id, error, ..<_>::default() };
+        decode(response, NodeId(1), NodeId(to))
     }
 
     #[test]
@@ -327,8 +332,8 @@ mod tests {
         let refusal = ApiError::FailedPrecondition("not the leader".into()).info();
         let refusal =
             Err(TransferError { error: ApiError::from_info(refusal), is_not_leader: true });
-        assert_eq!(refused("not the leader", 2, 3), Ok(Answer::Referral(NodeId(2))));
-        assert_eq!(refused("not the leader", 3, 3), Ok(Answer::Referral(NodeId(3))));
+        assert_eq!(refused("not the leader", 2, 3), Ok(TransferOutcome::Referral(NodeId(2))));
+        assert_eq!(refused("not the leader", 3, 3), Ok(TransferOutcome::Referral(NodeId(3))));
         assert_eq!(refused("not the leader", 2, 0), refusal);
         assert_eq!(refused("not the leader", 0, 3), refusal);
     }
@@ -348,7 +353,7 @@ mod tests {
 
     #[test]
     fn a_leader_of_the_first_release_confirms_by_finding_no_other_voter_on_its_node() {
-        assert_eq!(refused(LEADS_ALREADY, 0, 1), Ok(Answer::Leads(NodeId(1))));
+        assert_eq!(refused(LEADS_ALREADY, 0, 1), Ok(TransferOutcome::Leads(NodeId(1))));
         assert!(refused(LEADS_ALREADY, 0, 2).is_err());
         assert!(refused("not the leader", 0, 1).is_err());
     }

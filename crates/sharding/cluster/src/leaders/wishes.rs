@@ -1,7 +1,8 @@
-//! The operator's wishes for leaders: the preferences of the cluster, and pins.
+//! The operator's influence on leader placement: the preferences of the cluster, and pins.
 //!
-//! Preferences are a record of range 0. A *pin* keeps the balancer from undoing a manual transfer.
-//! Only a leader moves its range, so the pin is in its memory, and expires with its term or with
+//! *Preferences* name a zone for leaders, and nodes to avoid. They are a record of the system range
+//! (range 0). A *pin* keeps the balancer from undoing a manual transfer. Only a leader transfers
+//! its range, so the pin is kept in the leader's memory. It expires with the leader's term, or with
 //! the next change of the preferences.
 
 use std::collections::BTreeSet;

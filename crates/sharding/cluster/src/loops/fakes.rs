@@ -1,4 +1,4 @@
-//! A node without replicas, with its files in memory and two other nodes that answer at once.
+//! Fakes of a node without replicas: its files in memory, and two peers that respond at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(7);
 /// The addresses of the other nodes. The first has revision 9 of the map, the second revision 8.
 pub(super) const SEEDS: [&str; 2] = ["a:1", "b:1"];
 
-/// The store id with which every address answers.
+/// The store id with which every address responds.
 pub(super) const STORE: [u8; 16] = [9; 16];
 
 /// Implements methods that the loops under test must not call.
@@ -94,11 +94,11 @@ impl NodeFiles for Files {
 /// The nodes at [`SEEDS`], at cluster version 3. They refuse the first request to join.
 #[derive(Default)]
 pub(super) struct Network {
-    /// The addresses that were asked for their map, or to take this node in.
+    /// The addresses that got a request for their map, or a join request.
     pub(super) asked: Mutex<Vec<String>>,
     /// The nodes to which connections are kept.
     pub(super) nodes: Mutex<Vec<NodeId>>,
-    /// The newest version of each member that answers.
+    /// The newest version of each member that responds.
     pub(super) newest: Mutex<BTreeMap<NodeId, u32>>,
     /// The disk space of each connected node. As in earlier releases, they report no links.
     pub(super) rooms: Mutex<BTreeMap<NodeId, wire::Room>>,

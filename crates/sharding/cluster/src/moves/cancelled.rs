@@ -1,7 +1,8 @@
-//! The moves that this node's planner has given up lately.
+//! The moves that this node's planner has recently cancelled, for the operator.
 //!
-//! Every other move is planned again, or leaves a reason to wait. One that an operator asked for
-//! would vanish without a trace. It cannot be told from a move for balance, so both are kept.
+//! Most cancelled moves are planned again, or leave a reason why the range waits. A move that an
+//! operator requested would disappear without a trace. It cannot be distinguished from a balancing
+//! move, so both kinds are kept.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const KEPT_MAX: usize = 64;
 pub(super) struct Cancelled(VecDeque<(Duration, v1::CancelledMove)>);
 
 impl Cancelled {
-    /// Notes a `decision` that was made on `records` and has been written.
+    /// Records a `decision` that was made on `records` and has been written, if it cancels a move.
     pub(super) fn note(&mut self, records: &Records, decision: &Decision, now: Duration) {
         let Decision::Withdraw { range, reason } = decision else { return };
         let Some(record) = records.moves.get(range) else { return };
@@ -40,7 +41,7 @@ impl Cancelled {
         self.0.push_back((now, v1::CancelledMove { planned, reason: reason.to_string() }));
     }
 
-    /// Forgets the moves that are old, and those whose range has another one in `records`.
+    /// Drops the cancelled moves that have expired, and those whose range has another move.
     pub(super) fn forget(&mut self, records: &Records, now: Duration) {
         let is_replaced = |planned: &v1::Move| {
             let range = RangeId(planned.range_id);

@@ -1,11 +1,15 @@
 //! Destroys this node's replicas that were removed from their ranges.
 //!
+//! After a replica's removal, its range's leader writes *evidence* to the replica's record in the
+//! system range (range 0): the log index of a membership without that replica.
+//!
 //! Invariants:
-//! * A replica is destroyed only on evidence that was read from range 0 itself. The copy of range 0
-//!   names the candidates, nothing more.
-//! * The evidence is deleted only once the replica is gone and its id is noted, so that no late
-//!   request brings the replica back.
-//! * Evidence from before or during a recovery is void: the replica may be its range's survivor.
+//! * A replica is destroyed only on evidence that was read from range 0 itself. This node's cached
+//!   copy of range 0 only selects the candidates.
+//! * The evidence is deleted only once the replica is gone and its id is stored as removed, so that
+//!   no delayed request creates the replica again.
+//! * Evidence from before or during a recovery is invalid, because the recovery may have rebuilt
+//!   the range from this very replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,11 +32,11 @@ use crate::system_range::store::{ACCESS_TIMEOUT, delete_if};
 use crate::system_range::{convert, decode};
 
 /// Pause before a node retries replicas that it failed to destroy.
-const LOOK_FOR_REMOVED: Duration = Duration::from_secs(5);
-/// Records read at once.
-const READ_AT_ONCE: usize = 8;
-/// Replicas destroyed at once.
-const DESTROYED_AT_ONCE: usize = 8;
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent reads of records.
+const CONCURRENT_READS: usize = 8;
+/// Maximum number of replicas that are destroyed concurrently.
+const CONCURRENT_DELETIONS: usize = 8;
 
 /// A removed replica, and the revision of its record.
 type Condemned = (GroupId, u64);
@@ -49,8 +53,8 @@ impl ReplicaCleanup {
         Self { context: context.clone(), contradictions: BTreeSet::new() }
     }
 
-    /// Destroys the replicas of this node that range 0 marks as removed. Those that are members of
-    /// their range all the same are kept, and collected in `contradictions`.
+    /// Destroys the replicas of this node that range 0 marks as removed. Those that are
+    /// nevertheless members of their range are kept, and collected in `contradictions`.
     async fn destroy_removed(&self, records: &Records, contradictions: &mut BTreeSet<GroupId>) {
         if defect!(REPLICA_DELETED_ON_NEGATIVE_EVIDENCE) {
             let groups = self.context.registry.logged();
@@ -60,10 +64,11 @@ impl ReplicaCleanup {
             }
         }
         let Some(recoveries) = self.context.own.recoveries() else { return };
-        // By the records alone: the remains of a replica need neither run nor be registered.
+        // Selected by the records alone: a partly destroyed replica may be neither running nor
+        // registered.
         let candidates = records.removed_from(self.context.own.id()).into_iter();
         let read = candidates.map(|group| async move { (group, self.judge(group).await) });
-        let read = stream::iter(read).buffer_unordered(READ_AT_ONCE).collect::<Vec<_>>().await;
+        let read = stream::iter(read).buffer_unordered(CONCURRENT_READS).collect::<Vec<_>>().await;
         let mut condemned = Vec::new();
         for (group, judged) in read {
             match judged {
@@ -86,8 +91,8 @@ impl ReplicaCleanup {
         }
     }
 
-    /// Reads the evidence against a replica from range 0 itself. Returns what follows from it, and
-    /// the revision of the record.
+    /// Reads the evidence of a replica's removal from range 0 itself. Returns the verdict, and the
+    /// revision of the record.
     async fn judge(&self, group: GroupId) -> Result<(Verdict, u64), ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let entry = self
@@ -107,7 +112,7 @@ impl ReplicaCleanup {
     }
 
     async fn destroy_condemned(&self, condemned: Vec<Condemned>, recoveries: u64) {
-        // All at once, before the first is destroyed: they share a write.
+        // Store all ids before the first replica is destroyed, so that they share one write.
         let noted = condemned.iter().map(|(group, _)| self.context.registry.note_removed(*group));
         let noted = join_all(noted).await;
         let destroyed = condemned.into_iter().zip(noted);
@@ -125,7 +130,7 @@ impl ReplicaCleanup {
                 tracing::warn!(%range, %error, "cannot delete a removed replica; will retry");
             }
         });
-        stream::iter(destroyed).buffer_unordered(DESTROYED_AT_ONCE).collect::<()>().await;
+        stream::iter(destroyed).buffer_unordered(CONCURRENT_DELETIONS).collect::<()>().await;
     }
 
     /// Deletes the record of a replica that is gone.
@@ -141,7 +146,7 @@ impl ReplicaCleanup {
 
 impl ControlLoop for ReplicaCleanup {
     fn first_trigger(&self) -> Trigger {
-        Trigger::MapChangeOrAfter(LOOK_FOR_REMOVED)
+        Trigger::MapChangeOrAfter(RETRY_INTERVAL)
     }
 
     /// Destroys removed replicas of this node whenever range 0 changes. Runs apart from the
@@ -151,7 +156,7 @@ impl ControlLoop for ReplicaCleanup {
         let mut contradictions = std::mem::take(&mut self.contradictions);
         self.destroy_removed(&records, &mut contradictions).await;
         self.contradictions = contradictions;
-        Trigger::MapChangeOrAfter(LOOK_FOR_REMOVED)
+        Trigger::MapChangeOrAfter(RETRY_INTERVAL)
     }
 }
 
@@ -163,16 +168,16 @@ fn committed(replicas: &dyn LocalReplicas, group: GroupId) -> Option<Membership>
     Some(Membership { position, voters: known.voters, members: known.members })
 }
 
-/// Destroys a replica, after an attempt to note its id.
+/// Destroys a replica, after an attempt to store its id as removed.
 ///
 /// # Errors
-/// It may still exist, or come back: repeat both.
+/// The replica may still exist, or be created again: retry both steps.
 async fn remove(
     replicas: &dyn LocalReplicas,
     group: GroupId,
     noted: Result<(), String>,
 ) -> Result<(), String> {
-    // Even if it was not noted: on a full disk, that may need the room.
+    // Destroy it even if its id was not stored: on a full disk, storing the id may need the space.
     replicas.destroy(group).await?;
     noted
 }
@@ -191,7 +196,7 @@ mod tests {
     use super::*;
     use crate::deps::Space;
 
-    /// Replicas that can be destroyed and noted, the latter only if the disk has room.
+    /// Replicas that can be destroyed and noted, the latter only if the disk has space.
     #[derive(Default)]
     struct Shelf {
         has_room: bool,

@@ -1,4 +1,7 @@
-//! Decisions about nodes and replicas that operators ask for. Any node can make them.
+//! Operator commands that move a replica, and that drain, remove or maintain a node.
+//!
+//! Any node can serve them. Each command is one *decision*: a transaction on the system range
+//! (range 0) that fails if another decision was made since the records were read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,21 +53,21 @@ impl MoveCommands {
         let to = (request.to_node_id != 0).then_some(NodeId(request.to_node_id));
         self.decide_on(deadline, |records, view| {
             let decision = placement::manual_move(view, range, from, to).map_err(refused)?;
-            let told = match &decision {
+            let response = match &decision {
                 Decision::Move { planned_move, .. } => {
                     status::describe_move(records, range, planned_move)
                 }
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
-            Ok((pinning_transaction_for(records, &decision), told))
+            Ok((pinning_transaction_for(records, &decision), response))
         })
         .await
     }
 
-    /// Has a node give its replicas away, or keep those that it still has.
+    /// Starts draining a node, which moves all its replicas elsewhere, or cancels the drain.
     ///
     /// # Errors
-    /// [`ApiError::FailedPrecondition`]: some range has no other place to go, with the remedy.
+    /// [`ApiError::FailedPrecondition`]: some range has no other node to move to, with the remedy.
     pub(crate) async fn drain(
         &self,
         request: v1::DrainNodeRequest,
@@ -72,16 +75,17 @@ impl MoveCommands {
     ) -> Result<(), ApiError> {
         let node = NodeId(request.node_id);
         self.decide_on(deadline, |records, view| {
-            let next = match request.cancel {
-                true => stay(records, node)?,
-                false => leave(records, view, node)?,
+            let next = if request.cancel {
+                cancel_drain(records, node)?
+            } else {
+                start_drain(records, view, node)?
             };
             Ok((with_node(records, node, next), ()))
         })
         .await
     }
 
-    /// Removes a drained node for good.
+    /// Permanently removes a drained node.
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: it is not drained, or still named by active records.
@@ -92,12 +96,13 @@ impl MoveCommands {
     ) -> Result<(), ApiError> {
         let node = NodeId(request.node_id);
         self.decide_on(deadline, |records, view| {
-            Ok((with_node(records, node, dismiss(records, view, node)?), ()))
+            Ok((with_node(records, node, removed_record(records, view, node)?), ()))
         })
         .await
     }
 
-    /// Sets or ends the time in which a silent node is not replaced.
+    /// Sets or ends a maintenance period, in which the replicas of an unreachable node are not
+    /// replaced.
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: the cluster has no such node.
@@ -125,8 +130,8 @@ impl MoveCommands {
         .await
     }
 
-    /// Makes the decision that `plan` returns, with its answer, for one copy of range 0 and the
-    /// view of it. An empty transaction decides nothing.
+    /// Commits the transaction that `plan` returns for the current records and the view of them,
+    /// and returns its response. An empty transaction is not committed.
     ///
     /// # Errors
     /// Those of `plan`, and those of range 0. If the outcome is unknown, the command can be
@@ -142,18 +147,18 @@ impl MoveCommands {
                 "the cluster's nodes cannot be changed yet: {OLD_VERSION}"
             )));
         }
-        let mut heard = NodeReports::default();
-        self.context.reporter.gather(&known, &mut heard).await;
+        let mut reports = NodeReports::default();
+        self.context.reporter.gather(&known, &mut reports).await;
         for _ in 0..ATTEMPTS_MAX {
-            // All of it: a move that is planned on old members ends at once.
+            // Read all of range 0: a move that is planned on outdated members is cancelled at once.
             let records = self.context.system_range.current_records(true, deadline).await?;
             let too_early = || ApiError::NotReady("the cluster is still bootstrapping".into());
-            let view = cluster_view(&records, &heard).ok_or_else(too_early)?;
-            let (transaction, answer) = plan(&records, &view)?;
+            let view = cluster_view(&records, &reports).ok_or_else(too_early)?;
+            let (transaction, response) = plan(&records, &view)?;
             if transaction.is_empty()
                 || self.context.system_range.commit(&records, transaction, deadline).await?
             {
-                return Ok(answer);
+                return Ok(response);
             }
         }
         Err(refused(BUSY))
@@ -181,7 +186,7 @@ fn with_node(records: &Records, node: NodeId, next: Option<NodeRecord>) -> Trans
 
 /// Returns the next record of a node to drain; `None` if it is being drained, or was removed
 /// automatically.
-fn leave(
+fn start_drain(
     records: &Records,
     view: &ClusterView,
     node: NodeId,
@@ -199,15 +204,16 @@ fn leave(
 }
 
 /// Returns the next record of a node that is not to be drained any more; `None` if it is not.
-fn stay(records: &Records, node: NodeId) -> Result<Option<NodeRecord>, ApiError> {
+fn cancel_drain(records: &Records, node: NodeId) -> Result<Option<NodeRecord>, ApiError> {
     let known = member(records, node)?;
     let is_draining = convert::node_state(known) == NodeState::Draining;
     let state = node_record::State::Active.into();
     Ok(is_draining.then(|| NodeRecord { state, ..known.clone() }))
 }
 
-/// Returns the last record of a node: what is needed to refuse it forever. `None` if it has that.
-fn dismiss(
+/// Returns the final record of a removed node, with only what is needed to reject it permanently.
+/// Returns `None` if the node is already removed.
+fn removed_record(
     records: &Records,
     view: &ClusterView,
     node: NodeId,
@@ -286,50 +292,50 @@ mod tests {
     #[test]
     fn a_node_is_drained_then_removed_and_each_command_can_be_repeated() {
         let mut records = records(4);
-        let early = dismiss(&records, &seen(&records), LAST).unwrap_err().to_string();
+        let early = removed_record(&records, &seen(&records), LAST).unwrap_err().to_string();
         assert!(
             early.contains("node 4 has not been drained; run `holdfast cluster drain 4`"),
             "{early}"
         );
-        let missing = leave(&records, &seen(&records), NodeId(99)).unwrap_err().to_string();
+        let missing = start_drain(&records, &seen(&records), NodeId(99)).unwrap_err().to_string();
         assert!(missing.contains("the cluster has no node 99"), "{missing}");
-        let next = leave(&records, &seen(&records), LAST).unwrap();
+        let next = start_drain(&records, &seen(&records), LAST).unwrap();
         write(&mut records, next);
-        assert_eq!(leave(&records, &seen(&records), LAST), Ok(None));
+        assert_eq!(start_drain(&records, &seen(&records), LAST), Ok(None));
         records.nodes.get_mut(&4).unwrap().value.weight_changed_at_ms = 7;
-        let next = dismiss(&records, &seen(&records), LAST).unwrap();
+        let next = removed_record(&records, &seen(&records), LAST).unwrap();
         assert_eq!(next.as_ref().unwrap().weight_changed_at_ms, 0, "balance would wait for it");
         write(&mut records, next);
-        assert_eq!(dismiss(&records, &seen(&records), LAST), Ok(None));
+        assert_eq!(removed_record(&records, &seen(&records), LAST), Ok(None));
         let last = &records.nodes[&4].value;
         assert_eq!((last.state(), last.store_id.len()), (node_record::State::Removed, 16));
-        assert!(leave(&records, &seen(&records), LAST).is_err());
-        assert!(stay(&records, LAST).is_err(), "removed is final");
+        assert!(start_drain(&records, &seen(&records), LAST).is_err());
+        assert!(cancel_drain(&records, LAST).is_err(), "removed is final");
     }
 
     #[test]
     fn a_drain_can_be_taken_back_and_the_last_node_cannot_leave() {
         let mut records = records(4);
-        assert_eq!(stay(&records, LAST), Ok(None));
-        let next = leave(&records, &seen(&records), LAST).unwrap();
+        assert_eq!(cancel_drain(&records, LAST), Ok(None));
+        let next = start_drain(&records, &seen(&records), LAST).unwrap();
         write(&mut records, next);
-        let next = stay(&records, LAST).unwrap();
+        let next = cancel_drain(&records, LAST).unwrap();
         write(&mut records, next);
         assert_eq!(records.nodes[&4].value.state(), node_record::State::Active);
         records.nodes.retain(|id, _| *id == 4);
-        assert!(leave(&records, &seen(&records), LAST).is_err());
+        assert!(start_drain(&records, &seen(&records), LAST).is_err());
     }
 
     #[test]
     fn a_node_stays_while_anything_names_it_even_a_range_that_does_not_serve_yet() {
         let mut records = records(4);
-        let next = leave(&records, &seen(&records), LAST).unwrap();
+        let next = start_drain(&records, &seen(&records), LAST).unwrap();
         write(&mut records, next);
         let replica = v1::Replica { id: 1_000, node_id: 4, voter: true };
         let range = v1::Range { id: 9, replicas: vec![replica], ..v1::Range::default() };
         let value = KeyspaceRecord { planned: vec![range], ..KeyspaceRecord::default() };
         records.keyspaces.insert("a".into(), Versioned { value, revision: 1 });
-        assert!(dismiss(&records, &seen(&records), LAST).is_err(), "planned");
+        assert!(removed_record(&records, &seen(&records), LAST).is_err(), "planned");
         records.keyspaces.clear();
         for (removed_at, may_go) in [(None, false), (Some(9), true)] {
             let removed_at = removed_at.map(holdfast_model::LogIndex);
@@ -337,7 +343,7 @@ mod tests {
                 ReplicaRecord { range: RangeId(9), node: LAST, planned_on: None, removed_at };
             let value = convert::replica_record(&record).encode_to_vec();
             records.set(&layout::replica_key(ReplicaId(1_000)), Some(&value), 2).unwrap();
-            assert_eq!(dismiss(&records, &seen(&records), LAST).is_ok(), may_go);
+            assert_eq!(removed_record(&records, &seen(&records), LAST).is_ok(), may_go);
         }
     }
 }

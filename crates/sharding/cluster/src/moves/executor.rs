@@ -1,7 +1,9 @@
-//! The executor: takes the steps by which a range that is led here gets and loses replicas.
+//! The executor of moves: adds and removes the replicas of the ranges that this node leads.
 //!
-//! [`holdfast_placement::step()`] chooses the next step, and this module carries it out on a
-//! [`LocalRange`]. The progress of a move is not stored: a step that fails is simply chosen again.
+//! The planner stores each move in the system range (range 0). [`holdfast_placement::step()`]
+//! compares it with the range's membership and chooses the next step, and this module executes that
+//! step on a [`LocalRange`]. The progress of a move is not stored: a step that fails is simply
+//! chosen again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use holdfast_replica::Hosted;
 
 use super::local_range::{LocalRange, MoveMemory};
 use super::waits::Waits;
-use crate::control::{ControlLoop, LOOK, TaskPool, Trigger};
+use crate::control::{ControlLoop, TICK, TaskPool, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
 use crate::shared::rounds::progress;
@@ -29,9 +31,9 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct LeaderView {
     /// The replica that leads.
     pub(super) replica: ReplicaId,
-    /// The entry that set the members; every change is planned on it.
+    /// The log position of the latest membership. Every change is conditional on it.
     pub(super) position: LogPosition,
-    /// The last members in the log.
+    /// The latest membership in the log.
     pub(super) membership: Membership,
     /// Whether that entry is committed.
     pub(super) is_committed: bool,
@@ -39,7 +41,8 @@ pub(super) struct LeaderView {
     pub(super) copy: RangeRecords,
     /// The other replicas, those to add included.
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
-    /// The last entry that was committed a second ago, or that a slow replica has which keeps pace.
+    /// The index that a new replica must have to count as caught up: the commit index of a second
+    /// ago, or the lower index of a slow replica that keeps pace.
     pub(super) committed_before: LogIndex,
     /// Whether this node may send one more snapshot.
     pub(super) has_slot: bool,
@@ -63,7 +66,7 @@ impl LeaderView {
 /// Takes the next step of a range, and returns it; `None` if the range is not led here any more.
 ///
 /// # Errors
-/// The step was not taken, or its outcome is unknown: call again.
+/// The step was not taken, or its outcome is unknown: retry.
 async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
     let Some(view) = range.view() else { return Ok(None) };
     let next = match view.next(None) {
@@ -93,7 +96,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         MoveStep::RemoveLearner(learner) => {
             replica.remove_learner(learner, at).await.map_err(refused)
         }
-        MoveStep::HandOver(to) => range.hand_over(to).await,
+        MoveStep::HandOver(to) => range.transfer_leadership(to).await,
         MoveStep::Create(replicas) => range.create(replicas).await,
         MoveStep::Condemn(replica) => range.condemn(replica, at.index).await,
         MoveStep::EndMove => range.end_move().await,
@@ -161,12 +164,12 @@ impl MoveExecutor {
             }
             let known = self.known.clone();
             let range = LocalRange::new(&self.context, hosted, known, copy.clone(), memory.clone());
-            self.tasks.start(id, take_turn(range));
+            self.tasks.start(id, run_step(range));
         }
     }
 
-    /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
-    /// content differs from that of the others is about to hand over, and adds no replica before.
+    /// Returns the ranges that are led here; none while replicas cannot move. A leader whose data
+    /// has diverged is about to transfer its leadership, and must not add a replica before that.
     fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
         let is_serving =
             self.context.own.phase() == Phase::Serving && self.context.own.recoveries().is_some();
@@ -198,15 +201,15 @@ impl ControlLoop for MoveExecutor {
         }
         self.had_tasks = !self.tasks.running().is_empty();
         // A range that has taken a step may have more to do.
-        if self.had_tasks { Trigger::Tick(LOOK) } else { Trigger::Round }
+        if self.had_tasks { Trigger::Tick(TICK) } else { Trigger::Round }
     }
 }
 
 /// Takes the next step of a range. Returns whether it leaves nothing for another pass.
-async fn take_turn(mut range: LocalRange) -> bool {
+async fn run_step(mut range: LocalRange) -> bool {
     range.ask_hosts().await;
     let stepped = advance(&range).await;
-    // Only the next pass tells operators that the range no longer waits.
+    // Another pass is needed to report that the range no longer waits.
     let was_held_up = range.is_held_up();
     range.remember(&stepped);
     drop(range);

@@ -1,4 +1,7 @@
-//! Figures about replicas that come and go, for metrics and alarms.
+//! Statistics of replica moves, for metrics and alerts.
+//!
+//! A *joint* membership has both the old and the new voters, and needs a majority of each. It
+//! should last only a moment, so its age is monitored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,26 +17,26 @@ use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::layout::{Records, is_removed};
 
-/// Shortest pause between two looks at the memberships of the ranges that are led here.
-const ROUND: Duration = Duration::from_secs(1);
+/// Shortest pause between two polls of the memberships of the ranges that are led here.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A joint membership that is older needs the attention of an operator.
 const JOINT_MAX: Duration = Duration::from_secs(10);
 
-/// Figures about replicas that come and go, as far as they concern one node.
+/// Statistics of replica moves on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MoveFigures {
     /// Ranges led here that get or lose replicas.
     pub moving: u64,
-    /// Ranges led here that should, and have to wait. Those whose second replica rests until there
-    /// is a third are not counted. The leader of range 0 adds all whose move cannot even begin.
+    /// Ranges led here whose move has to wait, except those whose second replica waits for a third
+    /// node. The leader of range 0 adds all ranges whose move cannot even begin.
     pub waiting: u64,
     /// Age of the oldest joint membership of a range led here; 0 = there is none.
     pub joint_for: Duration,
-    /// Replicas here that range 0 does not know, or wants to be destroyed.
+    /// Replicas here that range 0 has no record of, or has marked as removed.
     pub unrecorded: u64,
 }
 
-/// The ranges whose members are changing: the entry that began it, and when that was first seen.
+/// The ranges with a joint membership: the index of its entry, and when it was first seen.
 #[derive(Debug, Default)]
 pub(super) struct Joint(BTreeMap<RangeId, (LogIndex, Duration)>);
 
@@ -87,7 +90,7 @@ impl ControlLoop for JointMonitor {
     async fn step(&mut self) -> Trigger {
         let joint = self.joint_memberships();
         self.waits.joint.lock().update(joint, self.context.clock.monotonic());
-        self.context.rounds.rest(ROUND).await;
+        self.context.rounds.rest(POLL_INTERVAL).await;
         Trigger::Round
     }
 }
@@ -105,8 +108,8 @@ impl MoveStatus {
         ))
     }
 
-    /// Returns figures about replicas that come and go. Cost: a look at all replicas here and at
-    /// the planned moves of their ranges.
+    /// Returns the statistics of moves. Cost: a pass over all replicas here and the planned moves
+    /// of their ranges.
     pub fn move_figures(&self) -> MoveFigures {
         let records = self.context.system_range.load();
         let hosted = self.context.registry.hosted();
@@ -132,20 +135,20 @@ impl MoveStatus {
     }
 }
 
-/// Counts the ranges that should get or lose replicas and whose move cannot begin, for these
-/// `reasons`. Some of them pass with time, and others only say that there are few nodes.
+/// Counts the ranges whose move cannot begin, given the `reasons` why they wait. It ignores reasons
+/// that pass with time, and those that only mean that there are too few nodes.
 fn stuck(records: &Records, reasons: &BTreeMap<RangeId, Reason>) -> u64 {
     use Reason::{
         CleaningUp, Maintained, NodeIsJoining, Queued, Rewriting, Splitting, TooFewNodes,
         WeightsMayChange,
     };
     let stuck = reasons.iter().filter(|(range, reason)| {
-        let passes = matches!(
+        let is_temporary = matches!(
             reason,
             CleaningUp | Maintained(_) | Queued | Rewriting | Splitting | WeightsMayChange(_)
         );
         let has_no_node = matches!(reason, TooFewNodes { .. } | NodeIsJoining(_));
-        !passes && !has_no_node && !records.moves.contains_key(*range)
+        !is_temporary && !has_no_node && !records.moves.contains_key(*range)
     });
     stuck.count() as u64
 }

@@ -1,8 +1,9 @@
-//! A range that is led here, as the executor sees it: its Raft group, the nodes that are to host
-//! replicas, its records in range 0.
+//! A range that this node leads, as the executor of moves sees it: its Raft group, the nodes that
+//! are to host new replicas, and its records in the system range (range 0).
 //!
-//! A write to range 0 compares everything that it was decided on. A leader's memory of its range
-//! only saves work: the next leader asks the nodes again.
+//! A write to range 0 is conditional on every record that it was derived from. What a leader
+//! remembers about its range ([`MoveMemory`]) is only a cache: the next leader asks the nodes
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -24,10 +25,10 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::executor::LeaderView;
-use crate::control::LOOK;
+use crate::control::TICK;
 use crate::shared::Context;
 use crate::shared::cluster_view::ROOM_UNKNOWN;
-use crate::shared::rounds::{CALM, ReplicaProgress, progress};
+use crate::shared::rounds::{IDLE_INTERVAL, ReplicaProgress, progress};
 use crate::system_range::convert;
 use crate::system_range::layout::{self, forget_plan, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
@@ -37,59 +38,64 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Age of the entries that a replica must have to count as caught up, unless it keeps pace.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// Time for which steps fail before operators are told: many fail only while the leader changes.
-const TOLD_AFTER: Duration = Duration::from_secs(5);
+/// Time for which steps must fail before that is reported. Many fail only during a leader change.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Time for which a reason to wait is reported. A range that still waits renews it much sooner, so
 /// it only expires while a step is in progress.
-const REASON_LASTS: Duration = Duration::from_secs(3);
+const REASON_TTL: Duration = Duration::from_secs(3);
 
 /// Pause of a range that had nothing to do, if entries are written to it.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Its pause if nothing changes: up to the next round of a calm node.
-const PAUSE_MAX: Duration = CALM.saturating_sub(LOOK);
+/// Its pause if nothing changes: until the next round of an idle node.
+const PAUSE_MAX: Duration = IDLE_INTERVAL.saturating_sub(TICK);
 
 /// A transaction on range 0: the comparisons that must hold, and its writes.
 type Writes = (Vec<Compare>, Vec<TxnStep>);
 
-/// The memory of a leader about its range. Nothing depends on it after a change of leaders.
+/// A leader's in-memory state of its range's move. The next leader does not need it.
 #[derive(Debug, Default)]
 pub(super) struct MoveMemory {
-    /// The reason why the range waited in its last turn, and the time at which that is outdated.
+    /// The reason why the range waited in its last step, and the time at which that expires.
     reason: Mutex<Option<(Reason, Deadline)>>,
-    /// The problem of the last step, if it failed, and the time at which operators are told.
+    /// The error of the last step, if it failed, and the time from which it is reported.
     problem: Mutex<Option<(String, Deadline)>>,
     /// Replicas to add whose nodes have confirmed that they exist.
     created: Mutex<BTreeSet<ReplicaId>>,
     commits: Mutex<Commits>,
-    /// The pause after a turn that left nothing to do.
+    /// The pause after a step that left nothing to do.
     pause: Mutex<Option<Pause>>,
 }
 
 /// The pause of a range that had nothing to do. It ends at once if the range's records change.
 #[derive(Debug)]
 struct Pause {
-    /// The records and the progress of the range when its last turn began.
+    /// The records and the progress of the range when its last step began.
     copy: RangeRecords,
     progress: ReplicaProgress,
     /// The end if the range has made progress since.
-    least: Deadline,
+    end_with_progress: Deadline,
     /// The end if it has not.
-    most: Deadline,
+    end_without_progress: Deadline,
 }
 
 impl MoveMemory {
     /// Begins the pause of a range that had nothing to do with these records and this progress.
     fn pause(&self, copy: RangeRecords, progress: ReplicaProgress) {
-        let least = Deadline::after(PAUSE_MIN);
-        let most = Deadline::after(PAUSE_MAX);
-        *self.pause.lock() = Some(Pause { copy, progress, least, most });
+        let end_with_progress = Deadline::after(PAUSE_MIN);
+        let end_without_progress = Deadline::after(PAUSE_MAX);
+        *self.pause.lock() =
+            Some(Pause { copy, progress, end_with_progress, end_without_progress });
     }
 
-    /// Whether a range with these records and this progress needs no turn now.
+    /// Whether a range with these records and this progress needs no step now.
     pub(super) fn rests(&self, copy: &RangeRecords, progress: ReplicaProgress) -> bool {
         self.pause.lock().as_ref().is_some_and(|pause| {
-            let end = if pause.progress == progress { pause.most } else { pause.least };
+            let end = if pause.progress == progress {
+                pause.end_without_progress
+            } else {
+                pause.end_with_progress
+            };
             pause.copy == *copy && !end.has_passed()
         })
     }
@@ -101,22 +107,22 @@ impl MoveMemory {
     }
 
     fn set_reason(&self, reason: Option<Reason>) {
-        *self.reason.lock() = reason.map(|reason| (reason, Deadline::after(REASON_LASTS)));
+        *self.reason.lock() = reason.map(|reason| (reason, Deadline::after(REASON_TTL)));
     }
 
-    /// Notes the problem of the last step, if it failed. Returns the problem if it is another one.
+    /// Records the error of the last step, if it failed. Returns the error if it has changed.
     fn note(&self, problem: Option<String>) -> Option<String> {
         let mut last = self.problem.lock();
-        let is_news = problem.as_ref() != last.as_ref().map(|(known, _)| known);
-        let told_at = last.as_ref().map_or_else(|| Deadline::after(TOLD_AFTER), |(_, at)| *at);
-        *last = problem.clone().map(|problem| (problem, told_at));
-        problem.filter(|_| is_news)
+        let has_changed = problem.as_ref() != last.as_ref().map(|(known, _)| known);
+        let report_at = last.as_ref().map_or_else(|| Deadline::after(REPORT_AFTER), |(_, at)| *at);
+        *last = problem.clone().map(|problem| (problem, report_at));
+        problem.filter(|_| has_changed)
     }
 
     /// Returns the last problem if no step has succeeded for a while.
     pub(super) fn lasting_problem(&self) -> Option<String> {
         let problem = self.problem.lock().clone();
-        problem.filter(|(_, told_at)| told_at.has_passed()).map(|(problem, _)| problem)
+        problem.filter(|(_, report_at)| report_at.has_passed()).map(|(problem, _)| problem)
     }
 
     /// Forgets the replicas that `copy` does not add; returns the others that exist.
@@ -149,14 +155,14 @@ impl Commits {
 pub(super) struct LocalRange {
     context: Arc<Context>,
     pub(super) hosted: Arc<Hosted>,
-    /// This node's copy of range 0 ...
+    /// This node's copy of range 0.
     known: Arc<layout::Records>,
-    /// ... and what it says of the range.
+    /// The records of this range in that copy.
     copy: RangeRecords,
     /// The range's progress before the step.
     progress: ReplicaProgress,
     memory: Arc<MoveMemory>,
-    /// The answers of the nodes that get a replica next; `None` for a silent one.
+    /// The reports of the nodes that get a replica next; `None` for an unreachable one.
     reports: BTreeMap<NodeId, Option<NodeReport>>,
     /// Range 0 as it was read for this step.
     present: OnceLock<layout::Records>,
@@ -202,7 +208,7 @@ impl LocalRange {
         }
     }
 
-    /// Asks the nodes that get a replica next whether they have a slot and room.
+    /// Asks the nodes that get a replica next whether they have a snapshot slot and disk space.
     pub(super) async fn ask_hosts(&mut self) {
         self.reports = self.reports_of_hosts().await;
     }
@@ -215,10 +221,10 @@ impl LocalRange {
         let newcomers = planned_move.add.iter().filter(|_| is_planned_here);
         let outside = newcomers.filter(|(id, _)| !membership.members.contains_key(id));
         let hosts: BTreeSet<NodeId> = outside.map(|(_, node)| *node).collect();
-        let asked = hosts.into_iter();
-        let asked =
-            asked.map(|node| async move { (node, self.context.reporter.report_of(node).await) });
-        join_all(asked).await.into_iter().collect()
+        let pending = hosts.into_iter();
+        let pending =
+            pending.map(|node| async move { (node, self.context.reporter.report_of(node).await) });
+        join_all(pending).await.into_iter().collect()
     }
 
     fn peer(&self, node: NodeId, applied: Option<LogIndex>, is_created: bool) -> Peer {
@@ -267,7 +273,7 @@ impl LocalRange {
         let cluster_id = descriptor.cluster_id.clone();
         let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor], from_node: 0 };
         let creating = self.context.transport.create_replicas(node, request)?;
-        // The node goes on after a timeout, and the next attempt finds the replica.
+        // The node continues after a timeout, and the next attempt finds the replica.
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
         created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
@@ -315,7 +321,7 @@ impl LocalRange {
     }
 
     /// Transfers leadership to a replica.
-    pub(super) async fn hand_over(&self, to: ReplicaId) -> Result<(), ApiError> {
+    pub(super) async fn transfer_leadership(&self, to: ReplicaId) -> Result<(), ApiError> {
         let replica = &self.hosted.replica;
         let host = replica.membership().members.get(&to).copied();
         // Without a host any voter would do, even one that leaves.
@@ -323,8 +329,8 @@ impl LocalRange {
             let text = format!("replica {} is no longer a member of the range", to.0);
             return Err(ApiError::FailedPrecondition(text));
         };
-        let handed_over = replica.transfer_leader(Some(host)).await.map(drop);
-        handed_over.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
+        let transferred = replica.transfer_leader(Some(host)).await.map(drop);
+        transferred.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
     }
 
     /// Has the nodes create these replicas, empty. [`Peer::is_created`] is set afterwards.
@@ -356,7 +362,8 @@ impl LocalRange {
         }
     }
 
-    /// Stores the evidence against a replica, if its record has not changed since it was read.
+    /// Marks a replica as removed, with the index of a membership without it as evidence, if its
+    /// record has not changed since it was read.
     pub(super) async fn condemn(
         &self,
         replica: ReplicaId,
@@ -374,7 +381,7 @@ impl LocalRange {
 }
 
 /// Whether a node that reports `room_bytes` can take a new replica and what is written meanwhile.
-/// One that has not looked at its disk yet may have a full one, or one that hangs.
+/// A node that has not polled its disk yet cannot, because the disk may be full or hang.
 fn has_room(room_bytes: u64, data_bytes: u64) -> bool {
     room_bytes != ROOM_UNKNOWN && room_bytes > room_needed(data_bytes)
 }
@@ -406,8 +413,8 @@ fn newcomer(
     }
 }
 
-/// Writes the evidence against `replica`, if neither its record nor the range's planned move has
-/// changed since `read`. `None` if there is nothing to write it to.
+/// Returns the writes that mark `replica` as removed, if neither its record nor the range's planned
+/// move has changed since `read`. Returns `None` if the replica has no record.
 ///
 /// The same transaction ends the attempts to create the replica. They must not end earlier: as long
 /// as it is a member, the range counts on its vote.
@@ -525,7 +532,7 @@ mod tests {
         assert!(!memory.rests(&wanted, progress(5)), "a planned move does not wait");
         holdfast_runtime::sleep(PAUSE_MIN).await;
         assert!(memory.rests(&copy, progress(5)) && !memory.rests(&copy, progress(6)));
-        holdfast_runtime::sleep(CALM - PAUSE_MIN).await;
+        holdfast_runtime::sleep(IDLE_INTERVAL - PAUSE_MIN).await;
         assert!(!memory.rests(&copy, progress(5)));
     }
 
@@ -533,10 +540,10 @@ mod tests {
     async fn a_problem_is_told_once_steps_have_failed_for_a_while() {
         let (memory, problem) = (MoveMemory::default(), || Some("the disk is full".to_owned()));
         assert_eq!([memory.note(problem()), memory.note(problem())], [problem(), None]);
-        holdfast_runtime::sleep(TOLD_AFTER / 2).await;
+        holdfast_runtime::sleep(REPORT_AFTER / 2).await;
         memory.note(Some("the disk hangs".into()));
         assert_eq!(memory.lasting_problem(), None);
-        holdfast_runtime::sleep(TOLD_AFTER / 2).await;
+        holdfast_runtime::sleep(REPORT_AFTER / 2).await;
         assert_eq!(memory.lasting_problem(), Some("the disk hangs".into()));
         memory.note(None);
         memory.note(problem());
@@ -547,9 +554,9 @@ mod tests {
     async fn a_reason_to_wait_is_not_reported_throughout_a_long_step() {
         let memory = MoveMemory::default();
         memory.set_reason(Some(Reason::SourceIsBusy));
-        holdfast_runtime::sleep(REASON_LASTS / 2).await;
+        holdfast_runtime::sleep(REASON_TTL / 2).await;
         assert_eq!(memory.reason(), Some(Reason::SourceIsBusy));
-        holdfast_runtime::sleep(REASON_LASTS).await;
+        holdfast_runtime::sleep(REASON_TTL).await;
         assert_eq!(memory.reason(), None);
     }
 

@@ -1,10 +1,13 @@
-//! The planner: on the node that leads range 0, it decides which replicas come, move and go.
+//! The planner of moves: decides which replicas are added, moved and removed.
+//!
+//! It runs on the leader of the system range (range 0). Each round gathers the reports of all
+//! nodes, plans on them and on the records of range 0, and writes the resulting *decisions*.
 //!
 //! Invariants:
-//! * A decision takes ids or changes a node's state. It is planned from one copy of range 0 and
+//! * A decision allocates ids or changes a node's state. It is planned from one copy of range 0 and
 //!   written by [`SystemStore::decide`], so no two decisions are made on different views.
-//! * The planner keeps nothing that the next one would need: everything follows from range 0 and
-//!   from what nodes report.
+//! * The planner keeps no state that the next one would need: everything follows from range 0 and
+//!   from the reports of the nodes.
 //!
 //! [`SystemStore::decide`]: crate::system_range::store::SystemStore::decide
 
@@ -32,15 +35,15 @@ use crate::system_range::transaction::{Transaction, transaction_for};
 
 /// Pause between two plans.
 const ROUND: Duration = Duration::from_secs(1);
-/// Longest wait of a new planner for the first report of every node that answers. Without them it
-/// does not know how large the ranges are.
-const REPORTS_MAX: Duration = Duration::from_secs(10);
+/// Longest wait of a new planner for the first report of every reachable node. Without these
+/// reports, it does not know the sizes of the ranges.
+const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of joining nodes that become active in one round.
 const ARRIVALS_MAX: usize = 16;
 
-/// The memory of a planner. It starts over with each change of range 0's leader.
+/// The in-memory state of a planner. It is reset with each change of range 0's leader.
 #[derive(Default)]
-struct Tenure {
+struct PlannerState {
     /// The time at which this node began to plan.
     since: Option<Duration>,
     heard: NodeReports,
@@ -50,10 +53,11 @@ struct Tenure {
     settled: Option<(Arc<Records>, NodeReports)>,
 }
 
-impl Tenure {
-    /// Returns for how long this node has been the planner, with the pause before its first plan.
-    /// No silence counts from before: the last planner may have missed answers through the fault of
-    /// its own connections, and so may this node before it became the planner.
+impl PlannerState {
+    /// Returns for how long this node has been the planner, including the pause before its first
+    /// plan, and caps the time for which nodes count as unreachable at that. Earlier time does not
+    /// count, because the fault may have been in the connections of the previous planner, or of
+    /// this node.
     fn plans_for(&mut self, now: Duration) -> Duration {
         let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
         let silences = self.heard.silences.values_mut();
@@ -61,8 +65,8 @@ impl Tenure {
         planned_for
     }
 
-    /// Whether a plan on `records` would be the last one again. It never would while a node is
-    /// silent, since the silence grows.
+    /// Whether a plan on `records` would equal the last one. It never does while a node is
+    /// unreachable, because the time for which it is keeps growing.
     fn is_settled(&self, records: &Records) -> bool {
         self.settled.as_ref().is_some_and(|(known, heard)| {
             known.revision == records.revision
@@ -72,7 +76,7 @@ impl Tenure {
     }
 }
 
-/// The planner's decisions, with those that only range 0 asks for.
+/// Returns the plan of `placement`, plus the decisions that clean up orphaned records of range 0.
 fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Plan> {
     let mut view = cluster_view(records, heard)?;
     sizes.complete(&mut view);
@@ -85,12 +89,16 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
 pub(crate) struct MovePlanner {
     context: Arc<Context>,
     waits: Arc<Waits>,
-    tenure: Tenure,
+    planner_state: PlannerState,
 }
 
 impl MovePlanner {
     pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
-        Self { context: context.clone(), waits: waits.clone(), tenure: Tenure::default() }
+        Self {
+            context: context.clone(),
+            waits: waits.clone(),
+            planner_state: PlannerState::default(),
+        }
     }
 
     /// Whether this node leads range 0, as far as it knows.
@@ -101,43 +109,47 @@ impl MovePlanner {
             && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
 
-    async fn plan_once(&self, tenure: &mut Tenure) {
-        self.context.reporter.gather(&self.context.system_range.load(), &mut tenure.heard).await;
-        self.record_traffic(tenure).await;
-        tenure.heard.forget_measurements();
-        // Answers may take a while, and a plan on old members is void.
+    async fn plan_once(&self, planner_state: &mut PlannerState) {
+        self.context
+            .reporter
+            .gather(&self.context.system_range.load(), &mut planner_state.heard)
+            .await;
+        self.record_traffic(planner_state).await;
+        planner_state.heard.forget_measurements();
+        // Load the records again: reports can be slow, and a plan on outdated members is invalid.
         let records = self.context.system_range.load();
         let now = self.context.clock.monotonic();
         self.waits.cancelled.lock().forget(&records, now);
-        let planned_for = tenure.plans_for(now);
-        if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
+        let planned_for = planner_state.plans_for(now);
+        if planned_for < FIRST_REPORTS_TIMEOUT && !has_all_reports(&records, &planner_state.heard) {
             return;
         }
-        if tenure.is_settled(&records) {
+        if planner_state.is_settled(&records) {
             return;
         }
         let known = records.clone();
-        let heard = tenure.heard.clone();
-        let mut sizes = std::mem::take(&mut tenure.sizes);
+        let heard = planner_state.heard.clone();
+        let mut sizes = std::mem::take(&mut planner_state.sizes);
         // It takes a while in a large cluster, and clients are served on this thread.
         let planned =
             self.context.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
         let Ok((plan, sizes, heard)) = planned.await else { return };
-        tenure.sizes = sizes;
+        planner_state.sizes = sizes;
         let Some(plan) = plan else { return };
         if let Err(error) = self.write_decisions(&records, &heard, &plan.decisions).await {
             tracing::debug!(%error, "decisions are not made now");
         }
         let is_settled = is_settled(&records, &heard, &plan);
         self.waits.set_planned(plan.waiting, records.nodes.len());
-        tenure.settled = is_settled.then_some((records, heard));
+        planner_state.settled = is_settled.then_some((records, heard));
     }
 
     /// Replaces the request rates in range 0 if they are outdated. The next round retries.
-    async fn record_traffic(&self, tenure: &mut Tenure) {
+    async fn record_traffic(&self, planner_state: &mut PlannerState) {
         let records = self.context.system_range.load();
         let now = self.context.clock.monotonic();
-        let write = traffic::next_record(&records, &tenure.heard, &mut tenure.drift, now);
+        let write =
+            traffic::next_record(&records, &planner_state.heard, &mut planner_state.drift, now);
         let Some(write) = write else { return };
         match self
             .context
@@ -146,16 +158,16 @@ impl MovePlanner {
             .await
         {
             Ok(true) => {
-                tenure.drift = Drift::default();
+                planner_state.drift = Drift::default();
                 tracing::info!("recorded changed request rates for balancing");
             }
             outcome => tracing::debug!(?outcome, "request rates are not recorded now"),
         }
     }
 
-    /// Writes what was decided on `records`: the nodes that have arrived, one that a new node has
-    /// replaced, the end of a succession, and as many of the `decisions` as one transaction takes.
-    /// The next round plans the others again.
+    /// Writes what was decided on `records`: it activates joining nodes, removes a node that a new
+    /// one at its address has superseded, deletes an obsolete record of such a succession, and adds
+    /// as many `decisions` as fit one transaction. The next round plans the others again.
     ///
     /// # Errors
     /// Range 0 cannot be written, or it is not known whether it was.
@@ -206,10 +218,10 @@ impl ControlLoop for MovePlanner {
 
     /// Plans for all ranges while this node leads range 0.
     async fn step(&mut self) -> Trigger {
-        let mut tenure = std::mem::take(&mut self.tenure);
+        let mut planner_state = std::mem::take(&mut self.planner_state);
         if self.is_planner() && self.context.system_range.peek().allows_moves() {
-            self.plan_once(&mut tenure).await;
-            self.tenure = tenure;
+            self.plan_once(&mut planner_state).await;
+            self.planner_state = planner_state;
         } else {
             self.waits.set_planned(BTreeMap::new(), 0);
             self.context.transport.end_reports();
@@ -218,7 +230,7 @@ impl ControlLoop for MovePlanner {
     }
 }
 
-/// Whether nothing is left to do, and nothing waits for something that only time brings.
+/// Whether nothing is left to do, and nothing is waiting for time to pass.
 fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
     let is_calm = plan.decisions.is_empty() && plan.waiting.is_empty();
     is_calm
@@ -227,7 +239,7 @@ fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
         && arrived(records, heard).is_empty()
 }
 
-/// Whether every node that answers and has replicas, or may get some, has reported.
+/// Whether every reachable node that has replicas, or may get some, has reported.
 fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
     let mut nodes = records.nodes.iter().filter(|(_, record)| {
         matches!(convert::node_state(&record.value), NodeState::Active | NodeState::Draining)
@@ -238,7 +250,7 @@ fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
     })
 }
 
-/// Returns the joining nodes that have spoken under their new ids, with their next records.
+/// Returns the joining nodes that have reported under their new ids, with their next records.
 fn arrived(records: &Records, heard: &NodeReports) -> Vec<(NodeId, NodeRecord)> {
     let joining = records.nodes.iter().filter(|(id, record)| {
         let id = NodeId(**id);
@@ -365,11 +377,11 @@ mod tests {
 
     #[test]
     fn a_new_planner_counts_no_silence_from_before_its_time() {
-        let mut tenure = Tenure::default();
+        let mut planner_state = PlannerState::default();
         let mut silence = |second, silent_for| {
-            tenure.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
-            tenure.plans_for(Duration::from_secs(second));
-            tenure.heard.silences[&NodeId(4)].as_secs()
+            planner_state.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
+            planner_state.plans_for(Duration::from_secs(second));
+            planner_state.heard.silences[&NodeId(4)].as_secs()
         };
         assert_eq!([silence(1_000, 400), silence(1_100, 500), silence(1_200, 7)], [1, 101, 7]);
     }
@@ -382,16 +394,16 @@ mod tests {
         let plan = plan(&records, &heard, &mut Sizes::default()).unwrap();
         assert!(is_settled(&records, &heard, &plan));
         let settled = Some((Arc::new(records.clone()), heard.clone()));
-        let mut tenure = Tenure { heard, settled, ..Tenure::default() };
-        tenure.heard.now += Duration::from_secs(1);
-        assert!(tenure.is_settled(&records), "only time has passed");
-        tenure.heard.silences.insert(NodeId(1), Duration::from_secs(1));
-        assert!(!tenure.is_settled(&records));
-        tenure.heard.silences.clear();
+        let mut planner_state = PlannerState { heard, settled, ..PlannerState::default() };
+        planner_state.heard.now += Duration::from_secs(1);
+        assert!(planner_state.is_settled(&records), "only time has passed");
+        planner_state.heard.silences.insert(NodeId(1), Duration::from_secs(1));
+        assert!(!planner_state.is_settled(&records));
+        planner_state.heard.silences.clear();
         records.revision += 1;
-        assert!(!tenure.is_settled(&records));
+        assert!(!planner_state.is_settled(&records));
         let waiting = [(RangeId(1), Reason::Queued)].into();
-        assert!(!is_settled(&records, &tenure.heard, &Plan { waiting, ..Plan::default() }));
+        assert!(!is_settled(&records, &planner_state.heard, &Plan { waiting, ..Plan::default() }));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Moves and the standing of nodes, as this node's copy of range 0 shows them.
+//! Lists replica moves and the states of nodes, from this node's copy of the system range
+//! (range 0).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,21 +29,21 @@ impl MoveStatus {
     /// Returns the planned and the cancelled moves, and the state of all nodes.
     pub(crate) fn list(&self) -> v1::MovesResponse {
         let records = self.context.system_range.load();
-        let mut answer = moves(&records);
+        let mut response = moves(&records);
         let now = self.context.clock.monotonic();
-        answer.cancelled = self.waits.cancelled.lock().list(&records, now);
+        response.cancelled = self.waits.cancelled.lock().list(&records, now);
         let hosted = self.context.registry.hosted();
-        for moved in &mut answer.moves {
+        for moved in &mut response.moves {
             if let Some(hosted) = hosted.get(&RangeId(moved.range_id)) {
                 moved.snapshot = filling(&moved.add, &hosted.replica.snapshots_sent());
             }
         }
-        answer
+        response
     }
 
     /// Returns the ranges that have to wait, each with its reason.
     pub(crate) fn waiting(&self) -> Vec<v1::RangeWait> {
-        self.waits.told(self.context.system_range.peek().nodes.len())
+        self.waits.report(self.context.system_range.peek().nodes.len())
     }
 }
 
@@ -52,12 +53,12 @@ fn filling(
     sent: &BTreeMap<ReplicaId, SnapshotProgress>,
 ) -> Option<v1::SnapshotProgress> {
     let sent = newcomers.iter().filter_map(|replica| sent.get(&ReplicaId(replica.id)));
-    let told = sent.map(|one| v1::SnapshotProgress {
+    let progress = sent.map(|one| v1::SnapshotProgress {
         sent_bytes: one.sent_bytes,
         total_bytes: one.total_bytes,
         bytes_per_second: one.bytes_per_second,
     });
-    told.reduce(|sum, one| v1::SnapshotProgress {
+    progress.reduce(|sum, one| v1::SnapshotProgress {
         sent_bytes: sum.sent_bytes + one.sent_bytes,
         total_bytes: sum.total_bytes + one.total_bytes,
         bytes_per_second: sum.bytes_per_second + one.bytes_per_second,
@@ -82,9 +83,9 @@ fn moves(records: &Records) -> v1::MovesResponse {
     }
 }
 
-/// Counts what keeps a node from being removed, also replicas that are only planned, and those that
-/// the published copy of a range still names. Those that it only has to destroy do not count: if it
-/// never returns, they stay.
+/// Counts the replicas that keep a node from being removed, including those that are only planned,
+/// and those that the cluster map still lists. Removed replicas that the node only has to destroy
+/// do not count, because their records would stay forever if it never returns.
 fn replicas_of(records: &Records, node: NodeId) -> u32 {
     let holds = |(_, record): &(&ReplicaId, &Versioned<ReplicaRecord>)| {
         record.value.node_id == node.0 && !is_removed(&record.value)

@@ -1,7 +1,9 @@
-//! The removal of nodes whose place a new node has taken.
+//! Removes *superseded* nodes: those at whose peer address a new node has joined, usually because
+//! the machine lost its data directory.
 //!
-//! Such a node is removed on the same evidence as a drained one: nothing in range 0 names it any
-//! more. So a node that may hold the last copy of a range, or a vote that it needs, stays a member.
+//! Such a node is removed on the same condition as a drained one: no record of the system range
+//! (range 0) refers to it any more. So a node stays a member while it may hold the last copy of a
+//! range, or a vote that a range needs.
 
 use std::time::Duration;
 

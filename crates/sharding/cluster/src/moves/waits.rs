@@ -17,11 +17,11 @@ pub(crate) struct Waits {
     planned: Mutex<Planned>,
     /// Reasons of the ranges led here whose move is planned.
     moving: Mutex<BTreeMap<RangeId, Reason>>,
-    /// The problems of ranges led here whose steps fail again and again.
+    /// The errors of ranges led here whose steps keep failing.
     failing: Mutex<BTreeMap<RangeId, String>>,
     /// The ranges led here whose members are changing.
     pub(super) joint: Mutex<Joint>,
-    /// The moves that were given up while this node was the planner.
+    /// The moves that were cancelled while this node was the planner.
     pub(super) cancelled: Mutex<Cancelled>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Waits {
 #[derive(Clone, Debug, Default)]
 struct Planned {
     reasons: BTreeMap<RangeId, Reason>,
-    /// The number of node records that it was made on. They are never deleted.
+    /// The number of node records when the plan was made. Node records are never deleted.
     nodes: usize,
 }
 
@@ -51,7 +51,7 @@ impl Waits {
         *self.failing.lock() = problems;
     }
 
-    /// Whether the steps of a range led here fail again and again.
+    /// Whether the steps of a range led here keep failing.
     pub(super) fn is_failing(&self, range: RangeId) -> bool {
         self.failing.lock().contains_key(&range)
     }
@@ -61,10 +61,10 @@ impl Waits {
         self.moving.lock().clone()
     }
 
-    /// Returns one reason for each range, now that range 0 has records of this many `nodes`. That
-    /// of its leader comes first, since it is closer. But only a plan that knows all nodes can ask
-    /// for another one.
-    pub(super) fn told(&self, nodes: usize) -> Vec<RangeWait> {
+    /// Returns one reason for each range, given that range 0 now has records of `nodes` nodes. The
+    /// reason of the range's leader takes precedence, since it is more specific. But only a plan
+    /// that knows all nodes may report that another node is needed.
+    pub(super) fn report(&self, nodes: usize) -> Vec<RangeWait> {
         let Planned { reasons: mut planned, nodes: known } = self.planned.lock().clone();
         planned.retain(|_, reason| known >= nodes || !reason.asks_for_a_node());
         let moving = self.moving().into_iter().filter(|(_, reason)| !reason.asks_for_a_node());
@@ -72,12 +72,12 @@ impl Waits {
         let mut reasons: BTreeMap<_, _> = planned.into_iter().map(text).collect();
         reasons.extend(moving.map(text));
         reasons.extend(self.failing.lock().clone());
-        let told = |(range, reason): (RangeId, _)| RangeWait {
+        let report = |(range, reason): (RangeId, _)| RangeWait {
             range_id: range.0,
             reason,
             is_split: Some(false),
         };
-        reasons.into_iter().map(told).collect()
+        reasons.into_iter().map(report).collect()
     }
 }
 
@@ -92,23 +92,23 @@ mod tests {
         waits.set_planned(both.into(), 3);
         waits.set_moving([(RangeId(5), Reason::NoSuccessor)].into());
         waits.set_failing([(RangeId(6), "the disk is full".into())].into());
-        let told = waits.told(3).into_iter().map(|wait| (wait.range_id, wait.reason));
+        let report = waits.report(3).into_iter().map(|wait| (wait.range_id, wait.reason));
         let [queued, no_successor] = [Reason::Queued, Reason::NoSuccessor].map(|r| r.to_string());
         let expected = [(4, queued), (5, no_successor), (6, "the disk is full".into())];
-        assert_eq!(told.collect::<Vec<_>>(), expected);
+        assert_eq!(report.collect::<Vec<_>>(), expected);
         assert_eq!(waits.moving(), [(RangeId(5), Reason::NoSuccessor)].into());
     }
 
     #[test]
     fn a_node_is_asked_for_only_by_a_plan_that_knows_all_nodes() {
         let waits = Waits::default();
-        let told = |nodes| waits.told(nodes).pop().map(|wait| wait.reason);
+        let report = |nodes| waits.report(nodes).pop().map(|wait| wait.reason);
         let of_range = |reason| BTreeMap::from([(RangeId(4), reason)]);
         waits.set_moving(of_range(Reason::ThirdNodeIsMissing));
         waits.set_planned(of_range(Reason::ThirdNodeIsMissing), 2);
-        assert_eq!(told(2), Some(Reason::ThirdNodeIsMissing.to_string()));
-        assert_eq!(told(3), None, "a node has come since the plan");
+        assert_eq!(report(2), Some(Reason::ThirdNodeIsMissing.to_string()));
+        assert_eq!(report(3), None, "a node has come since the plan");
         waits.set_planned(of_range(Reason::Queued), 3);
-        assert_eq!(told(3), Some(Reason::Queued.to_string()));
+        assert_eq!(report(3), Some(Reason::Queued.to_string()));
     }
 }

@@ -1,4 +1,8 @@
-//! Taking in nodes, and refusing those that were removed.
+//! Admits new nodes to the cluster, and rejects those that were removed.
+//!
+//! An empty node sends a join request with its *store id*, the id of its data directory. The member
+//! that receives the request allocates a node id in the system range (range 0). A retry with the
+//! same store id gets the same node id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,41 +25,41 @@ use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, convert};
 use crate::versions::{self, OLD_VERSION};
 
-/// Longest time to take in a node. It asks again if it gets no answer.
+/// Time limit of an admission. The node retries if it gets no response.
 const ADMISSION_MAX: Duration = Duration::from_secs(8);
 /// Maximum number of nodes of a cluster, without those that were removed.
 const NODES_MAX: usize = 1_000;
 
-/// The answer to a node that is not taken in.
+/// The rejection of a join request.
 #[derive(Debug, PartialEq, Eq)]
 struct Refused {
     reason: String,
-    /// Whether an operator has to act before the node asks again.
+    /// Whether an operator has to act before a retry can succeed.
     is_final: bool,
 }
 
 impl Refused {
-    fn for_good(reason: impl Into<String>) -> Self {
+    fn permanent(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_final: true }
     }
 
-    fn for_now(reason: impl Into<String>) -> Self {
+    fn temporary(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_final: false }
     }
 }
 
 impl From<ApiError> for Refused {
     fn from(error: ApiError) -> Self {
-        Self::for_now(error.to_string())
+        Self::temporary(error.to_string())
     }
 }
 
-/// The verdict on a node that asks to be taken in.
+/// The result of a join request that is accepted.
 #[derive(Debug, PartialEq)]
 enum Admission {
-    /// It has this id.
+    /// The node already has this id.
     Known(u64),
-    /// It gets this id, with this record.
+    /// The node gets this id, with this record.
     New(u64, NodeRecord),
 }
 
@@ -69,13 +73,13 @@ impl NodeAdmission {
         Self { context: context.clone() }
     }
 
-    /// Serves an empty node that asks to be taken in. Any member can decide it: looking for the
-    /// store id and taking a node id are one decision.
+    /// Serves the join request of an empty node. Any member can do so, because one transaction both
+    /// checks that the store id is unknown and allocates the node id.
     pub(crate) async fn on_join(&self, request: JoinRequest) -> JoinResponse {
         let deadline = Deadline::after(ADMISSION_MAX);
-        let taken = deadline.limit(self.take_in(&request, deadline)).await;
-        match taken.unwrap_or_else(|_| Err(Refused::for_now("timed out; try again"))) {
-            Ok(answer) => answer,
+        let admitted = deadline.limit(self.try_admit(&request, deadline)).await;
+        match admitted.unwrap_or_else(|_| Err(Refused::temporary("timed out; try again"))) {
+            Ok(response) => response,
             Err(Refused { reason, is_final }) => {
                 tracing::warn!(reason, "rejected a node's request to join");
                 JoinResponse { refusal: reason, is_final, ..JoinResponse::default() }
@@ -83,18 +87,18 @@ impl NodeAdmission {
         }
     }
 
-    async fn take_in(
+    async fn try_admit(
         &self,
         request: &JoinRequest,
         deadline: Deadline,
     ) -> Result<JoinResponse, Refused> {
         if self.context.own.membership().is_none() {
-            return Err(Refused::for_now("the seed node does not belong to a cluster"));
+            return Err(Refused::temporary("the seed node does not belong to a cluster"));
         }
         for attempt in 0..ATTEMPTS_MAX {
             let records = self.context.system_range.current_records(attempt > 0, deadline).await?;
             match admit(&records, request, self.context.clock.wall())? {
-                Admission::Known(node) => return answer(&records, node),
+                Admission::Known(node) => return join_response(&records, node),
                 Admission::New(id, record) => {
                     self.check_address(request).await?;
                     let mut transaction = Transaction::new(&records);
@@ -115,11 +119,11 @@ impl NodeAdmission {
                 }
             }
         }
-        Err(Refused::for_now(BUSY))
+        Err(Refused::temporary(BUSY))
     }
 
-    /// Checks that the node can be reached at the peer address it advertises, because the others
-    /// look for it there.
+    /// Checks that the node is reachable at the peer address that it advertises, because the other
+    /// nodes connect to that one.
     async fn check_address(&self, request: &JoinRequest) -> Result<(), Refused> {
         let advertised = request.node.as_ref().map(|n| n.peer_address.as_str()).unwrap_or_default();
         let problem = match self.context.transport.probe(advertised).await {
@@ -127,7 +131,7 @@ impl NodeAdmission {
             Ok(_) => "a different node responds at that address".to_owned(),
             Err(problem) => problem,
         };
-        Err(Refused::for_now(format!(
+        Err(Refused::temporary(format!(
             "node {} cannot reach the new node at its advertised peer address {advertised:?}: \
              {problem}; correct advertise.peer on the new node and restart it",
             self.context.own.id().0
@@ -160,20 +164,20 @@ fn removed(node: u64, record: &NodeRecord) -> String {
     )
 }
 
-/// Decides on a node that asks to be taken in, by its store id.
+/// Decides on a join request, by its store id.
 fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admission, Refused> {
     if !records.allows_moves() {
-        return Err(Refused::for_good(format!("nodes cannot join yet: {OLD_VERSION}")));
+        return Err(Refused::permanent(format!("nodes cannot join yet: {OLD_VERSION}")));
     }
     let version = records.cluster_version();
     if request.newest_version < version {
         let text = versions::outdated(version, request.newest_version);
-        return Err(Refused::for_good(format!("{text}; start the node with the newer version")));
+        return Err(Refused::permanent(format!("{text}; start the node with the newer version")));
     }
     let described = request.node.clone().filter(|node| !node.peer_address.is_empty());
     let is_store = StoreId::from_bytes(&request.store_id).is_some();
     let Some(described) = described.filter(|_| is_store) else {
-        return Err(Refused::for_good("the request has no store id or no peer address"));
+        return Err(Refused::permanent("the request has no store id or no peer address"));
     };
     check_limits(&described)?;
     let is_same =
@@ -181,9 +185,9 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     if let Some((id, known)) = records.nodes.iter().find(is_same) {
         return match convert::node_state(&known.value) {
             NodeState::Joining => Ok(Admission::Known(*id)),
-            NodeState::Removed => Err(Refused::for_good(removed(*id, &known.value))),
-            // It has spoken under its id, so that was durable, and what it promised since is lost.
-            NodeState::Active | NodeState::Draining => Err(Refused::for_good(format!(
+            NodeState::Removed => Err(Refused::permanent(removed(*id, &known.value))),
+            // It has reported under its id, so it had stored that id, and has lost its data since.
+            NodeState::Active | NodeState::Draining => Err(Refused::permanent(format!(
                 "this data directory belonged to {} and has lost its data; move its contents \
                  elsewhere and keep them, then start the node with the empty data directory",
                 NodeId(*id)
@@ -192,7 +196,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     }
     let present = records.nodes.values().map(|known| convert::node_state(&known.value));
     if present.filter(|state| *state != NodeState::Removed).count() >= NODES_MAX {
-        return Err(Refused::for_good(format!(
+        return Err(Refused::permanent(format!(
             "the cluster has reached the limit of {NODES_MAX} nodes"
         )));
     }
@@ -212,7 +216,8 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     Ok(Admission::New(id, record))
 }
 
-/// Refuses what no configuration allows: every node keeps the record, and builds a ring from it.
+/// Rejects values that no configuration allows, because every node keeps the record and builds a
+/// placement ring from it.
 fn check_limits(node: &v1::Node) -> Result<(), Refused> {
     let addresses = [&node.client_address, &node.peer_address, &node.http_address];
     let problem = if node.weight_milli > WEIGHT_MILLI_MAX {
@@ -224,12 +229,12 @@ fn check_limits(node: &v1::Node) -> Result<(), Refused> {
     } else {
         return Ok(());
     };
-    Err(Refused::for_good(format!("the node's {problem}")))
+    Err(Refused::permanent(format!("the node's {problem}")))
 }
 
-/// Returns the answer to the node `id` with the map that names it.
-fn answer(records: &Records, id: u64) -> Result<JoinResponse, Refused> {
-    let map = records.map().map_err(|error| Refused::for_now(error.to_string()))?;
+/// Returns the response to node `id`, with a cluster map that contains it.
+fn join_response(records: &Records, id: u64) -> Result<JoinResponse, Refused> {
+    let map = records.map().map_err(|error| Refused::temporary(error.to_string()))?;
     Ok(JoinResponse {
         cluster_id: Bytes::copy_from_slice(&map.cluster.to_bytes()),
         node_id: id,
@@ -280,8 +285,8 @@ mod tests {
         assert_eq!(take(&mut records, &request(1)), 4);
         assert_eq!(admit(&records, &request(1), NOW), Ok(Admission::Known(4)));
         assert_eq!(take(&mut records, &request(2)), 5);
-        let answer = answer(&records, 5).unwrap();
-        assert_eq!(answer.map.unwrap().nodes.len(), 2);
+        let join_response = join_response(&records, 5).unwrap();
+        assert_eq!(join_response.map.unwrap().nodes.len(), 2);
     }
 
     #[test]

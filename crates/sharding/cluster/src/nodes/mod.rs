@@ -1,4 +1,5 @@
-//! The records of nodes in range 0: the admission of new nodes, and the upkeep of this node's own.
+//! The records of nodes in the system range (range 0): admits new nodes, and keeps this node's own
+//! record up to date.
 
 mod admission;
 mod own_record;

@@ -1,4 +1,7 @@
-//! This node's own record in range 0, which has to follow the node's configuration.
+//! Keeps this node's record in the system range (range 0) in line with its configuration.
+//!
+//! A restart may change the node's addresses, zone, weight or supported version. A new peer address
+//! is recorded only once it is known to work, since a wrong one would cut the node off.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ impl RecordUpdater {
         let store = self.context.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let key = layout::node_key(self.context.own.id().0);
-        // A bootstrap that goes on has not written it yet.
+        // A bootstrap in progress has not written it yet.
         let Some(entry) = store.get(key.clone(), deadline).await? else { return Ok(false) };
         let known: NodeRecord = decode(&entry.value)?;
         let recorded = known.node.clone().unwrap_or_default();
@@ -74,30 +77,31 @@ impl RecordUpdater {
     /// Returns the client address for the record.
     fn client_address<'a>(&'a self, recorded: &'a v1::Node) -> &'a str {
         let given = &self.context.description.client_address;
-        match self.context.is_client_address_set || was_listener(recorded, given) {
-            true => given,
-            false => &recorded.client_address,
+        if self.context.is_client_address_set || was_listener(recorded, given) {
+            given
+        } else {
+            &recorded.client_address
         }
     }
 
-    /// Returns the peer address for the record: the configured one, unless the `known` one leads
-    /// here as well. `None` while it is not certain that the configured one does: the record then
-    /// keeps the known one.
+    /// Returns the peer address for the record: the configured one, unless the `known` one also
+    /// reaches this node. Returns `None` while it is uncertain that the configured one does. The
+    /// record then keeps the known one.
     async fn peer_address(&self, known: &str) -> Option<String> {
         let given = &self.context.description.peer_address;
         if known == given || self.context.map.peek().nodes.len() <= 1 {
             return Some(given.clone());
         }
         let (is_known_right, is_given_right) =
-            join(self.leads_here(known), self.leads_here(given)).await;
+            join(self.reaches_this_node(known), self.reaches_this_node(given)).await;
         let is_reached = self.context.transport.is_reached();
         proven((known, is_known_right), (given, is_given_right), is_reached).map(str::to_owned)
     }
 
-    async fn leads_here(&self, address: &str) -> bool {
+    async fn reaches_this_node(&self, address: &str) -> bool {
         let store = self.context.files.store().to_bytes();
-        let answer = self.context.transport.probe(address).await;
-        answer.is_ok_and(|answer| answer.store_id == store.as_slice())
+        let response = self.context.transport.probe(address).await;
+        response.is_ok_and(|response| response.store_id == store.as_slice())
     }
 }
 
@@ -120,8 +124,8 @@ impl ControlLoop for RecordUpdater {
     }
 }
 
-/// Returns the record of a node that is described by `node` from `now` on. Everything else in it
-/// belongs to others, and so does the whole record of a node that was removed while it started.
+/// Returns the record of a node that `node` describes from `now` on. The other fields are not this
+/// node's to change. Neither is the record of a node that was removed while it started.
 fn next_record(
     known: &NodeRecord,
     node: v1::Node,
@@ -140,8 +144,8 @@ fn next_record(
     NodeRecord { node: Some(node), newest_version, weight_changed_at_ms, ..known.clone() }
 }
 
-/// Returns the `known` or the `given` peer address, each with whether it leads to this node. A new
-/// one also needs the proof that other nodes reach this one.
+/// Chooses the `known` or the `given` peer address, each passed with whether it reaches this node.
+/// A new address also needs proof that other nodes reach this one.
 fn proven<'a>(known: (&'a str, bool), given: (&'a str, bool), is_reached: bool) -> Option<&'a str> {
     match (known, given) {
         ((known, true), _) => Some(known),
@@ -150,9 +154,9 @@ fn proven<'a>(known: (&'a str, bool), given: (&'a str, bool), is_reached: bool) 
     }
 }
 
-/// Whether the recorded client address is one at which the node listened, before it did at
-/// `listens`. If not, it was advertised, and clients may reach the node only there. A former
-/// listener has the IP address of the recorded peer port or of today's listener.
+/// Whether the recorded client address is one at which the node listened before it listened at
+/// `listens`. If not, it was advertised, and clients may reach the node only there. A previous
+/// listener has the IP address of the recorded peer address or of the current listener.
 fn was_listener(recorded: &v1::Node, listens: &str) -> bool {
     let ip = |address: &str| address.parse::<SocketAddr>().ok().map(|a| a.ip());
     let was = ip(&recorded.client_address);

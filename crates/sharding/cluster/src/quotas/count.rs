@@ -1,10 +1,11 @@
-//! Counts of the live data of ranges whose keyspaces have a quota.
+//! Counts the live data (current keys and values) of the replicas whose keyspaces have a quota.
 //!
-//! A replica counts by itself what entries change, but its first count reads all keys. Replicas are
-//! read one after another, at the rate at which replicas are compared. Long values are not read.
+//! A replica updates its count as it applies entries, but the initial count has to read all keys.
+//! Replicas are read one after another, at the rate of consistency checks. Long values are not
+//! read.
 //!
 //! A count keeps the files that it reads from being deleted. So it runs without pauses while disk
-//! space is scarce, and is given up once the node refuses writes that add data anyway.
+//! space is scarce, and is abandoned once the node rejects writes that add data anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::shared::Context;
 
 /// Time between two steps; each reads what the rate allows in this time.
 const STEP: Duration = Duration::from_millis(100);
-/// Longest wait until the state is in tables.
+/// Longest wait for the state to be flushed from memtables to tables.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The loop that counts the replicas.
@@ -71,7 +72,7 @@ impl LiveDataCounter {
     }
 
     async fn read_all(&self, mut count: LiveCount) -> Result<LiveCount, String> {
-        // Memtables that are read stay in memory until the end, and new writes need the room.
+        // Reading from memtables would pin them until the end, and new writes need that memory.
         let flushed = Deadline::after(FLUSH_MAX);
         while !count.leave_memory() && !flushed.has_passed() {
             holdfast_runtime::sleep(STEP).await;
@@ -109,7 +110,7 @@ impl ControlLoop for LiveDataCounter {
             if let Err(problem) = self.recount(&hosted, has_quota).await {
                 let range = hosted.group.range;
                 tracing::debug!(%range, problem, "the live data is not counted yet");
-                self.context.rounds.go_on();
+                self.context.rounds.request_more();
             }
         }
         Trigger::Round

@@ -1,4 +1,6 @@
-//! The release of the history that backups keep in a range whose disks are short of space.
+//! Releases the history that backups retain in a range whose disks are short of space.
+//!
+//! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ impl Quotas {
         };
         let Some(node) = self.context.fitness.voter_short_of_space(hosted) else { return };
         // History is compacted without any change that would start a round.
-        self.context.rounds.go_on();
+        self.context.rounds.request_more();
         if oldest >= reader.compacted().0 {
             return;
         }

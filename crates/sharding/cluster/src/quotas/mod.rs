@@ -1,9 +1,11 @@
-//! Quotas of keyspaces: measures each keyspace and refuses growth once its quota is used up.
+//! Quotas of keyspaces: measures each keyspace, and rejects writes that add data ("growth") once
+//! its quota is used up.
 //!
-//! The size of a keyspace is that of the live data of its ranges, so a deletion makes room at once.
-//! This node always knows the size of the ranges of which it has a voter. The leaders of the others
-//! report theirs whenever nodes compare their clocks, some seconds apart. Replicas that are not
-//! counted yet (`count.rs`) go by the size of their files. `sizes.rs` adds them up.
+//! The size of a keyspace is that of the live data of its ranges, so a deletion frees quota at
+//! once. This node always knows the size of the ranges of which it has a voter. The leaders of the
+//! other ranges report their sizes whenever nodes compare their clocks, every few seconds. A
+//! replica that is not counted yet (`count.rs`) uses the size of its files. `sizes.rs` adds the
+//! sizes up.
 
 mod count;
 mod marks;
@@ -27,7 +29,6 @@ pub(crate) use count::LiveDataCounter;
 /// A keyspace with limits, as metrics describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitedKeyspace {
-    /// Its name.
     pub name: String,
     /// Its limits besides the quota of bytes.
     pub limits: KeyspaceLimits,
@@ -45,7 +46,7 @@ pub struct Quotas {
     usages: ArcSwap<Usages>,
     /// The sizes of the last measurement.
     sizes: ArcSwap<BTreeMap<KeyspaceId, Sizes>>,
-    /// Held while keyspaces are measured and refusals follow.
+    /// Held while keyspaces are measured and the ranges are told to reject or accept writes.
     measuring: Mutex<()>,
 }
 
@@ -77,8 +78,8 @@ impl Quotas {
         map.keyspaces.values().filter(has_limits).map(limited).collect()
     }
 
-    /// Whether `range` takes growth again, which it has just refused because of a quota: enough may
-    /// have been deleted since the last round.
+    /// Whether `range`, which has just rejected a write because of a quota, accepts it now. Enough
+    /// may have been deleted since the last round.
     pub fn has_room_again(&self, range: RangeId) -> bool {
         let map = self.context.map.load();
         let Some(keyspace) = map.keyspace_of_range(range) else { return false };
@@ -93,7 +94,7 @@ impl Quotas {
     }
 
     /// Measures the keyspaces and calls `refuse`, which makes the ranges of those over their quota
-    /// refuse growth.
+    /// reject writes that add data.
     ///
     /// While refusals begin or end, [`Quotas::usage`] reports every keyspace that was or is over
     /// its quota, so that each refusal finds its reason there.
@@ -149,14 +150,14 @@ impl Quotas {
     fn with_sources<T>(&self, measure: impl FnOnce(&Sources<'_>) -> T) -> T {
         let hosted = self.context.registry.hosted();
         // Usually all ranges are hosted here.
-        let told = LazyCell::new(|| self.context.transport.sizes());
+        let reported = LazyCell::new(|| self.context.transport.sizes());
         measure(&Sources {
             local: &|range| Local::of(hosted.get(&range)?),
-            told: &|range| told.get(&range).copied(),
+            reported: &|range| reported.get(&range).copied(),
         })
     }
 
-    /// Logs the keyspaces that have used up their quota or have room again.
+    /// Logs the keyspaces that have reached their quota, or are below it again.
     fn note_changes(&self, before: &Usages, now: &Usages) {
         let map = self.context.map.load();
         for keyspace in map.keyspaces.values() {
@@ -173,14 +174,14 @@ impl Quotas {
         }
     }
 
-    /// Refuses growth of led ranges if most of their replicas have no room: the room of this node
-    /// alone would let the others' disks fill to the last byte. Also refuses it if their keyspace
-    /// has used up its quota.
+    /// Makes the ranges led here reject writes that add data if their keyspace has used up its
+    /// quota, or if most of their replicas are out of disk space. Checking only this node's disk
+    /// would let the other disks fill to the last byte.
     pub(crate) fn refuse_growth_without_room(&self) {
         self.with_usages(|usages| {
             if usages.values().any(Usage::is_used_up) {
-                // Compactions make room without any further change.
-                self.context.rounds.go_on();
+                // Compactions free space without any change that would start a round.
+                self.context.rounds.request_more();
             }
             // Followers refuse nothing: one may lead again before the next round.
             for hosted in self.context.registry.hosted().values() {
@@ -197,14 +198,14 @@ impl Quotas {
     }
 }
 
-/// Whether a range takes growth again that it has just refused, by the last known usage of its
+/// Whether a range that has just rejected a write accepts it now, by the last known usage of its
 /// keyspace; `None` if the keyspace has to be measured.
 fn has_known_room(usage: Option<Usage>) -> Option<bool> {
     match usage {
         // The range was not refused because of a quota.
         None => Some(false),
-        // Another refused call has found the room meanwhile. If the disk itself is full, the range
-        // says so again.
+        // Another rejected request has measured it meanwhile. If the disk itself is full, the range
+        // rejects the write again.
         Some(usage) if !usage.is_used_up() => Some(true),
         Some(_) => None,
     }

@@ -1,9 +1,9 @@
-//! The size of a keyspace, such that it has every key once during splits.
+//! Adds up the size of a keyspace, counting every key once even during splits.
 //!
-//! The map, this node's replicas and the reports of leaders learn of a split at different times. So
-//! sizes are kept by the span that was measured, not by range. The size of a span counts until both
-//! of its halves have one, and they replace it together. A span that nothing measures right now,
-//! as during an election, keeps its last size.
+//! The cluster map, this node's replicas and the reports of leaders learn of a split at different
+//! times. So sizes are kept by the *span* (arc of the hash ring) that was measured, not by range.
+//! The size of a span counts until both of its halves have a size, and they replace it together. A
+//! span that has no current measurement, as during an election, keeps its last size.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) struct Sources<'a> {
     /// Returns this node's replica of a range, unless it is empty.
     pub(super) local: &'a dyn Fn(RangeId) -> Option<Local>,
     /// Returns the size that the leader of a range has reported.
-    pub(super) told: &'a dyn Fn(RangeId) -> Option<RangeSize>,
+    pub(super) reported: &'a dyn Fn(RangeId) -> Option<RangeSize>,
 }
 
 /// The last known sizes of the spans of one keyspace.
@@ -68,13 +68,13 @@ impl Sizes {
     fn note(&mut self, range: &RangeDescriptor, sources: &Sources<'_>) {
         let local = (sources.local)(range.id);
         let is_current = local.is_some_and(|local| local.is_whole && range.span.covers(local.span));
-        let told = if is_current { None } else { (sources.told)(range.id) };
-        let told = told.and_then(|RangeSize { keys, bytes, span_end, .. }| {
+        let reported = if is_current { None } else { (sources.reported)(range.id) };
+        let reported = reported.and_then(|RangeSize { keys, bytes, span_end, .. }| {
             let span = Span::new(range.span.start, span_end.unwrap_or(range.span.end))?;
             Some((span, LiveData { keys, bytes }))
         });
-        let local = local.filter(|local| local.is_whole || told.is_none());
-        let sizes = told.into_iter().chain(local.map(|local| (local.span, local.size)));
+        let local = local.filter(|local| local.is_whole || reported.is_none());
+        let sizes = reported.into_iter().chain(local.map(|local| (local.span, local.size)));
         if range.child.is_none() && sizes.clone().any(|(span, _)| span == range.span) {
             // A recovery can undo a split whose halves were measured.
             self.forget_within(range.span);
@@ -148,7 +148,7 @@ mod tests {
         let at = |range: RangeId| usize::from(range == CHILD);
         let sources = Sources {
             local: &|range| here[at(range)],
-            told: &|range| Some(leaders[at(range)]?.report(range)),
+            reported: &|range| Some(leaders[at(range)]?.report(range)),
         };
         let total = sizes.measure(&map.iter().collect::<Vec<_>>(), &sources);
         assert_eq!(total.bytes, 10 * total.keys);

@@ -1,9 +1,11 @@
-//! The comparison of survivors with the backups that the caller of a recovery can restore.
+//! Decides whether a recovery keeps a range's *survivor* (its newest remaining replica) or restores
+//! the range from a backup that the caller offers.
 //!
-//! A survivor's revision covers only the entries that it has applied. The rest of its log may
-//! have acknowledged writes, or the uncommitted ones of a deposed leader. Every cut leaves a mark
-//! in the log of each range, which tells these cases apart: a log with the mark has every write of
-//! the backup, and a log without it has no acknowledged write that the backup lacks.
+//! A survivor's revision covers only the entries that it has applied. The rest of its log may have
+//! acknowledged writes, or the uncommitted ones of a deposed leader. Each backup is taken at a
+//! consistent *cut*, which leaves a *mark* entry in the log of each range. The mark distinguishes
+//! these cases: a log with the mark has every write of the backup, and a log without it has no
+//! acknowledged write that the backup lacks.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +51,7 @@ pub(super) fn compare(
     let has_cut = match &replica.unapplied_cuts {
         _ if is_applied || defect!(RECOVERY_IGNORES_BACKUP) => Some(true),
         _ if replica.applied_index >= survivor.last.index => Some(false),
-        // A salvage leaves no mark.
+        // A salvage, a backup taken without a quorum, leaves no mark.
         _ if saved.cut_id == 0 => is_lossless.then_some(true),
         cuts => cuts.as_ref().map(|cuts| cuts.ids.contains(&saved.cut_id)),
     };
@@ -61,7 +63,7 @@ pub(super) fn compare(
     }
 }
 
-/// Returns the users of the backups if range 0 was forced, and has not changed its own since them.
+/// Returns the users of the backups, if range 0 was rebuilt from a survivor with older users.
 pub(super) fn newer_users(records: &Records, surveys: &Surveys) -> Option<ExportedUsers> {
     let is_newer = revision_of(records.auth.as_ref()) < surveys.backups.users_revision;
     let is_due = surveys.is_rolled_back() && is_newer && !defect!(RECOVERY_KEEPS_USERS);
@@ -70,8 +72,9 @@ pub(super) fn newer_users(records: &Records, surveys: &Surveys) -> Option<Export
     ExportedUsers::parse(&saved.content).ok()
 }
 
-/// Does the same for the settings in the record of a keyspace, which is at `revision`. It also
-/// records the owner, since the users that imply it may be replaced.
+/// Replaces the settings in the record of a keyspace, which is at `revision`, with those of a newer
+/// backup if range 0 was rebuilt. It also records the owner, since the users that imply the owner
+/// may be replaced.
 pub(super) fn fill_settings(
     records: &Records,
     surveys: &Surveys,

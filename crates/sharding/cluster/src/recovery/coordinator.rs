@@ -1,11 +1,18 @@
-//! The coordinator of a recovery: it runs on the node that the operator has asked.
+//! The coordinator of a recovery from a lost majority. It runs on the node that got the request.
 //!
-//! It works in rounds. Each reads range 0 if that is available, surveys all remaining nodes, and
-//! takes the step that `placement` chooses. It keeps no progress of its own, so the same request to
-//! any node continues an interrupted recovery.
+//! It works in rounds. Each round reads the system range (range 0) if that is available, *surveys*
+//! the replicas of all remaining nodes, and takes the step that `placement` chooses:
+//!
+//! 1. *Fence* the nodes, so that they reject the lost nodes and pause the affected ranges.
+//! 2. *Force* each such range: make its newest replica, the *survivor*, the only member.
+//! 3. *Discard* the other replicas, and *recreate* the ranges that have no survivor.
+//! 4. *Mend* range 0 to match the result, and *release* the nodes.
+//!
+//! The coordinator stores no progress, so the same request to any node continues an interrupted
+//! recovery.
 //!
 //! Invariants:
-//! * No step is taken while the plan is worse than the confirmed one.
+//! * No step is taken while the plan may lose more than the one that the operator confirmed.
 //! * Range 0 is read before the surveys and written only if no decision was made since. A
 //!   coordinator that has been superseded therefore cannot change it after the release.
 //! * Nodes are released only when each has a copy of the mended range 0.
@@ -44,10 +51,11 @@ use crate::system_range::store::{ACCESS_TIMEOUT, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::versions::STALE_LEASES;
 
-/// The time for which no node must have heard from a lost one, unless `dead_after` is shorter.
+/// The time for which a lost node must have been unreachable from all nodes, unless `dead_after` is
+/// shorter.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 /// Longest wait for one survey.
-const SURVEY_MAX: Duration = Duration::from_secs(4);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Attempts to get the survey of a node.
 const SURVEY_ATTEMPTS: usize = 3;
 /// Time limit of the first read of range 0. It is short, because a retry may know a newer map.
@@ -63,7 +71,7 @@ pub(crate) struct Coordinator {
     silence_min: Duration,
     participant: Arc<Participant>,
     /// Held during a recovery, since nodes cannot tell two coordinators on one node apart.
-    turn: tokio::sync::Mutex<()>,
+    recovery_lock: tokio::sync::Mutex<()>,
 }
 
 /// One request for a recovery, while it runs.
@@ -72,7 +80,7 @@ struct Run<'a> {
     confirmed: v1::RecoveryPlan,
     without_survivor: v1::WithoutSurvivor,
     deadline: Deadline,
-    /// The attempt of its last fence.
+    /// The attempt number of the last fence that it sent.
     attempt: Option<u64>,
     /// Whether range 0 is available.
     reads_system_range: bool,
@@ -80,9 +88,9 @@ struct Run<'a> {
     forced: BTreeSet<RangeId>,
     /// Whether it has written its last transaction.
     has_mended: bool,
-    /// Its current activity, for the case that time runs out.
+    /// Its current activity, for the error message after a timeout.
     activity: String,
-    /// The ranges that it has seen in need, as they were before it changed them.
+    /// The ranges that needed recovery, as they were before this request changed them.
     done: BTreeMap<u64, v1::RangeRecovery>,
     warnings: BTreeSet<String>,
 }
@@ -101,7 +109,7 @@ impl Coordinator {
             context: context.clone(),
             silence_min: SILENCE_MIN.min(context.dead_after),
             participant: participant.clone(),
-            turn: tokio::sync::Mutex::default(),
+            recovery_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -119,9 +127,12 @@ impl Coordinator {
             let records = self.context.system_range.load();
             let mut lost = request.lost_node_ids.clone();
             if request.find_lost {
-                let (_, silent) = self.survey_all(&lost, backups, &records).await;
+                let (_, unreachable) = self.survey_all(&lost, backups, &records).await;
                 lost.extend(
-                    silent.keys().filter(|node| **node != self.context.own.id()).map(|node| node.0),
+                    unreachable
+                        .keys()
+                        .filter(|node| **node != self.context.own.id())
+                        .map(|node| node.0),
                 );
             }
             let round = self.survey(&lost, backups, records, true).await?;
@@ -187,8 +198,9 @@ impl Coordinator {
         // Each survey may name further nodes. Every node is asked once, so this ends.
         let mut next = BTreeMap::from([(own, String::new())]);
         while !next.is_empty() {
-            let asked = next.iter().map(|(node, address)| self.survey_node(*node, address, lost));
-            for (node, surveyed) in next.keys().zip(join_all(asked).await) {
+            let requests =
+                next.iter().map(|(node, address)| self.survey_node(*node, address, lost));
+            for (node, surveyed) in next.keys().zip(join_all(requests).await) {
                 match surveyed {
                     Ok(survey) => surveys.add(survey),
                     Err(problem) => drop(failed.insert(*node, problem)),
@@ -258,11 +270,11 @@ impl Coordinator {
             }
             None
         };
-        let survey = timeout(SURVEY_MAX, attempts).await.ok().flatten();
+        let survey = timeout(SURVEY_TIMEOUT, attempts).await.ok().flatten();
         survey.ok_or(problem)
     }
 
-    /// Has each node execute its step, all at once, and waits for all of them.
+    /// Executes a step on each node concurrently, and waits for all of them.
     async fn execute(
         &self,
         surveys: &Surveys,
@@ -289,7 +301,7 @@ impl Run<'_> {
     /// Takes steps until the nodes are released or the plan is worse. The deadline bounds the loop.
     async fn finish(&mut self) -> Result<v1::RecoverResponse, String> {
         let coordinator = self.coordinator;
-        let _turn = coordinator.turn.lock().await;
+        let _guard = coordinator.recovery_lock.lock().await;
         loop {
             let records = self.read_system_range().await;
             self.activity = "surveying the remaining nodes".into();
@@ -330,7 +342,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the ranges that were in need, with the spans that they have in the end.
+    /// Returns the ranges that needed recovery, with their final spans.
     fn take_done(&mut self, inventory: &Inventory) -> Vec<v1::RangeRecovery> {
         let done = inventory.ranges().filter_map(|(_, range, _)| {
             Some(v1::RangeRecovery { end: range.end, ..self.done.remove(&range.id)? })
@@ -376,7 +388,7 @@ impl Run<'_> {
             }
             RecoveryStep::Read => self.reads_system_range = true,
             RecoveryStep::Force(survivors) => self.force(round, &survivors).await?,
-            // These steps give up the children that are empty now.
+            // These steps abandon the children of splits that are still empty.
             RecoveryStep::Discard(_) | RecoveryStep::Recreate(_) | RecoveryStep::Mend
                 if self.reads_system_range && !unsettled.is_empty() =>
             {
@@ -420,7 +432,7 @@ impl Run<'_> {
     ) -> Result<(), String> {
         self.activity = "rebuilding ranges from their survivors".into();
         stall_point("recovery forces ranges").await;
-        let beginnings = Beginnings::of(round);
+        let starting_points = StartingPoints::of(round);
         let mut by_node: BTreeMap<NodeId, Vec<ForcedRange>> = BTreeMap::new();
         let divided = round.inventory.divided();
         let all = round.inventory.kept.values();
@@ -434,8 +446,8 @@ impl Run<'_> {
                 range_id: range.0,
                 replica_id: replica.0,
                 last: Some(EntryId { term: last.term, leader: last.leader, index: last.index }),
-                term: beginnings.term(*range),
-                floor: beginnings.floor(*range, true),
+                term: starting_points.term(*range),
+                floor: starting_points.floor(*range, true),
                 outdates_leases: round.surveys.cluster_version() >= STALE_LEASES
                     && *range != SYSTEM_RANGE
                     && self.done.get(&range.0).is_none_or(|done| !done.lossless),
@@ -471,7 +483,7 @@ impl Run<'_> {
         self.coordinator.execute(surveys, steps).await
     }
 
-    /// Takes replica IDs from range 0, and creates as many of `ranges` as one transaction allows.
+    /// Allocates replica IDs in range 0, and creates as many of `ranges` as one transaction allows.
     async fn recreate(&mut self, round: &Round, ranges: &[RangeId]) -> Result<(), String> {
         self.activity = "creating ranges without a survivor".into();
         let Round { records, surveys, inventory } = round;
@@ -484,7 +496,7 @@ impl Run<'_> {
         }
         let mut transaction = Transaction::new(records);
         let mut next = mend::raised(&transaction.cluster, surveys).next_replica_id;
-        let beginnings = Beginnings::of(round);
+        let starting_points = StartingPoints::of(round);
         let cluster = Bytes::copy_from_slice(&self.coordinator.context.own.cluster().to_bytes());
         let hosts: Vec<NodeId> = surveys.nodes.keys().copied().collect();
         let mut missing: Vec<_> = inventory.ranges().collect();
@@ -509,8 +521,8 @@ impl Run<'_> {
             let keyspaces = slice::from_ref(&listed.keyspace);
             by_node.entry(*node).or_default().push(EmptyRange {
                 descriptor: descriptors(&cluster, keyspaces, &[range], *node).pop(),
-                term: beginnings.term(id),
-                floor: beginnings.floor(id, is_filled),
+                term: starting_points.term(id),
+                floor: starting_points.floor(id, is_filled),
                 outdates_leases: surveys.cluster_version() >= STALE_LEASES,
                 suspended: is_filled || listed.keyspace.suspended,
             });
@@ -559,8 +571,8 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// Writes a transaction that was made of `records`, although this node is fenced. Returns
-    /// whether it is known to be written; if not, the next round sees what is left.
+    /// Writes a transaction that was derived from `records`, although this node is fenced. Returns
+    /// whether it is known to be written. If not, the next round finds what is left to do.
     async fn decide(&mut self, records: &Records, transaction: Transaction) -> bool {
         stall_point("recovery mends range 0").await;
         let Transaction { cluster, compares, steps } = transaction;
@@ -580,14 +592,14 @@ impl Run<'_> {
 }
 
 /// The terms and revisions at which rebuilt ranges continue.
-struct Beginnings {
+struct StartingPoints {
     terms: BTreeMap<RangeId, u64>,
     revisions: BTreeMap<RangeId, u64>,
     kinds: BTreeMap<RangeId, KeyspaceKind>,
     wall: Duration,
 }
 
-impl Beginnings {
+impl StartingPoints {
     fn of(Round { records, surveys, inventory }: &Round) -> Self {
         let mut terms = surveys.seen_terms();
         for (id, known) in &records.ranges {
@@ -612,8 +624,8 @@ impl Beginnings {
         self.terms.get(&range).copied().unwrap_or(0).saturating_add(TERM_MARGIN)
     }
 
-    /// Returns a revision that the lost replicas have not reached. If nothing shows how far they
-    /// had come, it is that of a native keyspace, which is the higher one.
+    /// Returns a revision that the lost replicas have not reached. If nothing shows their progress,
+    /// it returns the floor of a native keyspace, which is the higher one.
     fn floor(&self, range: RangeId, has_data: bool) -> u64 {
         let seen = self.revisions.get(&range).copied().unwrap_or(0);
         let kind = self.kinds.get(&range).copied().filter(|_| has_data || seen > 0);

@@ -1,10 +1,11 @@
-//! The keyspaces and ranges that the cluster should have after a recovery.
+//! The keyspaces and ranges that the cluster should have after a recovery from a lost majority.
 //!
-//! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So
-//! four sources are combined, in this order: its records, the newest map from before it was
-//! forced, the descriptors of the remaining replicas, and the caller's backups. Keyspaces are
-//! matched by ID, since names can change. The ranges of a keyspace that has split follow from all
-//! sources (`splits.rs`).
+//! A recovery may *force* the system range (range 0): rebuild it from one remaining replica, its
+//! *survivor*. Range 0 may then have lost the creation or the drop of a keyspace. So four sources
+//! are combined, in this order: its records, the newest cluster map from before it was forced, the
+//! descriptors of the remaining replicas, and the caller's backups. Keyspaces are matched by ID,
+//! since names can change. The ranges of a keyspace that has split follow from all sources
+//! (`splits.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,9 +50,11 @@ pub(super) struct Listed {
     pub(super) has_split: bool,
     /// The ranges that take back spans which had been split from them.
     pub(super) rejoined: BTreeSet<RangeId>,
-    /// The children that are removed: those of void splits, and those of the rejoined ranges.
+    /// The children of splits that are removed: those of splits that can never be applied, and
+    /// those of the rejoined ranges.
     pub(super) leftovers: BTreeSet<RangeId>,
-    /// The ranges with an empty child, which a `Split` in their logs may still seed.
+    /// The ranges with an empty child, which a `Split` entry in their logs may still fill with
+    /// data.
     pub(super) splitting: BTreeSet<RangeId>,
     /// The ranges whose survivor may have to drop a `Split`, because its child is corrupt.
     pub(super) doubtful: BTreeSet<RangeId>,
@@ -77,10 +80,8 @@ impl Inventory {
         let mut inventory = Self::default();
         for record in records.keyspaces.values() {
             let listed = recorded(records, record);
-            let list = match record.value.dropping {
-                true => &mut inventory.abandoned,
-                false => &mut inventory.kept,
-            };
+            let list =
+                if record.value.dropping { &mut inventory.abandoned } else { &mut inventory.kept };
             list.insert(listed.keyspace.id, listed);
         }
         inventory.add_forgotten(records, surveys);
@@ -106,8 +107,8 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Adds the keyspaces whose IDs range 0 has not handed out. One with a lower ID and without a
-    /// record was dropped.
+    /// Adds the keyspaces whose IDs range 0 has not allocated. A keyspace with a lower ID and
+    /// without a record was dropped.
     fn add_forgotten(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
         let Some(map) = surveys.best_map() else { return };

@@ -1,10 +1,15 @@
-//! The writes that make range 0 agree with the remaining nodes and their replicas.
+//! The last step of a recovery, *mending*: the writes that make the system range (range 0) agree
+//! with the remaining nodes and their replicas.
 //!
-//! They do not fit one transaction. The coordinator writes a prefix of them, and computes them
-//! again from a new read of range 0 and new surveys, until none is left.
+//! A *survey* is a node's report on its replicas. A *forced* range was rebuilt from a single
+//! replica, and may have lost writes. That can include range 0 itself.
+//!
+//! The writes do not fit one transaction. The coordinator commits a prefix of them, and computes
+//! them again from a new read of range 0 and new surveys, until none is left.
 //!
 //! * The count of recoveries rises above that of all maps and offered backups, once, however often
-//!   the recovery is repeated. New keyspaces start at the floor of its time.
+//!   the recovery is repeated. New keyspaces start at the revision floor for the time of the
+//!   recovery.
 //! * A forced range 0 gets the users and the settings of a backup, unless its own are newer.
 //! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
 //! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
@@ -76,7 +81,8 @@ pub(super) struct Mending<'a> {
 }
 
 impl<'a> Mending<'a> {
-    /// Computes the writes. `records` was read before `surveys`, and no range is in need any more.
+    /// Computes the writes. `records` was read before `surveys`, and no range needs recovery any
+    /// more.
     pub(super) fn new(records: &'a Records, surveys: &'a Surveys, inventory: &Inventory) -> Self {
         let mut mending = Self {
             records,
@@ -328,7 +334,7 @@ impl<'a> Mending<'a> {
         let name = &listed.keyspace.name;
         let known = self.records.keyspaces.get(name);
         let Some(known) = known.filter(|_| matches!(listed.source, Source::Record { .. })) else {
-            return self.remember(listed, inventory);
+            return self.restore_keyspace(listed, inventory);
         };
         // Founders that can no longer be members must not be created.
         let may_join = |range: &&v1::Range| {
@@ -347,7 +353,7 @@ impl<'a> Mending<'a> {
     }
 
     /// Writes the record of a keyspace that range 0 has forgotten.
-    fn remember(&mut self, listed: &Listed, inventory: &Inventory) {
+    fn restore_keyspace(&mut self, listed: &Listed, inventory: &Inventory) {
         let mut keyspace = listed.keyspace.clone();
         let old_name = &listed.keyspace.name;
         let is_free = |name: &String| {
@@ -360,7 +366,7 @@ impl<'a> Mending<'a> {
             [old_name.clone()].into_iter().chain(others).find(is_free).unwrap_or_default();
         let name = keyspace.name.clone();
         if self.records.keyspaces.contains_key(&name) {
-            // The abandoned keyspace has to go first.
+            // The abandoned keyspace has to be deleted first.
             return;
         }
         // The caller swaps the names as its backups have them, once it has filled the ranges.
@@ -465,7 +471,7 @@ pub(super) fn raised(known: &Cluster, surveys: &Surveys) -> Cluster {
 }
 
 /// Returns the last transaction of a recovery. It raises the counters, and if range 0 was forced,
-/// it replaces the key for tokens: a token may stem from a password that range 0 has forgotten.
+/// it replaces the key for tokens: a token may stem from a password that range 0 has lost.
 pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes) -> Transaction {
     let mut transaction = Transaction::new(records);
     transaction.cluster = raised(&transaction.cluster, surveys);

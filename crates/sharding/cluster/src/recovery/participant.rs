@@ -1,4 +1,10 @@
-//! This node's part in a recovery: it executes the steps that a coordinator sends.
+//! This node's side of a recovery from a lost majority: executes the steps that the coordinator
+//! sends.
+//!
+//! The *fence* is a durable record with the number of the coordinator's attempt. While it is
+//! stored, the node rejects the lost nodes and *holds* the listed ranges, which then exchange no
+//! Raft messages. To *force* a replica is to make it the only member of its range. The *release*
+//! removes the fence, but the lost nodes stay rejected.
 //!
 //! Owns: the rules by which a fence is accepted and released.
 //! Must never know: how the plan is made.
@@ -28,7 +34,7 @@ use crate::shared::Context;
 use crate::system_range::layout::Records;
 use crate::versions::RECOVERY;
 
-/// Ranges of one step that are changed at once. They wait for the disk, and share its syncs.
+/// Maximum number of ranges that one step changes concurrently. They share the disk's syncs.
 const RANGES_AT_ONCE: usize = 64;
 
 /// Executes the steps of a recovery on this node, and sends them to others.
@@ -48,8 +54,8 @@ impl Participant {
         }
     }
 
-    /// Sets the source of the revisions that this node has shown its clients. Later calls change
-    /// nothing.
+    /// Sets the source of the highest revisions that this node has returned to its clients. Later
+    /// calls change nothing.
     pub fn attach(&self, shown: ShownRevisions) {
         let _ = self.shown.set(shown);
     }
@@ -92,7 +98,7 @@ impl Participant {
             return Err(format!("the node is {}", self.context.own.phase().name()));
         }
         let step = request.step.ok_or("the node does not know this step; upgrade it")?;
-        // A request that is given up while it waits here is not executed.
+        // A request that is cancelled while it waits here is not executed.
         let (begun, has_begun) = tokio::sync::oneshot::channel();
         let executed = holdfast_runtime::spawn(async move {
             let _turn = self.turn.lock().await;

@@ -1,4 +1,8 @@
 //! The plan of a recovery as operators see it, and its comparison with a confirmed one.
+//!
+//! The plan lists each range that has lost its majority, and its action. The range is *forced*
+//! (rebuilt from its newest remaining replica, the *survivor*), or recreated and possibly *filled*
+//! from a backup. The plan is computed from *surveys*, the nodes' reports on their replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,12 +165,12 @@ fn fate(range: &v1::RangeRecovery) -> Fate {
             Fate::Force { survivor, is_lossless: range.lossless }
         }
         (RecoveryAction::Recreate | RecoveryAction::Fill, _) => Fate::NoSurvivor,
-        // Nothing more is given up.
+        // Nothing more is lost.
         _ => Fate::Healthy,
     }
 }
 
-/// Checks that the operator has said what to do with the ranges that have no survivor.
+/// Checks that the operator has chosen what to do with the ranges that have no survivor.
 ///
 /// # Errors
 /// The refusal, with the choices.

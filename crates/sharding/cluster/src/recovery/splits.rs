@@ -1,12 +1,17 @@
-//! The ranges of keyspaces that have split, or were splitting when their nodes were lost.
+//! Determines a recovery's ranges for keyspaces that have split, or were splitting when their nodes
+//! were lost.
 //!
-//! Range 0, the maps and the replicas can each be at another step of a split. This module collects
-//! what they know, and [`divide_ring`] decides on the spans.
+//! The system range (range 0), the cluster maps and the replicas can each be at another step of a
+//! split. This module collects what they know, and [`divide_ring`] decides on the spans (the
+//! ranges' arcs of the hash ring).
 //!
-//! Before anything is discarded, created or mended, a survivor that is the only member already is
-//! forced again if its span or epoch differs from the result, if it is replaying its log, or if it
-//! has an empty child and this coordinator has not forced it. Otherwise a `Split` could seed a
-//! child that is about to be removed.
+//! A split's *child* is the new range. It is empty until the parent's `Split` entry *seeds* it with
+//! data. To *force* a range is to make its newest replica, the *survivor*, the only member.
+//!
+//! Before anything is discarded, created or written to range 0, a survivor that is already the only
+//! member is forced again in three cases: its span or epoch differs from the result, it is
+//! replaying its log, or it has an empty child and this coordinator has not forced it. Otherwise a
+//! `Split` could seed a child that is about to be removed.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
@@ -196,8 +201,9 @@ impl<'a> Evidence<'a> {
     }
 }
 
-/// Disregards the data of a child that has nothing but its seed, if a later range with data has its
-/// place. Forcing a deposed leader has applied a `Split` that was void. `ranges` ascend by ID.
+/// Disregards the data of a child that has nothing but its seed, if a later range with data starts
+/// at the same position. Forcing a deposed leader has then applied a `Split` that was void.
+/// `ranges` ascend by ID.
 fn disregard_void_seeds(ranges: &mut [KnownRange], remains: &Remains) {
     let mut taken = BTreeSet::new();
     for range in ranges.iter_mut().rev().filter(|range| range.holding != Holding::Nothing) {

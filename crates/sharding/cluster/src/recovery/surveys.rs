@@ -1,4 +1,8 @@
-//! The surveys of all remaining nodes, and the reasons to refuse a recovery that they give.
+//! The *surveys* of a recovery: each remaining node's report on its replicas, its cluster map and
+//! its fence. Also checks whether they allow a recovery.
+//!
+//! A *fence* is the record that a node stores during a recovery. It lists the lost nodes, and the
+//! ranges that are *held* (paused) in order to be *forced*, that is, rebuilt from one replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,8 +92,8 @@ impl Surveys {
         self.nodes.values().filter_map(|survey| survey.map.as_ref()).max_by_key(|map| map.revision)
     }
 
-    /// Returns the map that knows most. A forced range 0 gives its map a higher revision than any
-    /// before, although it may have forgotten changes.
+    /// Returns the most complete map. A forced range 0 gives its map a higher revision than any
+    /// before, although it may have lost changes.
     pub(super) fn best_map(&self) -> Option<&v1::MapResponse> {
         self.notes.map.as_ref().filter(|_| self.is_rolled_back()).or_else(|| self.newest_map())
     }
@@ -132,13 +136,13 @@ impl Surveys {
         let mapped = self.best_map().into_iter().flat_map(|map| &map.nodes);
         let mapped: BTreeSet<u64> = mapped.map(|node| node.id).collect();
         let mut silences = Vec::new();
-        for (hearer, survey) in &self.nodes {
+        for (peer, survey) in &self.nodes {
             for silence in &survey.silences {
                 let lost = NodeId(silence.node_id);
                 let is_member = mapped.contains(&lost.0) || silence.connected;
                 if is_member && !refused.contains(&lost) {
                     let silent_ms = if silence.connected { 0 } else { silence.silent_ms };
-                    silences.push((Duration::from_millis(silent_ms), lost, *hearer));
+                    silences.push((Duration::from_millis(silent_ms), lost, *peer));
                 }
             }
         }
@@ -154,15 +158,15 @@ impl Surveys {
             return Err(format!("the cluster has no node {unknown}; see `holdfast cluster nodes`"));
         }
         let too_short = self.shortest_silence().filter(|(silence, ..)| *silence < silence_min);
-        if let Some((silence, NodeId(lost), NodeId(hearer))) = too_short {
+        if let Some((silence, NodeId(lost), NodeId(peer))) = too_short {
             if silence.is_zero() {
                 return Err(format!(
-                    "node {lost} is not lost: node {hearer} is connected to it; make it reachable \
+                    "node {lost} is not lost: node {peer} is connected to it; make it reachable \
                      for all nodes and leave it out of --lost, or stop it permanently"
                 ));
             }
             return Err(format!(
-                "node {hearer} heard from node {lost} only {} s ago, but {} s are required; try \
+                "node {peer} heard from node {lost} only {} s ago, but {} s are required; try \
                  again in {} s",
                 silence.as_secs(),
                 silence_min.as_secs_f64().ceil(),

@@ -1,4 +1,7 @@
-//! The view on which the planner decides: one copy of range 0, and the reports of the nodes.
+//! Builds the [`ClusterView`] on which the planners of moves and splits decide, from one copy of
+//! the system range (range 0) and the reports of the nodes.
+//!
+//! A node is *silent* while this node cannot reach it, and its *silence* is for how long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,21 +15,22 @@ use super::succession::predecessors;
 use crate::system_range::convert;
 use crate::system_range::layout::{Records, has_published_leader};
 
-/// Room of a node that has not reported any: enough. The leader of a range asks it before it sends.
+/// The free disk space that is assumed for a node that has not reported any: enough. The leader of
+/// a range asks the node again before it sends a snapshot.
 pub(crate) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
 
-/// Everything that a node hears of the others and of itself.
+/// The reports and the reachability of all nodes, as this node knows them.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeReports {
-    /// The latest report of each node, this one included. Those of silent nodes are old.
+    /// The latest report of each node, this one included. Those of unreachable nodes are old.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
-    /// The nodes that do not answer, and for how long.
+    /// The nodes that are unreachable, and for how long.
     pub(crate) silences: BTreeMap<NodeId, Duration>,
-    /// The silent nodes at whose address a new node responds.
+    /// The unreachable nodes at whose address a new node responds.
     pub(crate) superseded: BTreeSet<NodeId>,
     /// The time, since the Unix epoch.
     pub(crate) now: Duration,
-    /// Silence after which a node counts as dead.
+    /// Time for which a node must be unreachable to count as dead.
     pub(crate) dead_after: Duration,
 }
 
@@ -43,8 +47,8 @@ impl Default for NodeReports {
 }
 
 impl NodeReports {
-    /// Drops the reports of nodes that were removed. Their silence is not counted, so the last
-    /// report of such a node would vouch for others forever.
+    /// Drops the reports of nodes that were removed. Such a node never counts as unreachable, so
+    /// its last report would show other nodes as connected forever.
     pub(super) fn forget_removed(&mut self, records: &Records) {
         let is_member = |record: &NodeRecord| convert::node_state(record) != NodeState::Removed;
         self.reports.retain(|node, _| {
@@ -62,10 +66,10 @@ impl NodeReports {
         }
     }
 
-    /// Whether a node that answers still reaches `node`.
+    /// Whether any reachable node is still connected to `node`.
     pub(super) fn is_heard_by_others(&self, node: NodeId) -> bool {
-        let answering = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
-        let mut others = answering.filter(|(id, _)| **id != node);
+        let reachable = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
+        let mut others = reachable.filter(|(id, _)| **id != node);
         others.any(|(_, report)| report.connected_node_ids.contains(&node.0))
     }
 
@@ -83,7 +87,8 @@ impl NodeReports {
         leaders
     }
 
-    /// Returns the age of each rewrite that splits and moves wait for.
+    /// Returns the age of each rewrite of shared tables after a split. Splits and moves wait for
+    /// it.
     fn rewrites(&self) -> BTreeMap<ReplicaId, Duration> {
         let all = self.reports.values().flat_map(|report| &report.rewrites);
         all.map(|one| (ReplicaId(one.replica_id), Duration::from_millis(one.age_ms))).collect()
@@ -94,7 +99,7 @@ impl NodeReports {
         let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
         let silence = self.silences.get(&id).copied().unwrap_or_default();
-        // There is no point in waiting for a node whose place a new one has taken.
+        // There is no point in waiting for a node at whose address a new one responds.
         let skipped = if self.superseded.contains(&id) { self.dead_after } else { Duration::ZERO };
         Node {
             state: convert::node_state(record),
@@ -158,7 +163,7 @@ fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
 }
 
 /// Returns the number of replicas of each keyspace that is not being dropped, and whether its
-/// ranges are spread. The number may take a look at all nodes, so it is computed only once.
+/// ranges are spread. The number may need a pass over all nodes, so it is computed only once.
 fn keyspaces(records: &Records) -> BTreeMap<u64, (u32, bool)> {
     let keyspaces = records.keyspaces.values().map(|record| &record.value);
     let settings = keyspaces.filter(|record| !record.dropping).filter_map(|record| {
@@ -196,8 +201,9 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let of_range = by_range.remove(id).unwrap_or_default();
         // Newcomers have a record before they are members.
         let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
-        // A replica that differs or has a bad sector votes, and is needed while another member is
-        // silent or retired. For the same reason, only one of them is replaced at a time.
+        // A replica that differs or has a bad sector still votes, and is needed while another
+        // member is unreachable or retired. For the same reason, only one of them is replaced at a
+        // time.
         let are_fit = copy
             .members
             .iter()
@@ -240,8 +246,8 @@ fn differing(records: &Records, id: RangeId, copy: &Membership) -> (BTreeSet<Rep
     let Some(record) = records.divergences.get(&id) else { return (BTreeSet::new(), false) };
     let differing = record.value.replica_ids.iter().copied().map(ReplicaId);
     let differing: BTreeSet<_> = differing.filter(|id| copy.members.contains_key(id)).collect();
-    // A replica is named for replacement only if nothing speaks for those that differ.
-    // Those that have gone since count, or a doubt would become certainty.
+    // A replica is chosen for replacement only if those that differ are clearly a minority.
+    // Replicas that have left since still count, or a doubt would become certainty.
     let is_minority = 2 * record.value.replica_ids.len() < copy.members.len();
     if records.distrusted(id).is_some() && is_minority {
         return (differing, false);

@@ -1,4 +1,7 @@
-//! The pause of leader balancing during a cut, which a leadership transfer would invalidate.
+//! Pauses leader balancing during a consistent cut.
+//!
+//! A cut takes one revision of each range from its leader, for a backup or a snapshot scan. A
+//! leadership transfer during the cut would make the attempt fail.
 
 use std::time::Duration;
 
@@ -11,7 +14,7 @@ use tokio::sync::watch;
 /// that keeps failing, which must not stop balancing and drains.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Longest wait of a cut for transfers. It leaves the cut most of the pause, and half of the time
-/// for which the other nodes hold back decisions.
+/// for which the other nodes hold back the commit decisions of transactions.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Keeps cuts and the balancer apart.

@@ -12,7 +12,8 @@
 //! | B and C sync in 1 s | 1 s, 1 s, 1 s | none |
 //!
 //! All nodes must reach the same conclusion, or they would transfer leaders back and forth. So the
-//! hysteresis is in the published delays (see [`Held`]), and the conclusion is a function of them.
+//! hysteresis is in the published delays (see [`DampedDelay`]), and the conclusion is a function of
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use holdfast_wire::v1::RoundTrip;
 
 /// Difference between two commit times that is never worth a transfer.
 const DIFFERENCE_MIN: Duration = Duration::from_millis(50);
-/// Time for which a node must have been slow. A fault that all share is not noticed by all at once.
+/// Time for which a node must have been slow. Nodes notice a shared fault at different times.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(5);
 /// Shortest delay that is published. In a fast cluster, nodes have nothing to send or compute.
 const DELAY_MIN: Duration = Duration::from_millis(10);
@@ -37,7 +38,7 @@ const RELAPSE: Duration = Duration::from_secs(60);
 
 /// A delay that rises at once, falls late, and ignores small changes.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct DampedDelay {
     delay: Duration,
     /// The time since which all measurements were clearly lower, and the highest of them.
     low: Option<(Duration, Duration)>,
@@ -46,14 +47,14 @@ struct Held {
     hold: Backoff,
 }
 
-impl Default for Held {
+impl Default for DampedDelay {
     fn default() -> Self {
         let hold = Backoff::new(HOLD_MIN, HOLD_MAX);
         Self { delay: Duration::ZERO, low: None, fell_at: None, hold }
     }
 }
 
-impl Held {
+impl DampedDelay {
     /// Takes a measurement, and returns the delay in milliseconds.
     fn update(&mut self, measured: Duration, now: Duration) -> u32 {
         let measured = if measured < DELAY_MIN { Duration::ZERO } else { measured };
@@ -83,9 +84,9 @@ impl Held {
 /// The delays that this node publishes.
 #[derive(Debug, Default)]
 pub(super) struct OwnDelays {
-    sync: Held,
+    sync: DampedDelay,
     /// The round trip to each node, and its jitter.
-    links: BTreeMap<u64, [Held; 2]>,
+    links: BTreeMap<u64, [DampedDelay; 2]>,
 }
 
 impl OwnDelays {
@@ -138,7 +139,7 @@ impl Published {
     fn is_slow(&self, node: NodeId, voters: &BTreeSet<NodeId>, ignores_distance: bool) -> bool {
         let whole: fn(&Link) -> u32 = |link| link.round_trip_ms;
         let own = self.commit(node, voters, if ignores_distance { |l| l.jitter_ms } else { whole });
-        // A node of an older version is no measure: it would seem to have no delays.
+        // A node of an older version is not comparable: it would seem to have no delays.
         let mut others = voters.iter().filter(|other| self.0.contains_key(other));
         own > DIFFERENCE_MIN
             && others.any(|other| own > 2 * self.commit(*other, voters, whole) + DIFFERENCE_MIN)
@@ -256,7 +257,7 @@ mod tests {
 
     /// Returns the seconds at which the delay changes, with its values, in 20 minutes.
     fn changes(measured_ms: impl Fn(u32, u32) -> u64) -> Vec<(u32, u32)> {
-        let (mut held, mut delay) = (Held::default(), 0);
+        let (mut held, mut delay) = (DampedDelay::default(), 0);
         let changes = (0..1_200).filter_map(|second| {
             let measured = Duration::from_millis(measured_ms(second, delay));
             let before = std::mem::replace(&mut delay, held.update(measured, second * SECOND));

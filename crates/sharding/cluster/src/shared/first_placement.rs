@@ -1,4 +1,6 @@
-//! The first ranges of a new cluster or keyspace, and the nodes that they start on.
+//! Plans the initial ranges of a new cluster or keyspace, and the nodes that they start on.
+//!
+//! The *founder* of a range is the replica that initializes its Raft group, and its first leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::system_range::layout::{REPLICA_ID_MIN, system_keyspace};
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 /// Replicas of range 0 in a cluster of five nodes and more, if its zones allow them.
 const SYSTEM_REPLICAS_MAX: u32 = 5;
-/// Silence after which a node counts as dead. One that restarts is back before.
+/// Time for which a node must be unreachable to count as dead. A restart takes less.
 const DEAD_AFTER: Duration = Duration::from_secs(300);
 
 /// The initial keyspaces and ranges of a cluster.
@@ -48,8 +50,8 @@ fn ring(nodes: &[v1::Node]) -> Ring {
     Ring::new(&nodes.iter().map(node).collect::<Vec<_>>())
 }
 
-/// Returns those of `nodes` that new ranges with `replicas` replicas are placed on: dead ones only
-/// if the others cannot hold them all, and then those that answered last.
+/// Returns those of `nodes` that new ranges with `replicas` replicas are placed on. It includes
+/// dead nodes only if the others cannot hold all replicas, and then those that responded last.
 ///
 /// # Errors
 /// [`ApiError::FailedPrecondition`]: no node takes replicas.
@@ -200,7 +202,7 @@ pub(crate) fn beginning(
     (InitialRanges { keyspaces, ranges: all }, next)
 }
 
-/// Returns the view of a cluster of `nodes`, which all answer, without ranges.
+/// Returns the view of a cluster of `nodes`, all reachable, without ranges.
 fn empty(nodes: &[v1::Node]) -> ClusterView {
     let node = |node: &v1::Node| Node {
         state: NodeState::Active,

@@ -1,4 +1,7 @@
-//! The fitness of nodes to lead ranges and to store data: their disks and their connections.
+//! The fitness of nodes to lead ranges and to store data: the state of their disks and connections.
+//!
+//! [`Room`] is a node's level of free disk space. A [`Strain`] is the set of reasons why a node
+//! should rather not lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +30,7 @@ pub struct Fitness {
     pub(super) deps: Arc<SystemDeps>,
     system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
-    // These are locked because the transport asks from any reactor.
+    // These are locked because the transport reads them from any reactor.
     pub(super) links: Mutex<Links>,
     delays: Mutex<(OwnDelays, Delays)>,
 }
@@ -48,7 +51,7 @@ impl Fitness {
     }
 
     /// Publishes the delays of this node, and updates what it knows of the other nodes.
-    pub(super) fn look(&self) {
+    pub(super) fn refresh(&self) {
         let (own, now) = (self.own.id(), self.deps.clock.monotonic());
         let sync = self.deps.registry.sync_time().unwrap_or_default();
         let (round_trips, reach) = (self.deps.transport.round_trips(), self.deps.transport.reach());
@@ -69,7 +72,7 @@ impl Fitness {
         NodeLatencies { sync_us: self.deps.registry.sync_time().map_or(0, micros), round_trips }
     }
 
-    /// Returns the room on the disk of `node`, as far as this node knows.
+    /// Returns the level of free disk space of `node`, as far as this node knows.
     pub(crate) fn room(&self, node: NodeId) -> Room {
         if node == self.own.id() {
             self.deps.registry.room()
@@ -82,7 +85,7 @@ impl Fitness {
     fn faults(&self, node: NodeId) -> Strain {
         let (hangs, do_flushes_fail) = if node == self.own.id() {
             let space = self.deps.registry.space();
-            // As the other nodes are told, so that all rank this node alike.
+            // The same as this node reports, so that all nodes rank it alike.
             (space.does_disk_hang || space.do_logs_stand_still, space.do_flushes_fail)
         } else {
             (self.deps.transport.does_disk_hang(node), self.deps.transport.do_flushes_fail(node))
@@ -95,7 +98,7 @@ impl Fitness {
             .with(Obstacle::LowSpace, self.room(node) == Room::Scarce)
     }
 
-    /// Ranks the nodes that answer as leaders. Cost: a look at each node.
+    /// Ranks the reachable nodes as leaders. Cost: a pass over all nodes.
     pub(crate) fn ranking(&self) -> Ranking {
         let (map, records) = (self.deps.map.load(), self.system_range.load());
         let preferences = records.leader_preferences();
@@ -109,19 +112,19 @@ impl Fitness {
                 .with(Obstacle::Avoided, preferences.avoided_node_ids.contains(&node.0))
                 .with(Obstacle::OutsideZone, !wanted.is_empty() && !wanted.contains(&node))
         };
-        let (answering, published) = (self.answering(), self.deps.transport.delays());
+        let (reachable, published) = (self.reachable(), self.deps.transport.delays());
         let delays = Some(self.delays.lock().1.clone());
         Ranking {
-            strains: answering.iter().map(|node| (*node, strain(*node))).collect(),
+            strains: reachable.iter().map(|node| (*node, strain(*node))).collect(),
             delays: delays.filter(|delays| delays.exist() && !defect!(SLOW_NODE_LEADS)),
-            nodes: map.nodes.keys().chain(&answering).copied().collect(),
-            is_mixed: answering.iter().any(|n| *n != self.own.id() && !published.contains_key(n)),
+            nodes: map.nodes.keys().chain(&reachable).copied().collect(),
+            is_mixed: reachable.iter().any(|n| *n != self.own.id() && !published.contains_key(n)),
             wanted,
         }
     }
 
-    /// Whether this node has to refuse leaderships: it would give them up again, for a fault that
-    /// a node of an older version cannot see.
+    /// Whether this node has to refuse leaderships: it would transfer them away again, for a fault
+    /// that a node of an older version cannot see.
     pub(crate) fn repels_leaderships(&self) -> bool {
         let ranking = self.ranking();
         let strain = ranking.strain(self.own.id(), &ranking.nodes);
@@ -132,13 +135,13 @@ impl Fitness {
         ranking.is_mixed && is_unseen && !ranking.best_of_all().contains(&self.own.id())
     }
 
-    /// Whether growth is refused because the disk is full.
+    /// Whether writes that add data are rejected because the disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.deps.registry.room() == Room::None
     }
 
-    /// Returns the nodes that answer, this one included.
-    pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
+    /// Returns the reachable nodes, this one included.
+    pub(crate) fn reachable(&self) -> BTreeSet<NodeId> {
         self.deps.transport.connected().into_iter().chain([self.own.id()]).collect()
     }
 
@@ -167,16 +170,16 @@ impl Fitness {
         !view.stalled.contains(&view.own) && has_quorum(view.own) && !has_quorum(successor)
     }
 
-    /// Checks that at least half of the nodes that answer have room.
+    /// Checks that at least half of the reachable nodes have free disk space.
     pub(crate) fn check_room(&self) -> Result<(), ApiError> {
-        let answering = self.answering();
-        let full = answering.iter().copied().filter(|node| self.room(*node) == Room::None);
+        let reachable = self.reachable();
+        let full = reachable.iter().copied().filter(|node| self.room(*node) == Room::None);
         let full: Vec<NodeId> = full.collect();
-        if 2 * full.len() > answering.len() { Err(self.error_for_full(full)) } else { Ok(()) }
+        if 2 * full.len() > reachable.len() { Err(self.error_for_full(full)) } else { Ok(()) }
     }
 
     /// Returns the error that lists the voters of `range` whose disks are full. If there is none,
-    /// growth was refused by this node's journal, and this node is listed.
+    /// this node's journal has rejected the write, and this node is listed.
     pub fn full_disks(&self, range: RangeId) -> ApiError {
         let hosted = self.deps.registry.hosted();
         let mut voters = hosted.get(&range).map(|hosted| other_voters(hosted)).unwrap_or_default();
@@ -197,12 +200,15 @@ impl Fitness {
     }
 
     /// Returns a node with a voter of the range whose disk is full or nearly so. A disk that hangs
-    /// reports scarce room as well, whatever it has.
+    /// reports scarce space as well, however much it has.
     pub(crate) fn voter_short_of_space(&self, hosted: &Hosted) -> Option<NodeId> {
         let mut voters = other_voters(hosted).into_iter().chain([self.own.id()]);
-        let hangs = |node| match node == self.own.id() {
-            true => self.deps.registry.space().does_disk_hang,
-            false => self.deps.transport.does_disk_hang(node),
+        let hangs = |node| {
+            if node == self.own.id() {
+                self.deps.registry.space().does_disk_hang
+            } else {
+                self.deps.transport.does_disk_hang(node)
+            }
         };
         voters.find(|node| match self.room(*node) {
             Room::Scarce => !hangs(*node),
@@ -210,7 +216,7 @@ impl Fitness {
         })
     }
 
-    /// Whether `node` has less room than this node, so that a range is better led here.
+    /// Whether `node` has less disk space than this node, so that a range is better led here.
     pub(crate) fn has_less_room(&self, node: NodeId) -> bool {
         self.room(node) > self.deps.registry.room()
             && self.faults(node) > self.faults(self.own.id())
@@ -229,12 +235,13 @@ impl Fitness {
     }
 }
 
-/// Whether a majority of `voters` has room, given the room of each and whether it is away.
+/// Whether a majority of `voters` has disk space, given the space of each and whether it is
+/// unreachable.
 fn has_majority_with_room(voters: &[(Room, bool)]) -> bool {
     let has_majority = |count: usize| voters.is_empty() || 2 * count > voters.len();
     let here = voters.iter().filter(|(_, is_away)| !is_away);
     if !has_majority(here.clone().count()) {
-        // Nothing can be written at all, and room is not the reason.
+        // Nothing can be written at all, and disk space is not the reason.
         return true;
     }
     has_majority(here.filter(|(room, _)| *room != Room::None).count())

@@ -35,10 +35,11 @@ use crate::deps::Reach;
 const BROKEN_MIN: Duration = Duration::from_millis(1_500);
 /// Time for which a repaired link still keeps its ends from counting as better connected.
 const REMEMBERED: Duration = Duration::from_secs(5);
-/// A lossy link is often interrupted, and repairs itself. It gets this many times its jitter …
-const PATIENCE_PER_JITTER: u32 = 25;
-/// … or this much time, before [`BROKEN_MIN`] begins.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+/// A lossy link is often interrupted and recovers. Its grace period, before [`BROKEN_MIN`] begins,
+/// is this many times its jitter.
+const GRACE_PER_JITTER: u32 = 25;
+/// The longest such grace period.
+const GRACE_MAX: Duration = Duration::from_secs(10);
 
 /// The two ends of a link, the lower id first.
 type Link = [NodeId; 2];
@@ -46,7 +47,7 @@ type Link = [NodeId; 2];
 /// The links between nodes, as far as this node knows them.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The links that were broken lately, with the first and the last time at which that was seen.
+    /// The recently broken links, with the first and the last time at which that was seen.
     broken: BTreeMap<Link, (Duration, Duration)>,
     /// The time of the last update.
     now: Duration,
@@ -60,8 +61,8 @@ impl Links {
         let before = std::mem::replace(&mut self.now, now);
         for link in broken_links(own, reach) {
             let continued = self.broken.get(&link).filter(|(_, last)| *last == before);
-            let patience = (delays.jitter(link) * PATIENCE_PER_JITTER).min(PATIENCE_MAX);
-            let first = continued.map_or(now + patience, |(first, _)| *first);
+            let grace = (delays.jitter(link) * GRACE_PER_JITTER).min(GRACE_MAX);
+            let first = continued.map_or(now + grace, |(first, _)| *first);
             self.broken.insert(link, (first, now));
         }
         self.broken.retain(|_, (_, last)| now.saturating_sub(*last) < REMEMBERED);

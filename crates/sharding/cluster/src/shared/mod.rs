@@ -1,4 +1,5 @@
-//! The services and the pure functions that several parts use.
+//! The [`Context`], and the services and pure functions that several parts (features) of this crate
+//! use.
 
 pub(crate) mod cluster_view;
 pub(crate) mod cut_pause;

@@ -1,4 +1,6 @@
-//! The order in which the voters of a range are preferred as its leader, and the choice among them.
+//! Computes the desired leader of each range, from the order in which its voters are preferred.
+//!
+//! Every node computes the same result from the cluster map, so leader balancing needs no plan.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,8 +63,8 @@ pub(crate) fn keyspaces(map: &ClusterMap) -> Keyspaces {
 
 /// Returns each range's nodes with voters, most preferred first.
 ///
-/// The founders of a range have their ids in this order. Once its members have changed, the ring
-/// decides, since the id of a newcomer says only when it came.
+/// The initial replicas of a range have their ids in this order. Once its members have changed, the
+/// placement ring decides, since the id of a new replica only says when it was added.
 pub(crate) fn leader_preferences(map: &ClusterMap) -> Placement {
     let ring = LazyCell::new(|| Ring::new(&ring_nodes(map)));
     let of_range = |range: &RangeDescriptor| {

@@ -1,4 +1,7 @@
-//! Ranks the voters of a range as its leader: those with the least [`Strain`] should lead.
+//! Ranks the voters of a range as candidates for its leadership.
+//!
+//! An [`Obstacle`] is one reason to prefer another leader. A node's [`Strain`] is the set of its
+//! obstacles, and the voters with the least strain should lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +11,9 @@ use super::delays::Delays;
 
 /// A reason to prefer another leader, the mildest first.
 ///
-/// A disk that is almost full still writes everything, a node that cannot flush does so until its
-/// journal is full, a poorly connected node serves some clients, a full disk writes only removals,
-/// and one that hangs writes nothing. The operator's wishes yield to all of these.
+/// A disk that is almost full still writes everything. A node that cannot flush does so until its
+/// journal is full. A poorly connected node serves some clients. A full disk writes only deletions,
+/// and one that hangs writes nothing. The operator's preferences yield to all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Obstacle {
     OutsideZone,
@@ -25,7 +28,7 @@ pub(crate) enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether it is a fault of the node, and not a wish of the operator.
+    /// Whether it is a fault of the node, and not a preference of the operator.
     pub(crate) fn is_fault(self) -> bool {
         self >= Self::LowSpace
     }
@@ -67,7 +70,7 @@ impl Strain {
     }
 }
 
-/// The strain of the nodes that answer, at one moment.
+/// The strain of the reachable nodes, at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranking {
     /// Without [`Obstacle::Slow`], which depends on the range.
@@ -84,7 +87,7 @@ pub(crate) struct Ranking {
 }
 
 impl Ranking {
-    /// Returns the strain of `node` as the leader of `voters`; none if it does not answer.
+    /// Returns the strain of `node` as the leader of `voters`; empty if the node is unreachable.
     pub(crate) fn strain(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Strain {
         let voters = if self.is_mixed { &self.nodes } else { voters };
         let is_slow = |delays: &Delays| delays.is_slow(node, voters, self.wanted.contains(&node));
@@ -113,10 +116,10 @@ impl Ranking {
         self.delays.is_some() || self.strains.get(&node).is_some_and(|strain| !strain.0.is_empty())
     }
 
-    /// Returns those of `voters` that answer, with their strain, the best first.
+    /// Returns the reachable ones of `voters`, with their strain, the best first.
     pub(crate) fn ranked(&self, voters: &BTreeSet<NodeId>) -> Vec<(Strain, NodeId)> {
-        let answering = voters.iter().copied().filter(|node| self.strains.contains_key(node));
-        let mut ranked: Vec<_> = answering.map(|node| (self.strain(node, voters), node)).collect();
+        let reachable = voters.iter().copied().filter(|node| self.strains.contains_key(node));
+        let mut ranked: Vec<_> = reachable.map(|node| (self.strain(node, voters), node)).collect();
         ranked.sort_unstable();
         ranked
     }

@@ -1,4 +1,8 @@
-//! The reports of nodes to each other, on which decisions about replicas rest.
+//! The reports in which nodes describe their disks, connections, load and the ranges that they
+//! lead.
+//!
+//! The planners of moves and splits gather them from all nodes. A table is *foreign* if a replica
+//! shares it with the other half of a split, and has yet to rewrite it.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -42,8 +46,8 @@ impl Reporter {
         }
     }
 
-    /// Returns what this node knows of itself and of the ranges that it leads. Cost: a look at the
-    /// replicas that it hosts.
+    /// Returns the report on this node and the ranges that it leads. Cost: a pass over its
+    /// replicas.
     pub(crate) fn own_report(&self) -> NodeReport {
         let connected: BTreeSet<NodeId> = self.deps.transport.connected().into_iter().collect();
         let hosted = self.deps.registry.hosted();
@@ -93,7 +97,7 @@ impl Reporter {
         let votes = |id: &ReplicaId| membership.voters.iter().any(|voters| voters.contains(id));
         let learners = membership.members.iter().filter(|(id, _)| !votes(id));
         let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
-        // A split that is planned on other members than the current ones would be void at once.
+        // A split that is planned on other members than the current ones could never be applied.
         let is_published = || {
             let copy =
                 self.deps.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
@@ -144,7 +148,7 @@ impl Reporter {
         counting.map(|hosted| hosted.group.range.0).collect()
     }
 
-    /// Asks `node` for its report; `None` if it does not answer now.
+    /// Requests the report of `node`; `None` if it does not respond.
     pub(crate) async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
         if node == self.own.id() {
             return Some(self.own_report());
@@ -156,14 +160,15 @@ impl Reporter {
         self.deps.transport.report(node, request).ok()?.await.ok()
     }
 
-    /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old
-    /// report stays if no new one arrives.
+    /// Requests the reports of all nodes in `records`, and records which are unreachable. A node's
+    /// old report stays if no new one arrives.
     pub(crate) async fn gather(&self, records: &Records, heard: &mut NodeReports) {
         let nodes: Vec<NodeId> = records.nodes.keys().copied().map(NodeId).collect();
-        let asked = nodes.iter().copied();
-        let asked = asked.map(|node| async move { Some((node, self.report_of(node).await?)) });
-        let reports = join_all(asked).await;
-        // The ages in an old report stand still, and would hold up repairs forever.
+        let requests = nodes.iter().copied();
+        let requests =
+            requests.map(|node| async move { Some((node, self.report_of(node).await?)) });
+        let reports = join_all(requests).await;
+        // The ages in an old report do not advance, and would delay repairs forever.
         heard.reports.values_mut().for_each(|report| report.rewrites.clear());
         heard.reports.extend(reports.into_iter().flatten());
         heard.forget_removed(records);
@@ -176,21 +181,21 @@ impl Reporter {
         heard.superseded = superseded(records, heard);
     }
 
-    /// Records which nodes are silent now, and for how long. Sends no request.
+    /// Records which nodes are unreachable now, and for how long. Sends no request.
     pub(crate) fn update_silences(&self, records: &Records, heard: &mut NodeReports) {
         let silence = |node| Some((node, self.deps.transport.silence(node)?));
         heard.silences = records.nodes.keys().copied().map(NodeId).filter_map(silence).collect();
     }
 }
 
-/// Returns the room that a node reports. One that has just started does not know it yet: if it
-/// passed for full, it would lose the replicas that were on their way to it.
+/// Returns the free disk space that a node reports. One that has just started does not know it yet.
+/// If it counted as full, the moves to it would be cancelled.
 fn reported_room(room_bytes: Option<u64>) -> u64 {
     room_bytes.unwrap_or(ROOM_UNKNOWN)
 }
 
 fn has_foreign_tables(hosted: &Hosted) -> bool {
-    // The tables of a range that has never split need not be looked at.
+    // The tables of a range that has never split need not be examined.
     hosted.range_config().is_some_and(|config| config.epoch.0 > 1) && hosted.foreign_bytes() > 0
 }
 

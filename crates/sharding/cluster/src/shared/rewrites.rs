@@ -1,6 +1,8 @@
-//! The ages of this node's rewrites after splits, which bound how long moves wait for them.
+//! The ages of this node's table rewrites after splits, which bound how long moves wait for them.
 //!
-//! They are kept here and not by the planner, so that a change of leaders does not extend the wait.
+//! After a split, both halves share the same tables. Each rewrites these *foreign* tables to drop
+//! the other's keys. The ages are kept here and not by the planner, so that a change of leaders
+//! does not extend the wait.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

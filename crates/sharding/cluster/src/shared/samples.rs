@@ -1,14 +1,15 @@
-//! The latest samples of the keys of ranges that are led here.
+//! The latest samples of the keys of ranges that are led here, which show how evenly a split would
+//! divide them.
 //!
-//! A sample reads from the disk, and a report must not wait for that. So samples are taken in the
-//! background, and reports quote them.
+//! A sample reads from the disk, and a node's report must not wait for that. So samples are taken
+//! in the background, and reports include the latest one.
 
 use std::collections::BTreeMap;
 
 use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeEpoch, RangeId};
 
-/// A sample is taken again once the size of its range has changed by more than this part.
+/// A range is sampled again once its size has changed by more than one part in this many.
 const CHANGE_DIVISOR: u64 = 16;
 
 /// The result of one sample, and the state of the range at that time.

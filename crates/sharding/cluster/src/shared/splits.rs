@@ -1,4 +1,6 @@
-//! Splits that can never happen, and their end.
+//! Cancels splits that can never happen, which are called *void*.
+//!
+//! The *parent* is the range that was to split, and the *child* the new range that was planned.
 
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaRecord, replica_record};

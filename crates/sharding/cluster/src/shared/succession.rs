@@ -1,12 +1,15 @@
-//! Nodes whose place a new node has taken, as happens when a machine loses its data directory.
+//! Tracks *successors*: new nodes that joined at the peer address of an existing member, as happens
+//! when a machine loses its data directory.
+//!
+//! The old node is then unlikely to return, so its replicas are repaired without the usual wait.
 //!
 //! Invariants:
 //! * A succession is recorded only with the admission of the new node, which has just responded at
 //!   the address. A member that takes over an address is never a successor.
 //! * It counts only while both nodes are members with the same peer address, and is deleted
 //!   afterwards. So a node that returns at another address is an ordinary member again.
-//! * It shortens the wait for a silent node. All other rules for lost nodes still apply.
-//! * While it counts, placement does not count on the successor, which so gets no healthy replica.
+//! * It shortens the wait for an unreachable node. All other rules for lost nodes still apply.
+//! * While it counts, placement does not rely on the successor, and moves no healthy replica to it.
 //! * Older versions ignore the record, so it is written at any cluster version.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +41,7 @@ pub(crate) fn next_deletion(records: &Records) -> Option<Transaction> {
     Some(transaction)
 }
 
-/// Returns the nodes that are silent for all, and whose successor responds.
+/// Returns the nodes that no node can reach, and whose successor responds.
 pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<NodeId> {
     let responds = |id| heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
     let has_successor = |old: &NodeId| {

@@ -1,5 +1,7 @@
-//! The voters of a range, according to its own membership: replicas come and go, so the descriptor
-//! that a replica was created from says nothing about the others.
+//! The voters of a range, according to its own membership.
+//!
+//! Replicas move, so the descriptor that a replica was created from is not a reliable list of the
+//! others.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +37,9 @@ pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
     membership.voters.iter().map(nodes).collect()
 }
 
-/// Whether a replica has a vote and keeps it. One that was created to bootstrap its range counts as
-/// a voter before it has heard of the bootstrap; a newcomer waits for its turn and has none.
+/// Whether a replica has a vote and keeps it. A replica that was created to bootstrap its range
+/// counts as a voter before it has a membership. One that a move adds has no vote until it is
+/// promoted.
 pub(crate) fn votes(hosted: &Hosted) -> bool {
     let own = hosted.group.replica;
     let created = hosted.range.replicas.iter().find(|replica| replica.id == own);

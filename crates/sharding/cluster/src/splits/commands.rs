@@ -1,4 +1,8 @@
-//! The request of an operator to split one range. Any node can record it.
+//! Records an operator's request to split one range in the system range (range 0).
+//!
+//! Any node can record it, and the planner of splits takes it from there. The request names the
+//! range's *epoch*, a number that increases with each split, so a retry cannot split the range
+//! twice.
 
 use std::sync::Arc;
 

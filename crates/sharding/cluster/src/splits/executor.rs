@@ -1,7 +1,11 @@
-//! The executor: takes the steps of the planned splits whose parent or child is led here.
+//! The executor of splits: takes the steps of the planned splits whose parent or child is led here.
 //!
-//! [`parent_step`] says what comes next. A step that fails is simply chosen again, and a leader's
-//! memory of a split only saves work: the next leader asks the nodes again.
+//! The leader of the *parent*, the range that splits, creates the empty replicas of the new range,
+//! the *child*. It then proposes the `Split` entry. The leader of the child *publishes* both halves
+//! in the cluster map. If the parent's members change first, the split is *void*, and is cancelled.
+//!
+//! [`parent_step`] chooses the next step, and a step that fails is simply chosen again. What a
+//! leader remembers about a split is only a cache: the next leader asks the nodes again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,8 +40,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const AFTER_WRITE: Duration = Duration::from_millis(100);
 /// Time a node has to create a child, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for which steps fail before operators are told: many fail only while the leader changes.
-const TOLD_AFTER: Duration = Duration::from_secs(2);
+/// Time for which steps must fail before that is reported. Many fail only during a leader change.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 /// The two leaders that act on a split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +53,7 @@ enum Side {
 /// A planned split, by the ID of its child, and the side of it that is led here.
 type Task = (RangeId, Side);
 
-/// The memory of one leader about a split.
+/// One leader's in-memory state of a split.
 #[derive(Debug, Default)]
 struct Memory {
     /// The nodes that have confirmed that their child exists.
@@ -58,8 +62,8 @@ struct Memory {
     problem: Option<(String, Duration)>,
 }
 
-/// One step of one side.
-struct Turn {
+/// The input of one step of one side.
+struct StepInput {
     records: Arc<Records>,
     parent: RangeId,
     /// The replica that leads this side.
@@ -119,44 +123,44 @@ impl SplitExecutor {
 
     fn lasting_problem(&self, memory: &Mutex<Memory>) -> Option<String> {
         let memory = memory.lock();
-        let problem = memory.problem.as_ref().filter(|_| self.failing_for(&memory) >= TOLD_AFTER);
+        let problem = memory.problem.as_ref().filter(|_| self.failing_for(&memory) >= REPORT_AFTER);
         problem.map(|(problem, _)| problem.clone())
     }
 
-    async fn take_turn(self: Arc<Self>, side: Side, turn: Turn) {
+    async fn run_step(self: Arc<Self>, side: Side, input: StepInput) {
         let stepped = match side {
-            Side::Parent => self.advance(&turn).await,
-            Side::Child => self.publish(&turn).await,
+            Side::Parent => self.advance(&input).await,
+            Side::Child => self.publish(&input).await,
         };
         let Err(problem) = stepped else { return };
         {
-            let mut memory = turn.memory.lock();
+            let mut memory = input.memory.lock();
             let (last, since) = memory
                 .problem
                 .take()
                 .unwrap_or_else(|| (String::new(), self.context.clock.monotonic()));
             if last != problem {
-                tracing::info!(range = %turn.parent, problem, "split cannot continue yet");
+                tracing::info!(range = %input.parent, problem, "split cannot continue yet");
             }
             memory.problem = Some((problem, since));
         }
-        drop(turn);
+        drop(input);
         sleep(RETRY).await;
     }
 
     /// Takes the next step of the parent's leader. An error is a text for operators.
-    async fn advance(&self, turn: &Turn) -> Result<(), String> {
-        let Some(record) = turn.records.splits.get(&turn.parent) else { return Ok(()) };
+    async fn advance(&self, input: &StepInput) -> Result<(), String> {
+        let Some(record) = input.records.splits.get(&input.parent) else { return Ok(()) };
         let Some(child) = &record.value.child else { return Ok(()) };
-        let replica = &turn.hosted.replica;
+        let replica = &input.hosted.replica;
         let (position, _) = replica.membership_position();
         // In this order: a membership that follows the split must not be seen with the old epoch.
         let applied_membership = replica.applied_membership_index();
-        let (Some(config), Some(position)) = (turn.hosted.range_config(), position) else {
+        let (Some(config), Some(position)) = (input.hosted.range_config(), position) else {
             return Ok(());
         };
         let step = {
-            let mut memory = turn.memory.lock();
+            let mut memory = input.memory.lock();
             // A proposal that seemed to fail may have been applied after all.
             if config.epoch.0 > record.value.epoch {
                 memory.problem = None;
@@ -176,36 +180,36 @@ impl SplitExecutor {
         };
         match step {
             ParentStep::Rest => Ok(()),
-            ParentStep::Create(nodes) => self.create(turn, child, nodes).await,
+            ParentStep::Create(nodes) => self.create(input, child, nodes).await,
             ParentStep::Propose => {
                 let is_automatic = writes::is_automatic(&record.value);
-                propose(turn, child, config.epoch, position, is_automatic).await
+                propose(input, child, config.epoch, position, is_automatic).await
             }
-            ParentStep::Fence => fence(turn, position).await,
-            ParentStep::Void => self.void(turn).await,
+            ParentStep::Fence => fence(input, position).await,
+            ParentStep::Void => self.void(input).await,
         }
     }
 
     /// Has `nodes` create their empty replicas of `child`.
     async fn create(
         &self,
-        turn: &Turn,
+        input: &StepInput,
         child: &v1::Range,
         nodes: BTreeSet<NodeId>,
     ) -> Result<(), String> {
-        store_counts(&turn.hosted).await;
+        store_counts(&input.hosted).await;
         stall_point("parent creates its children").await;
-        let members = turn.hosted.replica.membership().members;
+        let members = input.hosted.replica.membership().members;
         let wanted = members.iter().filter(|(_, node)| nodes.contains(node));
-        let asked = wanted.map(|(id, node)| async move {
-            let descriptor = empty_child(&turn.hosted.descriptor, child, *node, id.0);
+        let requests = wanted.map(|(id, node)| async move {
+            let descriptor = empty_child(&input.hosted.descriptor, child, *node, id.0);
             let descriptor = descriptor.ok_or("the split has no replica for it")?;
             self.create_on(*node, descriptor).await?;
-            turn.memory.lock().created.insert(*node);
+            input.memory.lock().created.insert(*node);
             Ok::<(), String>(())
         });
-        let results = join_all(asked).await;
-        let mut memory = turn.memory.lock();
+        let results = join_all(requests).await;
+        let mut memory = input.memory.lock();
         match nodes.iter().find(|node| !memory.created.contains(node)) {
             Some(NodeId(node)) => {
                 let problem = results.into_iter().find_map(Result::err);
@@ -239,10 +243,10 @@ impl SplitExecutor {
         created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 
-    async fn void(&self, turn: &Turn) -> Result<(), String> {
-        let transaction = writes::end_void(&turn.records, turn.parent);
+    async fn void(&self, input: &StepInput) -> Result<(), String> {
+        let transaction = writes::end_void(&input.records, input.parent);
         if self.write(transaction, "parent voids its split").await? {
-            tracing::info!(range = %turn.parent, "cancelled the split: the members have changed");
+            tracing::info!(range = %input.parent, "cancelled the split: the members have changed");
             self.status.count_void();
             sometimes!(SPLIT_VOID);
         }
@@ -251,17 +255,17 @@ impl SplitExecutor {
     }
 
     /// Publishes both halves, as the leader of the child, once that is safe.
-    async fn publish(&self, turn: &Turn) -> Result<(), String> {
-        let child = &turn.hosted;
+    async fn publish(&self, input: &StepInput) -> Result<(), String> {
+        let child = &input.hosted;
         if !may_publish(child.leads(), child.replica.has_committed_since_birth()) {
             return Ok(());
         }
         let copy = child.copy(self.context.own.id());
-        let Some(transaction) = copy.and_then(|copy| writes::publish(&turn.records, copy)) else {
+        let Some(transaction) = copy.and_then(|copy| writes::publish(&input.records, copy)) else {
             return Ok(());
         };
         if self.write(transaction, "child publishes its split").await? {
-            tracing::info!(range = %turn.parent, child = %child.group.range, "split the range");
+            tracing::info!(range = %input.parent, child = %child.group.range, "split the range");
             self.status.count_published();
             sometimes!(SPLIT_PUBLISHED);
         }
@@ -269,8 +273,8 @@ impl SplitExecutor {
         Ok(())
     }
 
-    /// Runs a transaction that takes no IDs, and so need not compete with decisions. Returns false
-    /// if its records have changed, or a recovery has begun.
+    /// Runs a transaction that allocates no IDs, and so need not conflict with the planners'
+    /// decisions. Returns false if its records have changed, or a recovery has begun.
     async fn write(&self, transaction: Transaction, step: &'static str) -> Result<bool, String> {
         let recoveries = self.context.own.recoveries();
         stall_point(step).await;
@@ -315,8 +319,8 @@ impl ControlLoop for SplitLoop {
             let memory = self.memories.entry(task).or_default().clone();
             problems.extend(executor.lasting_problem(&memory).map(|problem| (parent, problem)));
             if !self.tasks.running().contains(&task) {
-                let turn = Turn { records: records.clone(), parent, hosted, memory };
-                self.tasks.start(task, executor.clone().take_turn(task.1, turn));
+                let input = StepInput { records: records.clone(), parent, hosted, memory };
+                self.tasks.start(task, executor.clone().run_step(task.1, input));
             }
         }
         executor.status.set_failing(problems);
@@ -336,14 +340,14 @@ async fn store_counts(parent: &Hosted) {
 
 /// Proposes the split, and waits until it is applied here.
 async fn propose(
-    turn: &Turn,
+    input: &StepInput,
     child: &v1::Range,
     epoch: RangeEpoch,
     planned_on: LogPosition,
     is_automatic: bool,
 ) -> Result<(), String> {
-    let replica = &turn.hosted.replica;
-    // These have come since the plan. The range would refuse the entry.
+    let replica = &input.hosted.replica;
+    // Loose keys may have appeared since the plan, and the range would then reject the entry.
     eighths::check(replica.reader(), is_automatic).map_err(|wait| wait.to_string())?;
     let child = RangeDescriptor::try_from(child.clone()).map_err(|error| error.to_string())?;
     stall_point("parent proposes its split").await;
@@ -351,13 +355,13 @@ async fn propose(
         holdfast_replica::Error::Membership(reason) => reason,
         other => other.to_string(),
     })?;
-    turn.memory.lock().problem = None;
+    input.memory.lock().problem = None;
     Ok(())
 }
 
 /// Proposes the current voters again. Once that is applied, the split is void.
-async fn fence(turn: &Turn, planned_on: LogPosition) -> Result<(), String> {
-    let replica = &turn.hosted.replica;
+async fn fence(input: &StepInput, planned_on: LogPosition) -> Result<(), String> {
+    let replica = &input.hosted.replica;
     let voters = replica.membership().voters.pop().unwrap_or_default();
     stall_point("parent fences its split").await;
     replica.change_voters(voters, planned_on).await.map_err(|error| error.to_string())

@@ -1,7 +1,9 @@
-//! The planner's memory of planned splits that did not happen, and the pauses that follow them.
+//! Tracks planned splits that did not happen, so that the planner backs off before it plans them
+//! again.
 //!
-//! It is derived from the copy of range 0 and is not stored. A node that has just started may plan
-//! such a split early.
+//! A split has failed if its plan disappears while the range keeps its *epoch*, the number that
+//! each split increases. This state is derived from the node's copy of the system range (range 0),
+//! and is not stored. A node that has just started may therefore plan such a split early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

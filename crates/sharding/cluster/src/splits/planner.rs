@@ -1,9 +1,12 @@
-//! The planner of splits: on the node that leads range 0, it decides which ranges split.
+//! The planner of splits: decides which ranges split. It runs on the leader of the system range
+//! (range 0).
 //!
-//! It asks the nodes for reports only while a split is requested or planned, or after the reports
-//! that the planner of moves gathers anyway have shown a large or busy range. So it costs an idle
-//! cluster of small ranges nothing. If such a range turns out not to be due, the next look is a
-//! minute later, or when the map changes.
+//! It requests reports from the nodes only while a split is requested or planned, or after the
+//! reports that the planner of moves gathers anyway have shown a large or busy range. So it costs
+//! an idle cluster of small ranges nothing. If such a range turns out not to be due, the planner
+//! checks again a minute later, or when the cluster map changes.
+//!
+//! Automatic splits happen in *rounds*: after one, a keyspace pauses for [`ROUND_PAUSE`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +36,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_PER_RANGE: Duration = Duration::from_micros(500);
 /// The longest pause while a split is requested. It is reached if range 0 does not change.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The shortest pause between two plans that only look for automatic splits.
+/// The shortest pause between two plans that only check for automatic splits.
 const AUTOMATIC_PAUSE: Duration = Duration::from_secs(4);
 
 /// The times of the latest rounds of automatic splits, by the ID of the keyspace. A new leader of
@@ -110,19 +113,20 @@ impl SplitPlanner {
 
     /// Deletes stale records and plans as many splits as one transaction takes.
     async fn plan_once(&mut self) -> Result<(), ApiError> {
-        // The reports come second, so that they show the foreign tables of every published half.
+        // The reports come second, so that they show the tables that each published half still
+        // shares with the other.
         let records = self.context.system_range.load();
         self.failed.observe(&records, self.context.clock.monotonic());
-        let mut heard = NodeReports::default();
-        self.context.reporter.gather(&records, &mut heard).await;
-        let now_ms = millis(heard.now);
+        let mut reports = NodeReports::default();
+        self.context.reporter.gather(&records, &mut reports).await;
+        let now_ms = millis(reports.now);
         let (known, resting) =
             (records.clone(), self.automatic.resting(self.context.clock.monotonic()));
         let is_between_rounds = !resting.is_empty();
         let failures = self.failed.by_range(self.context.clock.monotonic());
         // It takes a while with many ranges, and clients are served on this thread.
         let planned =
-            self.context.pool.run(move || view::plan(&known, &heard, &resting, &failures));
+            self.context.pool.run(move || view::plan(&known, &reports, &resting, &failures));
         let Ok(plan) = planned.await else { return Ok(()) };
         self.is_idle = plan.splits.is_empty() && plan.waiting.is_empty() && !is_between_rounds;
         self.status.set_waiting(plan.waiting);

@@ -1,4 +1,7 @@
-//! Samples the keys of the ranges led here that are large enough to split by themselves.
+//! Samples the keys of the ranges led here that are large enough to split automatically.
+//!
+//! A sample estimates how a split would divide the keys. The node includes it in its report, so
+//! that the planner can skip a split that would leave almost all keys in one half.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +16,10 @@ use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::shared::samples::Sample;
 
-/// Shortest pause between two looks at the sizes of the ranges.
+/// Shortest pause between two polls of the sizes of the ranges.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The loop that keeps the samples current which this node reports.
+/// The loop that keeps the samples in this node's report current.
 pub(crate) struct KeySampler {
     context: Arc<Context>,
     next_sample: Deadline,

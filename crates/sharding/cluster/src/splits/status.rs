@@ -1,4 +1,7 @@
-//! Splits as this node knows them: the list for operators, the reasons to wait, and figures.
+//! The status of splits on this node: the list for operators, the reasons to wait, and statistics.
+//!
+//! A split is *requested* by an operator, *planned* once its new range (the child) has an ID, and
+//! *published* once the cluster map has both halves. It is *void* if it can never be applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use holdfast_wire::v1;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
 
-/// Figures about splits, as far as they concern one node. Each split counts on one node only.
+/// Statistics of splits on one node. Each split counts on one node only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SplitFigures {
     /// Ranges led here whose split was requested and has not begun.
@@ -37,7 +40,7 @@ pub struct SplitStatus {
     context: Arc<Context>,
     /// The reasons of the planner; empty on other nodes.
     waiting: Mutex<BTreeMap<RangeId, SplitWait>>,
-    /// The problems of planned splits whose steps fail here again and again, by parent.
+    /// The errors of planned splits whose steps keep failing here, by parent.
     failing: Mutex<BTreeMap<RangeId, String>>,
     /// The time at which a parent here was first seen to have split, by parent and child.
     applied: Mutex<BTreeMap<(RangeId, RangeId), Duration>>,
@@ -57,7 +60,7 @@ impl SplitStatus {
         }
     }
 
-    /// Returns figures about splits. Cost: a look at the records of all splits.
+    /// Returns the statistics of splits. Cost: a pass over the records of all splits.
     pub fn figures(&self) -> SplitFigures {
         let (records, hosted) = (self.context.system_range.load(), self.context.registry.hosted());
         let is_led = |range: &RangeId| hosted.get(range).is_some_and(|hosted| hosted.leads());
@@ -90,13 +93,13 @@ impl SplitStatus {
         let mut reasons: BTreeMap<_, _> =
             planner.map(|(id, wait)| (id, wait.to_string())).collect();
         reasons.extend(self.failing.lock().clone());
-        let told = |(range, reason): (RangeId, String)| v1::RangeWait {
+        let to_wait = |(range, reason): (RangeId, String)| v1::RangeWait {
             range_id: range.0,
             // Programs of version 0.3.0 recognize a split by these words.
             reason: format!("cannot split yet: {reason}"),
             is_split: Some(true),
         };
-        reasons.into_iter().map(told).collect()
+        reasons.into_iter().map(to_wait).collect()
     }
 
     /// Returns the child of `parent` if this replica has split and the map does not show that yet,
@@ -112,7 +115,7 @@ impl SplitStatus {
         Some((child, now.saturating_sub(since)))
     }
 
-    /// Notes the parents here that have split, so that their time runs before anyone asks for it.
+    /// Records when the parents here have split, so that the time counts before a status request.
     pub(super) fn note_applied(&self, records: &Records) {
         self.applied.lock().retain(|(parent, child), _| {
             self.planned_child(*parent).is_some_and(|(planned, _)| planned == *child)

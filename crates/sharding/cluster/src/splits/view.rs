@@ -1,4 +1,5 @@
-//! The plan of splits for one copy of range 0 and the reports that were gathered after it.
+//! Builds the input of [`plan_splits`] from one copy of the system range (range 0), and from the
+//! node reports that were gathered after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

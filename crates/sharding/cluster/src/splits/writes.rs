@@ -1,7 +1,10 @@
-//! The transactions that plan, publish and end splits.
+//! The transactions on the system range (range 0) that plan, publish and cancel splits.
 //!
-//! Each compares every record that it was decided on, so it may be made of an old copy of range 0,
-//! by a node that no longer leads, and any number of times.
+//! A plan gives the *parent*, the range that splits, a *child* for the upper half of its span.
+//! Publishing puts both halves into the cluster map.
+//!
+//! Each transaction is conditional on every record that it was derived from. So it is safe to build
+//! it from an old copy of range 0, on a node that no longer leads, and to send it repeatedly.
 
 use std::collections::BTreeSet;
 
@@ -107,8 +110,8 @@ pub(super) fn publish(records: &Records, child: v1::Range) -> Option<Transaction
     let parent = records.parent_of(id)?;
     let planned = records.planned_child(parent)?;
     let (record, keyspace) = records.keyspace_with_id(child.keyspace_id)?;
-    let place = |range: &v1::Range| (range.start, range.end, range.epoch);
-    if record.value.dropping || place(planned) != place(&child) {
+    let shape = |range: &v1::Range| (range.start, range.end, range.epoch);
+    if record.value.dropping || shape(planned) != shape(&child) {
         return None;
     }
     let known = records.ranges.get(&parent)?;

@@ -1,4 +1,4 @@
-//! Conversions between the records of range 0 and the types of `placement`.
+//! Conversions between the records of the system range (range 0) and the types of `placement`.
 //!
 //! An absent field means what was true before the field existed: a node is active, a replica was
 //! there when its range began, and one that is marked as removed belonged to a dropped keyspace.
@@ -16,7 +16,7 @@ use holdfast_wire::v1;
 
 use super::layout;
 
-/// The position of evidence against every replica of a dropped keyspace.
+/// The removal index of the replicas of a dropped keyspace, which is after every membership.
 const NEVER_AGAIN: LogIndex = LogIndex(u64::MAX);
 
 pub(crate) fn node_state(record: &system::NodeRecord) -> NodeState {
@@ -126,7 +126,7 @@ pub(crate) fn membership(range: &v1::Range) -> Membership {
 }
 
 impl layout::Records {
-    /// Returns the records of one range. Cost: a look at the records of all replicas.
+    /// Returns the records of one range. Cost: a pass over the records of all replicas.
     pub(crate) fn of_range(&self, range: RangeId) -> RangeRecords {
         let replicas = self.replicas.iter().map(|(id, record)| (*id, replica(&record.value)));
         RangeRecords {

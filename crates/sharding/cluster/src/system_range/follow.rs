@@ -1,4 +1,7 @@
-//! Keeps the node's copy of range 0 current: reads it once, then follows its changes.
+//! Keeps this node's copy of the system range (range 0) current: reads it once, then watches it.
+//!
+//! After each batch of changes, it publishes the records, and the cluster map and the users that
+//! are derived from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,11 +28,11 @@ use crate::own_node::OwnNode;
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of further changes applied before the map is published.
 const CHANGES_PER_MAP: usize = 4_096;
-/// Time after a map, for each of its ranges, in which changes of leaders are only collected. A map
-/// costs time for each range, so elections take a small share of a reactor whatever its size.
-const REST_PER_RANGE: Duration = Duration::from_micros(200);
+/// Time per range for which changes of leaders are batched after a map was published. Building a
+/// map costs time for each range, so this keeps elections to a small share of a reactor's time.
+const BATCH_TIME_PER_RANGE: Duration = Duration::from_micros(200);
 /// Bound on that time, and so on the lag of the leaders in the map, which are only hints.
-const REST_MAX: Duration = Duration::from_millis(500);
+const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The only writer of this node's copies of range 0: the records, the map and the users.
 pub(crate) struct Follower {
@@ -73,7 +76,7 @@ impl Follower {
         self.publish(&records);
         self.is_following.store(true, Ordering::Relaxed);
         let mut changes = store.watch(Revision(records.revision + 1));
-        while take_burst(&mut records, &mut changes).await? {
+        while apply_batch(&mut records, &mut changes).await? {
             self.publish(&records);
         }
         Ok(())
@@ -135,9 +138,9 @@ impl Follower {
         is_behind: impl FnOnce(&ClusterMap) -> bool,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let turn = deadline.limit(self.catching_up.lock()).await;
-        let _turn =
-            turn.map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
+        let guard = deadline.limit(self.catching_up.lock()).await;
+        let _guard = guard
+            .map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
         if is_behind(&self.deps.map.peek()) {
             let store = self.system_range.store()?;
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
@@ -157,7 +160,8 @@ impl Follower {
         }
         match records.map() {
             Ok(map) if self.own.membership().is_some_and(|(c, _)| c == map.cluster) => {
-                // Before the map: a node that shows it acts by the users of the same revision.
+                // Before the map: a node that shows a map must enforce the users of the same
+                // revision.
                 self.publish_users(records);
                 self.deps.map.publish(map);
                 self.system_range.copy.store(Arc::new(records.clone()));
@@ -189,7 +193,7 @@ impl Follower {
         self.deps.transport.set_nodes(&nodes);
     }
 
-    /// Has this node judge callers by the users in `records`, unless it knows newer ones.
+    /// Makes this node authorize clients with the users in `records`, unless it has newer ones.
     fn publish_users(&self, records: &Records) {
         // Most changes of range 0 are not about users, and must not cost a copy of them.
         let changes = records.auth.as_ref().map_or(0, |auth| auth.value.revision);
@@ -197,17 +201,17 @@ impl Follower {
         self.roles.publish(is_newer.then(|| records.users()).as_ref(), records.revision);
     }
 
-    /// Waits until the map of every connected node is as new as this node's: a client that was told
-    /// that a keyspace exists must not hear the opposite from the next node. Slow nodes are waited
-    /// for at most [`OTHERS_MAX`].
+    /// Waits until the map of every connected node is as new as this node's, so that a client that
+    /// has created a keyspace finds it on every node. It waits at most [`OTHERS_MAX`] for slow
+    /// nodes.
     pub(crate) async fn await_others(&self, deadline: Deadline) {
         let map = self.deps.map.load();
         let connected = self.deps.transport.connected();
         let others = connected.iter().filter_map(|node| map.nodes.get(node));
         let seen = others.map(async |node| {
             let sees = async || {
-                let answer = self.deps.transport.probe(&node.peer_address).await;
-                answer.is_ok_and(|answer| answer.map_revision >= map.revision.0)
+                let response = self.deps.transport.probe(&node.peer_address).await;
+                response.is_ok_and(|response| response.map_revision >= map.revision.0)
             };
             while !sees().await {
                 holdfast_runtime::sleep(POLL).await;
@@ -246,27 +250,29 @@ impl ControlLoop for Arc<Follower> {
 }
 
 /// Applies the changes that make the next map; returns false if there are no more.
-async fn take_burst(
+async fn apply_batch(
     records: &mut Records,
     changes: &mut Items<WatchItem>,
 ) -> Result<bool, ApiError> {
     let ranges = u32::try_from(records.ranges.len()).unwrap_or(u32::MAX);
-    let rest = Deadline::after(REST_PER_RANGE.saturating_mul(ranges).min(REST_MAX));
+    let batch_deadline =
+        Deadline::after(BATCH_TIME_PER_RANGE.saturating_mul(ranges).min(BATCH_TIME_MAX));
     let Some(first) = changes.next().await else { return Ok(false) };
-    let mut may_wait = take(records, first?)?;
+    let mut may_wait = apply_item(records, first?)?;
     for _ in 0..CHANGES_PER_MAP {
-        let next = match may_wait && !rest.has_passed() {
-            true => rest.limit(changes.next()).await.ok(),
-            false => changes.next().now_or_never(),
+        let next = if may_wait && !batch_deadline.has_passed() {
+            batch_deadline.limit(changes.next()).await.ok()
+        } else {
+            changes.next().now_or_never()
         };
         let Some(Some(item)) = next else { break };
-        may_wait &= take(records, item?)?;
+        may_wait &= apply_item(records, item?)?;
     }
     Ok(true)
 }
 
 /// Applies `item`, and returns whether it has changed nothing but leaders.
-fn take(records: &mut Records, item: WatchItem) -> Result<bool, ApiError> {
+fn apply_item(records: &mut Records, item: WatchItem) -> Result<bool, ApiError> {
     match item {
         WatchItem::Created { .. } | WatchItem::Progress { .. } => Ok(true),
         WatchItem::Events { revisions, .. } => {

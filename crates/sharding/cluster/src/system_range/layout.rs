@@ -1,4 +1,4 @@
-//! The keys and records of range 0.
+//! The keys and records of the system range (range 0), which stores the cluster's own metadata.
 //!
 //! ```text
 //!  sys/cluster            Cluster: id, next ids, replication factor
@@ -65,12 +65,12 @@ pub(crate) const TRAFFIC: &[u8] = b"sys/traffic";
 pub(crate) const LEADERS: &[u8] = b"sys/leaders";
 /// The record with the users and roles of the cluster, or their head.
 pub(crate) const AUTH: &[u8] = b"sys/auth";
-/// The record of the last replica that was replaced because it differed from the others. Only who
-/// decides about the next one reads it.
+/// The record of the last replica that was replaced because it differed from the others. It is read
+/// only to decide on the next such replacement.
 pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
 /// The record whose revision is that of the last deletion of a divergence record by a check.
 pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
-/// The record by which a cluster tells a backup of a deleted schedule from one that it has lost.
+/// The record by which a cluster distinguishes a backup of a deleted schedule from a lost one.
 pub(crate) const DELETED_BACKUP: &[u8] = b"sys/deleted-backup";
 const BACKUPS: &str = "sys/backups/";
 const BACKUP_RUNNERS: &str = "sys/backup-runners/";
@@ -469,8 +469,8 @@ impl Records {
         self.version.as_ref().map_or(OLDEST, |record| record.value.version.max(OLDEST))
     }
 
-    /// Whether nodes may join and leave, and replicas move: whether every program that can take
-    /// part knows the records and calls for it. Nodes that are away do not matter.
+    /// Whether nodes may join and leave, and replicas move: whether every binary that can take part
+    /// supports the records and RPCs for it. Unreachable nodes do not matter.
     pub(crate) fn allows_moves(&self) -> bool {
         self.cluster_version() >= versions::MOVES
     }

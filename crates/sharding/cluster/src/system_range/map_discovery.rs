@@ -1,8 +1,8 @@
-//! Takes the cluster map from another node if this one does not find range 0.
+//! Fetches the cluster map from another node if this node cannot find the system range (range 0).
 //!
-//! A node that was away knows where the replicas of range 0 were when it stopped. If all of them
-//! have moved since then, the nodes it asks do not host the range any more, and none of them sends
-//! the question on. But each has a map that says where the replicas are now.
+//! A node that was down knows where the replicas of range 0 were when it stopped. If all of them
+//! have moved since, the nodes that it contacts no longer host the range, and do not forward its
+//! requests. But each has a map that shows where the replicas are now.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::control::{ControlLoop, Trigger};
 use crate::deps::SystemDeps;
 use crate::own_node::{OwnNode, Phase};
 
-/// Interval between two looks at the own map. One that follows range 0 is never behind for longer.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval between two polls of this node's map. A map that follows range 0 lags by less.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest wait for the map of another node.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Addresses asked at once.
-const ASKED_AT_ONCE: usize = 64;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent probes.
+const CONCURRENT_PROBES: usize = 64;
 
 /// The loop that asks other nodes for their maps.
 pub(crate) struct MapDiscovery {
@@ -47,20 +47,20 @@ impl MapDiscovery {
         }
     }
 
-    async fn take_newer_map(&self) -> Result<(), String> {
+    async fn fetch_newer_map(&self) -> Result<(), String> {
         let own = self.deps.map.peek().revision.0;
-        let told = self.deps.transport.maps().into_iter().max();
-        let is_cut_off = told.is_none() || !self.follower.is_following();
+        let reported = self.deps.transport.maps().into_iter().max();
+        let is_cut_off = reported.is_none() || !self.follower.is_following();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
-        let newest = match told.filter(is_newer) {
-            None if is_cut_off => self.ask_around().await.filter(is_newer),
+        let newest = match reported.filter(is_newer) {
+            None if is_cut_off => self.probe_known_addresses().await.filter(is_newer),
             newest => newest,
         };
         let Some((revision, address)) = newest else { return Ok(()) };
         let cluster = self.own.cluster();
         let request = ReadMapRequest { cluster_id: cluster.to_bytes().to_vec().into() };
         let read = self.deps.transport.read_map(&address, request)?;
-        let read = holdfast_runtime::timeout(ANSWER_MAX, read).await;
+        let read = holdfast_runtime::timeout(READ_TIMEOUT, read).await;
         let map = read.map_err(|_| format!("{address} is not responding"))??;
         let map = ClusterMap::try_from(map).map_err(|error| error.to_string())?;
         if map.cluster != cluster {
@@ -71,42 +71,43 @@ impl MapDiscovery {
         Ok(())
     }
 
-    /// Asks at the addresses where nodes were met, and the seeds; returns the newest revision of a
-    /// map with the address of its node. Nodes that have moved are called where they answered.
-    async fn ask_around(&self) -> Option<(u64, String)> {
+    /// Probes all known addresses and the seeds. Returns the newest map revision, with the address
+    /// of its node. It also records the address at which each node responded, in case it has moved.
+    async fn probe_known_addresses(&self) -> Option<(u64, String)> {
         let mut addresses: BTreeSet<String> =
             self.deps.files.known_addresses().into_iter().collect();
         addresses.extend(self.deps.seeds.iter().cloned());
         addresses.remove(&self.deps.description.peer_address);
         let cluster = self.own.cluster().to_bytes();
-        let asked = addresses.into_iter().map(|address| async move {
-            let answer = self.deps.transport.probe(&address).await.ok()?;
-            if answer.cluster_id != cluster.as_slice() {
+        let probes = addresses.into_iter().map(|address| async move {
+            let response = self.deps.transport.probe(&address).await.ok()?;
+            if response.cluster_id != cluster.as_slice() {
                 return None;
             }
-            self.deps.transport.note_address(NodeId(answer.node_id), &address);
-            Some((answer.map_revision, address))
+            self.deps.transport.note_address(NodeId(response.node_id), &address);
+            Some((response.map_revision, address))
         });
-        let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>();
-        answers.await.into_iter().flatten().max()
+        let responses =
+            stream::iter(probes).buffer_unordered(CONCURRENT_PROBES).collect::<Vec<_>>();
+        responses.await.into_iter().flatten().max()
     }
 }
 
 impl ControlLoop for MapDiscovery {
     fn first_trigger(&self) -> Trigger {
-        Trigger::Tick(LOOK)
+        Trigger::Tick(POLL_INTERVAL)
     }
 
-    /// Takes a newer map whenever this node's own has stood still between two looks.
+    /// Fetches a newer map whenever this node's map has not changed between two polls.
     async fn step(&mut self) -> Trigger {
         let revision = self.deps.map.peek().revision;
-        let stands_still = self.last_revision.replace(revision) == Some(revision);
-        if stands_still
+        let is_unchanged = self.last_revision.replace(revision) == Some(revision);
+        if is_unchanged
             && self.own.phase() == Phase::Serving
-            && let Err(problem) = self.take_newer_map().await
+            && let Err(problem) = self.fetch_newer_map().await
         {
             tracing::debug!(problem, "no map from another node");
         }
-        Trigger::Tick(LOOK)
+        Trigger::Tick(POLL_INTERVAL)
     }
 }

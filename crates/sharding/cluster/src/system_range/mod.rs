@@ -1,4 +1,9 @@
-//! Range 0 as all parts see it: its records, this node's copy of them, and reads and writes.
+//! The system range (range 0), which stores the cluster's metadata: its records, this node's copy
+//! of them, and reads and writes.
+//!
+//! A *decision* is a transaction that allocates ids or changes the state of a node. Each one
+//! compares and rewrites the record `sys/cluster`, so of two concurrent decisions only one
+//! succeeds.
 //!
 //! Range 0 is reached through the node's own gateway, which in turn depends on this crate.
 //! [`SystemRange`] is the only holder of that back reference, and only `follow.rs` writes the copy.
@@ -30,9 +35,9 @@ use self::store::SystemStore;
 use self::transaction::Transaction;
 use crate::own_node::OwnNode;
 
-/// Attempts to make a decision while others make theirs.
+/// Maximum number of attempts at a decision that conflicts with concurrent ones.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
-/// The refusal of a decision that others were always faster than.
+/// The error after all attempts have conflicted.
 pub(crate) const BUSY: &str = "too many concurrent changes to the cluster; try again";
 /// Pause between two checks while a caller waits for a change.
 pub(crate) const POLL: Duration = Duration::from_millis(25);
@@ -99,8 +104,8 @@ impl SystemRange {
         Ok(Arc::new(store.records(ReadLevel::Linearizable, deadline).await?))
     }
 
-    /// Returns a copy of range 0 with the last decision: this node's own, if it has that and the
-    /// caller does not want to have `all` that was written.
+    /// Returns records that include the latest decision. That is this node's copy if it has that
+    /// decision, unless the caller needs `all` writes, including those that are not decisions.
     pub(crate) async fn current_records(
         &self,
         all: bool,
@@ -117,8 +122,8 @@ impl SystemRange {
         Ok(Arc::new(store.records(ReadLevel::Linearizable, deadline).await?))
     }
 
-    /// Writes a transaction that was made of `records`. Returns false if range 0 has changed since:
-    /// plan again.
+    /// Commits a decision that was derived from `records`. Returns false if range 0 has changed
+    /// since: plan again.
     pub(crate) async fn commit(
         &self,
         records: &Records,
@@ -135,7 +140,7 @@ impl SystemRange {
         transaction: Transaction,
         deadline: Deadline,
     ) -> Result<Option<u64>, ApiError> {
-        // A forced range 0 may have forgotten IDs, until the recovery has raised its counters.
+        // A range 0 that a recovery has rebuilt may have lost IDs, until its counters are raised.
         if let Some(recovery) = self.own.unfinished_recovery() {
             return Err(ApiError::NotReady(recovery));
         }

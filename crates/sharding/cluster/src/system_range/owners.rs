@@ -1,4 +1,5 @@
-//! The owners of keyspaces.
+//! The owners of etcd keyspaces. An owner is a *tenant*, whose certificates give access only to its
+//! own keyspace.
 //!
 //! A keyspace without a recorded owner belongs to the tenant of its name, as in version 0.3.0. That
 //! is recorded as soon as the cluster version allows, and before the name or the tenant goes away.
@@ -64,7 +65,7 @@ impl Records {
     }
 
     /// Returns the writes that go with a change of the users to `next`. If it `gives_data`, a new
-    /// tenant becomes the owner of the keyspace of its name, whoever was before.
+    /// tenant becomes the owner of the keyspace of its name, regardless of the previous owner.
     pub(crate) fn writes_of_owners(&self, next: &AuthRecord, gives_data: bool) -> Transaction {
         let find = |name: &str| {
             next.tenants.get(next.tenants.binary_search_by(|one| one.name.as_str().cmp(name)).ok()?)

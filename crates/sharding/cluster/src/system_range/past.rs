@@ -1,4 +1,5 @@
-//! Reads the records of range 0 as of an earlier revision, from a replica on this node.
+//! Reads the records of the system range (range 0) as of an earlier revision, from a replica on
+//! this node.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::{At, Reader, ScanRequest};

@@ -1,8 +1,8 @@
-//! Questions about splits that the records of range 0 answer.
+//! Queries about splits on the records of the system range (range 0).
 //!
-//! A record without a child is a *requested* split; with one, the split is *planned*. The record of
-//! a keyspace keeps the number of ranges that it was created with, so that splits that finish at
-//! the same time do not compete for it.
+//! A split record without a *child* (the new range) is a *requested* split. With one, the split is
+//! *planned*. The record of a keyspace keeps the number of ranges that it was created with, so that
+//! splits that finish at the same time do not conflict on it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! Range 0 as a key-value store: read, written and watched through the node's own API.
+//! The system range (range 0) as a key-value store: read, written and watched through the node's
+//! own API.
 //!
-//! Nothing about it is special: it is routed, forwarded and retried like any other keyspace, only
-//! under the cluster's own identity.
+//! Its requests are routed, forwarded and retried like those of any other keyspace, but under the
+//! cluster's own identity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use super::layout::{AUTH, CLUSTER, PREFIX, Records};
 /// One access to range 0 takes at most this long.
 pub(crate) const ACCESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Range 0.
+/// A client of range 0.
 #[derive(Clone)]
 pub(crate) struct SystemStore {
     kv: Arc<dyn Kv>,
@@ -77,8 +78,8 @@ pub(crate) fn delete_step(key: Bytes) -> TxnStep {
     TxnStep { operation: Some(TxnOperation::Delete(Delete { key, ..Delete::default() })) }
 }
 
-/// Adds those comparisons and steps to a decision by which only one decision can follow from each
-/// value of the cluster's record.
+/// Makes a transaction a *decision*: it compares and rewrites the cluster's record, so that only
+/// one decision can follow from each value of that record.
 pub(super) fn one_by_one(
     (next, planned_on): (&Cluster, u64),
     mut compares: Vec<Compare>,
@@ -147,8 +148,8 @@ impl SystemStore {
                 .map(|operation| BatchWriteItem { operation: operation.clone(), seq: 0 })
                 .collect();
             let batch = BatchWrite { keyspace: SYSTEM_KEYSPACE.into(), items, session: None };
-            let answer = self.kv.batch_write(&Self::call(deadline), batch).await?;
-            for result in answer.value {
+            let response = self.kv.batch_write(&Self::call(deadline), batch).await?;
+            for result in response.value {
                 result?;
             }
         }
@@ -185,10 +186,10 @@ impl SystemStore {
         }
     }
 
-    /// Writes a decision, which takes ids or changes the state of a node: `steps` if all compares
-    /// hold and there was no other decision since the cluster's record was read. `cluster` is its
-    /// next value with the revision that was read. Returns whether it was written; if not, plan
-    /// again.
+    /// Writes a decision, which allocates ids or changes the state of a node. It applies `steps` if
+    /// all compares hold and there was no other decision since the cluster's record was read.
+    /// `cluster` is the next value of that record, with the revision that was read. Returns whether
+    /// the decision was written; if not, plan again.
     pub(crate) async fn decide(
         &self,
         cluster: (&Cluster, u64),
@@ -245,7 +246,7 @@ impl SystemStore {
         Ok(records)
     }
 
-    /// Changes from `from` on.
+    /// Watches the changes from revision `from` on.
     pub(crate) fn watch(&self, from: Revision) -> Items<WatchItem> {
         let watch = Watch {
             keyspace: SYSTEM_KEYSPACE.into(),

@@ -1,6 +1,8 @@
-//! The writes of decisions, as data. A transaction is made of one copy of range 0 and applies only
-//! while range 0 is as in that copy: without a later decision, and without a change of the same
-//! records.
+//! Builds the transactions that change the system range (range 0).
+//!
+//! A transaction is derived from one copy of range 0, and applies only if the records that it uses
+//! have not changed since. One that is committed as a *decision* also rewrites the cluster's own
+//! record, and so fails after any other decision.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, TxnStep};

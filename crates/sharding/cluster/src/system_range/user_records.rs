@@ -1,4 +1,5 @@
-//! The two formats in which range 0 stores users and roles, and the migration between them.
+//! The two formats in which the system range (range 0) stores users and roles, and the migration
+//! between them.
 //!
 //! ```text
 //!                         single record (version 4)   separate records (version 5)
@@ -20,7 +21,7 @@
 //!   rewrites `sys/auth`. That revision therefore identifies one state of all users.
 //! * While the single record has no users, every write to these keys rewrites it as well, because
 //!   different imports and the migration would otherwise mix their records.
-//! * `sys/auth` is never deleted and says in both formats whether callers have to be users.
+//! * `sys/auth` is never deleted, and says in both formats whether authentication is enabled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Confirms that this node's copy of the users is current, if it may only be used for a limited
-//! time.
+//! Periodically confirms with the system range (range 0) that this node's copy of the users is
+//! current.
+//!
+//! The loop runs only if the configuration limits how stale that copy may be.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +14,10 @@ use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::transaction::revision_of;
 
-/// Attempts to confirm the users while the last confirmation counts.
+/// Number of attempts to confirm the users within the staleness limit.
 const CONFIRMATIONS: u32 = 4;
 /// Pause after an attempt that failed.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The loop that confirms the users with range 0.
 pub(crate) struct UserConfirmation {
@@ -29,12 +31,12 @@ impl UserConfirmation {
     }
 
     async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
-        let asked = self.context.clock.monotonic();
+        let requested_at = self.context.clock.monotonic();
         let newest = revision_of(self.users.current_users(deadline).await?.auth.as_ref());
         if self.context.roles.are_known()
             && revision_of(self.context.system_range.peek().auth.as_ref()) >= newest
         {
-            self.context.roles.confirm(asked);
+            self.context.roles.confirm(requested_at);
         }
         Ok(())
     }
@@ -55,7 +57,7 @@ impl ControlLoop for UserConfirmation {
         }
         if let Err(error) = confirmed {
             tracing::debug!(%error, "range 0 does not confirm the users");
-            return Trigger::After(ASK_AGAIN.min(interval));
+            return Trigger::After(RETRY_INTERVAL.min(interval));
         }
         Trigger::After(interval)
     }

@@ -1,5 +1,7 @@
-//! Migrates the users from a single record to separate ones, and records the implied owners of
-//! keyspaces. Both are first due after an upgrade.
+//! Migrates the users from a single record of the system range (range 0) to one record each.
+//!
+//! It also records the owners of keyspaces that were only implied by the users so far. Both steps
+//! become due after an upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,7 @@ impl UserMigration {
         }
         let owners = records.writes_of_implied_owners();
         if !owners.is_empty() {
-            self.context.rounds.go_on();
+            self.context.rounds.request_more();
             self.users.write_with_users(&records, owners, deadline).await?;
         }
         Ok(())

@@ -1,5 +1,22 @@
-//! Reads, changes, imports and migrates the users of the cluster. Every change is made of one state
-//! of them. `system_range/user_records.rs` describes how range 0 stores them.
+//! Reads, changes, imports and migrates the users of the cluster.
+//!
+//! The system range (range 0) stores the users. Every node watches it, and authorizes requests with
+//! its own copy, so no client request has to read range 0.
+//!
+//! # Terms
+//!
+//! * Older cluster versions store all users in a *single record*.
+//! * Newer ones store *separate records* for users, roles and tenants, and a *head* under the key
+//!   of the single record. `system_range/user_records.rs` describes both formats.
+//!
+//! # Example
+//!
+//! An administrator asks node a to add a user.
+//!
+//! 1. Node a reads the head's revision linearizably, and waits until its copy has that revision.
+//! 2. It applies the change to its copy, and writes the new user and the head. The transaction
+//!    fails if the head has changed meanwhile, and a then starts over.
+//! 3. It waits, for a few seconds at most, until the reachable nodes have the change, and responds.
 
 mod confirmation;
 mod migration;
@@ -47,9 +64,10 @@ impl Users {
         &self.context.roles
     }
 
-    /// Waits until this node knows the users as well as the nodes that it has met, for some seconds
-    /// at most. It may have been away while users were enabled: by its own map, callers might do
-    /// everything. And clients that show a key or a token are recognized only from then on.
+    /// Waits, for a few seconds at most, until this node's users are as current as those of the
+    /// nodes that it has contacted. Authentication may have been enabled while it was down, so its
+    /// own map might allow clients everything. It also cannot authenticate keys and tokens before
+    /// then.
     ///
     /// `met` is the newest revision of a map that another node has reported.
     pub async fn know_users(&self, met: u64) {
@@ -92,12 +110,12 @@ impl Users {
         Ok(Arc::new(records))
     }
 
-    /// Changes the users. Nodes that answer act by the change when this returns, or some seconds
+    /// Changes the users. Reachable nodes enforce the change when this returns, or a few seconds
     /// later.
     ///
     /// # Errors
-    /// [`ApiError::FailedPrecondition`]: a program that can take part does not know of users; and
-    /// the errors of `change`, after which nothing has changed.
+    /// [`ApiError::FailedPrecondition`]: the cluster version has no users; and the errors of
+    /// `change`, after which nothing has changed.
     pub(crate) async fn change_users(
         &self,
         change: UserChange<'_>,
@@ -243,8 +261,8 @@ impl Users {
         self.context.system_range.store()?.transact(change.compares, change.steps, deadline).await
     }
 
-    /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are
-    /// waited for some seconds at most.
+    /// Waits until this node and the connected ones have the users as of `revision`. It waits a few
+    /// seconds at most for slow nodes.
     async fn await_users(&self, revision: u64, deadline: Deadline) {
         let is_known = || {
             let records = self.context.system_range.peek();

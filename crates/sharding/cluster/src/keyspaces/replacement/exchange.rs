@@ -1,4 +1,5 @@
-//! The exchange of a suspended etcd keyspace for another one, with which a migration starts over.
+//! Exchanges a suspended etcd keyspace (one that rejects all clients) for another one, so that a
+//! migration from etcd can start over.
 //!
 //! Neither keyspace serves clients, so one transaction swaps the names and begins the drop. Unlike
 //! a drop and a creation, it never leaves the name unused, so it works for a built-in one too.

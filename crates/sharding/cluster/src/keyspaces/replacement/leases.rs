@@ -1,7 +1,10 @@
-//! Decides which leases of a successor can still be renewed.
+//! Decides which leases can still be renewed after a keyspace has been replaced by its *successor*,
+//! as in a restore.
 //!
-//! All of them are stale at first, so a failure here can end a lease early, but cannot leave two
-//! holders of a lock. Both keyspaces are suspended, so no lease gains a key after the comparison.
+//! The replacement first makes all leases of the successor *stale*, so that they cannot be renewed.
+//! This module confirms those that have the same keys in both keyspaces. A failure here can thus
+//! expire a lease early, but cannot leave two holders of a lock. Both keyspaces are suspended, so
+//! no lease gains a key after the comparison.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -49,8 +52,8 @@ async fn try_confirm(
     let mut previous: Vec<_> = list(commands, replaced).await?.into_values().flatten().collect();
     previous.sort_unstable_by_key(|lease| lease.id);
     let find = |id: LeaseId| previous.get(previous.binary_search_by_key(&id, |one| one.id).ok()?);
-    // A client that is still running may get back a place in a queue that it had left. That would
-    // displace the current holder, whose own keys are unchanged.
+    // A client that is still running may regain a position in a lock's queue that it had left. That
+    // would displace the current holder, whose own keys are unchanged.
     let may_displace = |lease: &LeaseDigest| {
         lease.attached != 0 && find(lease.id).is_some_and(|old| old.attached != lease.attached)
     };

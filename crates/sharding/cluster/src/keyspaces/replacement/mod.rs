@@ -1,8 +1,10 @@
-//! Replacement of keyspaces: one keyspace, the *successor*, takes the name of another.
+//! Replacement of keyspaces, as in a restore: one keyspace, the *successor*, takes the name of
+//! another.
 //!
-//! Nodes route by their own copy of the map, which may be old. So the names are swapped only after
-//! the ranges that had the name reject clients. A request records the replacement in range 0, and
-//! the leader of range 0 carries out its steps (`steps.rs`), each idempotent:
+//! Nodes route by their own copy of the cluster map, which may be old. So the names are swapped
+//! only after the ranges that had the name are *suspended*, and reject all clients. A request
+//! records the replacement in the system range (range 0), whose leader executes its steps
+//! (`steps.rs`), each idempotent:
 //!
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
 //!    This waits until neither keyspace has a planned split or an unfinished transaction.
@@ -210,7 +212,7 @@ fn progress<'a>(
     })
 }
 
-/// Returns the transaction that marks both keyspaces, if nothing in range 0 speaks against it.
+/// Returns the transaction that marks both keyspaces, if their records allow the replacement.
 fn beginning(
     records: &Records,
     request: &v1::ReplaceKeyspaceRequest,

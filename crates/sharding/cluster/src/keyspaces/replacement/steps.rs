@@ -1,4 +1,9 @@
-//! The steps of a replacement, which the leader of range 0 carries out.
+//! The steps by which one keyspace, the *successor*, takes the name of another. The leader of the
+//! system range (range 0) executes them.
+//!
+//! *Suspend* makes both keyspaces reject clients, and advances the successor's revisions above the
+//! other's. *Resume* lets the successor serve, and swaps the names. *Cancel* restores the state
+//! from before the replacement.
 
 use std::time::Duration;
 
