@@ -13,7 +13,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
-use crate::{Cli, Cluster, HttpAnswer, PATIENCE, Rpc, http};
+use crate::{Cli, Cluster, HttpResponse, PATIENCE, Rpc, http};
 
 /// A cluster with TLS and authentication.
 #[derive(Clone, Debug)]
@@ -128,7 +128,7 @@ impl Dialer {
         what: &str,
         headers: &str,
         body: &str,
-    ) -> Result<HttpAnswer> {
+    ) -> Result<HttpResponse> {
         let mut stream = self.connect(address).await?;
         let headers = format!("{headers}content-length: {}", body.len());
         stream.write_all(http::request(address, what, &headers, body).as_bytes()).await?;

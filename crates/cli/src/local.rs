@@ -289,12 +289,12 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
             lifecycle::prepare_all(&layout)?;
             lifecycle::launch(&layout, node)?;
         }
-        lifecycle::await_answer(&layout, node).await?;
+        lifecycle::wait_until_responding(&layout, node).await?;
         keep_settings(&layout, &[node], is_down.then_some(node).as_slice())?;
         return print_json(form, &addresses(&layout));
     }
     launched.extend(lifecycle::launch_missing(&layout)?);
-    lifecycle::found_and_wait(&layout).await?;
+    lifecycle::bootstrap_and_wait(&layout).await?;
     if arguments.tls && layout.any_accepts_plain() {
         output::note("enabling TLS: restarting each node twice, one node at a time");
         lifecycle::encrypt(&mut layout).await?;
@@ -359,7 +359,7 @@ fn is_found(layout: &Layout) -> bool {
 /// Waits for the nodes of a cluster, and fails if its version does not allow adding nodes.
 async fn check_can_add_nodes(current: &Layout) -> Result<()> {
     for i in current.numbers() {
-        lifecycle::await_answer(current, i).await?;
+        lifecycle::wait_until_responding(current, i).await?;
         let end = Instant::now() + UPGRADE_LIMIT;
         loop {
             let status = admin::status(&current.client(i), ASK_TIMEOUT).await?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures_util::future::join_all;
 use holdfast_admin as admin;
-use holdfast_admin::health::{Answers, health};
+use holdfast_admin::health::{Statuses, health};
 use holdfast_client::{Move, NodeId, RangeId};
 use holdfast_model::{ClusterMap, ReplicaRole};
 use holdfast_wire::v1::CancelledMove;
@@ -99,7 +99,7 @@ fn has_moved(map: &ClusterMap, planned: &Move, from: NodeId) -> bool {
 
 /// Returns the recently cancelled moves. The `statuses` of the nodes show the
 /// reachable ones.
-pub async fn cancelled(cli: &Cli, statuses: &Answers, limit: Duration) -> Vec<CancelledMove> {
+pub async fn cancelled(cli: &Cli, statuses: &Statuses, limit: Duration) -> Vec<CancelledMove> {
     match admin::map(&cli.endpoints, limit).await {
         Ok(map) => cancelled_in(&map, statuses, limit).await,
         Err(_) => Vec::new(),
@@ -107,7 +107,11 @@ pub async fn cancelled(cli: &Cli, statuses: &Answers, limit: Duration) -> Vec<Ca
 }
 
 /// Queries the nodes that may have led range 0: only the one that cancelled a move knows of it.
-async fn cancelled_in(map: &ClusterMap, statuses: &Answers, limit: Duration) -> Vec<CancelledMove> {
+async fn cancelled_in(
+    map: &ClusterMap,
+    statuses: &Statuses,
+    limit: Duration,
+) -> Vec<CancelledMove> {
     let system_range = map.ranges.get(&RangeId(0));
     let may_know = |node: NodeId| {
         statuses.get(&node).is_some_and(Result::is_ok)

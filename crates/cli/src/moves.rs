@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use holdfast_admin as admin;
-use holdfast_admin::health::{Answers, Health, health, named};
+use holdfast_admin::health::{Health, Statuses, health, named};
 use holdfast_client::{Cluster, Error, Move, Moves, NodeId, NodeStanding, Split};
 use holdfast_wire::v1::SnapshotProgress;
 use indicatif::HumanBytes;
@@ -39,7 +39,7 @@ const HEADS: [&str; 9] = [
 ];
 
 /// Returns why ranges wait to move or split.
-pub fn reasons(statuses: &Answers) -> BTreeMap<u64, String> {
+pub fn reasons(statuses: &Statuses) -> BTreeMap<u64, String> {
     holdfast_health::waits(statuses.values().flatten())
 }
 
@@ -79,7 +79,12 @@ pub type Snapshots = BTreeMap<u64, SnapshotProgress>;
 
 /// Fetches the progress of the snapshots that belong to `moves`. Only the leader of a range knows
 /// it, and the `statuses` of the nodes identify the leaders.
-pub async fn snapshots(cli: &Cli, moves: &Moves, statuses: &Answers, limit: Duration) -> Snapshots {
+pub async fn snapshots(
+    cli: &Cli,
+    moves: &Moves,
+    statuses: &Statuses,
+    limit: Duration,
+) -> Snapshots {
     let filled = moves.moves.iter().filter(|moved| !moved.to.is_empty());
     let filled: BTreeSet<u64> = filled.map(|moved| moved.range.0).collect();
     if filled.is_empty() {
@@ -293,7 +298,7 @@ mod tests {
     #[test]
     fn the_reason_of_a_ranges_leader_counts_whoever_answers_first() {
         for (leader, driver) in [(1, 2), (2, 1)] {
-            let statuses = Answers::from([
+            let statuses = Statuses::from([
                 (NodeId(leader), status(&[4], &[(4, "near")])),
                 (NodeId(driver), status(&[0], &[(4, "far"), (5, "far")])),
             ]);
@@ -304,7 +309,7 @@ mod tests {
 
     #[test]
     fn the_reasons_for_a_move_and_for_a_split_do_not_hide_each_other() {
-        let statuses = Answers::from([
+        let statuses = Statuses::from([
             (NodeId(1), status(&[4], &[(4, "cannot split yet: near")])),
             (NodeId(2), status(&[0], &[(4, "move"), (4, "cannot split yet: far")])),
         ]);
@@ -316,7 +321,7 @@ mod tests {
         let mut current = status(&[0, 4], &[]).unwrap();
         current.replicas.iter_mut().for_each(|replica| replica.term = 2);
         let cut_off = status(&[0, 4, 6], &[(4, "old"), (5, "old"), (6, "current")]);
-        let statuses = Answers::from([(NodeId(1), Ok(current)), (NodeId(2), cut_off)]);
+        let statuses = Statuses::from([(NodeId(1), Ok(current)), (NodeId(2), cut_off)]);
         assert_eq!(reasons(&statuses), BTreeMap::from([(6, "current".to_owned())]));
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use holdfast_admin::health::{Answers, health};
+use holdfast_admin::health::{Statuses, health};
 use holdfast_client::{Moves, NodeId};
 use holdfast_wire::v1::ReplicaStatus;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
@@ -224,7 +224,7 @@ impl Progress {
         Self { node, bar, first: None, sent: Snapshots::new(), shown: BTreeSet::new() }
     }
 
-    fn show(&mut self, replicas: u32, moves: &Moves, statuses: &Answers, snapshots: &Snapshots) {
+    fn show(&mut self, replicas: u32, moves: &Moves, statuses: &Statuses, snapshots: &Snapshots) {
         let leaving = moves.moves.iter().filter(|moved| moved.from.contains(&self.node));
         let leaving: Vec<u64> = leaving.map(|moved| moved.range.0).collect();
         let status = statuses.get(&self.node).and_then(|response| response.as_ref().ok());
@@ -266,7 +266,7 @@ fn advance(bar: &ProgressBar, first: u64, left: u64) {
 
 /// Returns why ranges are waiting to leave `node`, both those that are `leaving` and those that
 /// have not started to. If the node does not respond, all waiting ranges are included.
-fn obstacles(node: NodeId, leaving: &[u64], statuses: &Answers) -> BTreeMap<u64, String> {
+fn obstacles(node: NodeId, leaving: &[u64], statuses: &Statuses) -> BTreeMap<u64, String> {
     let mut reasons = moves::reasons(statuses);
     if let Some(Ok(status)) = statuses.get(&node) {
         let is_listed = |range| status.replicas.iter().any(|replica| replica.range_id == range);
@@ -347,8 +347,8 @@ mod tests {
         let driver = StatusResponse { waits: [7, 8].map(wait).to_vec(), ..<_>::default() };
         let replicas = vec![ReplicaStatus { range_id: 7, ..<_>::default() }];
         let drained = StatusResponse { replicas, ..<_>::default() };
-        let mut statuses = Answers::from([(NodeId(1), Ok(driver)), (NodeId(4), Ok(drained))]);
-        let told = |statuses: &Answers| -> Vec<u64> {
+        let mut statuses = Statuses::from([(NodeId(1), Ok(driver)), (NodeId(4), Ok(drained))]);
+        let told = |statuses: &Statuses| -> Vec<u64> {
             obstacles(NodeId(4), &[], statuses).into_keys().collect()
         };
         assert_eq!(told(&statuses), [7]);
@@ -380,14 +380,14 @@ mod tests {
             sent: Snapshots::new(),
             shown: BTreeSet::new(),
         };
-        let mut show = |statuses: &Answers| {
+        let mut show = |statuses: &Statuses| {
             progress.show(1, &Moves::default(), statuses, &Snapshots::new());
             (progress.bar.length(), progress.bar.position())
         };
-        assert_eq!(show(&Answers::new()), (None, 0));
+        assert_eq!(show(&Statuses::new()), (None, 0));
         let holds = |data_bytes| {
             let replicas = vec![ReplicaStatus { data_bytes, ..<_>::default() }];
-            Answers::from([(NodeId(4), Ok(StatusResponse { replicas, ..<_>::default() }))])
+            Statuses::from([(NodeId(4), Ok(StatusResponse { replicas, ..<_>::default() }))])
         };
         assert_eq!(show(&holds(400)), (Some(400), 0));
         assert_eq!(show(&holds(100)), (Some(400), 300));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin as admin;
-use holdfast_admin::health::{Answers, health};
+use holdfast_admin::health::{Statuses, health};
 use holdfast_model::NodeId;
 use holdfast_wire::v1::{FinalizeUpgradeRequest, StatusResponse};
 use serde_json::json;
@@ -26,13 +26,13 @@ pub const VERSION_THAT_MOVES: u32 = 3;
 
 /// Returns the status of the member `node`, if it is the one that responded at its address. An
 /// empty node there, such as one with a replaced disk, says nothing about the cluster's version.
-fn member(answers: &Answers, node: NodeId) -> Option<&StatusResponse> {
+fn member(answers: &Statuses, node: NodeId) -> Option<&StatusResponse> {
     let status = answers.get(&node)?.as_ref().ok()?;
     (status.node_id == node.0 && status.state != "empty").then_some(status)
 }
 
 /// Returns the members that responded.
-fn members(answers: &Answers) -> impl Iterator<Item = (NodeId, &StatusResponse)> {
+fn members(answers: &Statuses) -> impl Iterator<Item = (NodeId, &StatusResponse)> {
     answers.keys().filter_map(|node| Some((*node, member(answers, *node)?)))
 }
 
@@ -43,7 +43,7 @@ fn versions(status: &StatusResponse) -> (u32, u32) {
 }
 
 /// Returns the lowest version that a responding node uses, and the newest that one supports.
-fn version_bounds(answers: &Answers) -> Option<(u32, u32)> {
+fn version_bounds(answers: &Statuses) -> Option<(u32, u32)> {
     let reported = || members(answers).map(|(_, status)| versions(status));
     Some((
         reported().map(|(current, _)| current).min()?,
@@ -53,12 +53,12 @@ fn version_bounds(answers: &Answers) -> Option<(u32, u32)> {
 
 /// Whether the cluster's version lets replicas move. If so, it has no nodes of an earlier release,
 /// which ignore a new replication factor.
-pub fn allows_moves(answers: &Answers) -> bool {
+pub fn allows_moves(answers: &Statuses) -> bool {
     version_bounds(answers).is_none_or(|(current, _)| current >= VERSION_THAT_MOVES)
 }
 
 /// Returns a notice if an upgrade is not finalized.
-pub fn unfinished(answers: &Answers) -> Option<String> {
+pub fn unfinished(answers: &Statuses) -> Option<String> {
     let (current, newest) = version_bounds(answers).filter(|(current, newest)| current < newest)?;
     Some(format!(
         "upgrade not finalized: the cluster is at version {current}, nodes support up to {newest}; \
@@ -118,7 +118,7 @@ pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
 
 /// Returns the member that is asked to finalize an upgrade to `newest`, preferably one that is not
 /// given up as lost. Nodes of older releases do not know the request.
-fn finalizer(answers: &Answers, newest: u32, without: &[u64]) -> Option<NodeId> {
+fn finalizer(answers: &Statuses, newest: u32, without: &[u64]) -> Option<NodeId> {
     let able = members(answers).filter(|(_, status)| versions(status).1 == newest);
     let best =
         able.min_by_key(|(node, status)| (without.contains(&node.0), status.state != "serving"));
@@ -126,13 +126,13 @@ fn finalizer(answers: &Answers, newest: u32, without: &[u64]) -> Option<NodeId> 
 }
 
 /// Returns a node that is not known to have reached `version`, except for those in `without`.
-fn straggler(answers: &Answers, version: u32, without: &[u64]) -> Option<NodeId> {
+fn straggler(answers: &Statuses, version: u32, without: &[u64]) -> Option<NodeId> {
     let has_followed =
         |node| member(answers, node).is_some_and(|status| versions(status).0 >= version);
     answers.keys().copied().find(|node| !without.contains(&node.0) && !has_followed(*node))
 }
 
-async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) -> Result<Exit> {
+async fn finalize(cli: &Cli, answers: &Statuses, newest: u32, without: &[u64]) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(LIMIT);
     let map = admin::map(&cli.endpoints, limit).await?;
     let target = finalizer(answers, newest, without).and_then(|node| map.nodes.get(&node));
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     /// Returns the answers at the addresses of the nodes from 1 on.
-    fn answers<const N: usize>(answers: [Result<StatusResponse>; N]) -> Answers {
+    fn answers<const N: usize>(answers: [Result<StatusResponse>; N]) -> Statuses {
         (1..).map(NodeId).zip(answers).collect()
     }
 

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An answer.
 #[derive(Clone, Debug)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// Status code.
     pub status: u16,
     /// Everything after the head.
@@ -22,7 +22,7 @@ pub struct HttpAnswer {
 ///
 /// # Errors
 /// There is no connection or no answer, or the answer is not HTTP.
-pub fn http_get(address: &str, path: &str) -> Result<HttpAnswer> {
+pub fn http_get(address: &str, path: &str) -> Result<HttpResponse> {
     http_get_as(address, path, "*/*")
 }
 
@@ -30,7 +30,7 @@ pub fn http_get(address: &str, path: &str) -> Result<HttpAnswer> {
 ///
 /// # Errors
 /// There is no connection or no answer, or the answer is not HTTP.
-pub fn http_get_as(address: &str, path: &str, accept: &str) -> Result<HttpAnswer> {
+pub fn http_get_as(address: &str, path: &str, accept: &str) -> Result<HttpResponse> {
     ask(address, &format!("GET {path}"), &format!("accept: {accept}"), "")
 }
 
@@ -38,7 +38,7 @@ pub fn http_get_as(address: &str, path: &str, accept: &str) -> Result<HttpAnswer
 ///
 /// # Errors
 /// There is no connection or no answer, or the answer is not HTTP.
-pub fn http_get_showing(address: &str, path: &str, key: &str) -> Result<HttpAnswer> {
+pub fn http_get_showing(address: &str, path: &str, key: &str) -> Result<HttpResponse> {
     ask(address, &format!("GET {path}"), &format!("authorization: Bearer {key}"), "")
 }
 
@@ -55,7 +55,7 @@ pub fn http_status(address: &str, method: &str, path: &str, body: &str) -> Resul
 ///
 /// # Errors
 /// There is no connection or no answer, or the answer is not HTTP.
-pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpAnswer> {
+pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpResponse> {
     let headers = format!("content-type: application/json\r\ncontent-length: {}", body.len());
     ask(address, &format!("POST {path}"), &headers, body)
 }
@@ -64,12 +64,12 @@ pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpAnswer> {
 ///
 /// # Errors
 /// There is no connection or no answer, or the answer is not HTTP.
-pub fn http_send(address: &str, what: &str, headers: &[&str], body: &str) -> Result<HttpAnswer> {
+pub fn http_send(address: &str, what: &str, headers: &[&str], body: &str) -> Result<HttpResponse> {
     let length = format!("content-length: {}", body.len());
     ask(address, what, &[headers, &[&length]].concat().join("\r\n"), body)
 }
 
-fn ask(address: &str, what: &str, header: &str, body: &str) -> Result<HttpAnswer> {
+fn ask(address: &str, what: &str, header: &str, body: &str) -> Result<HttpResponse> {
     let mut stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
     stream.set_read_timeout(Some(crate::wait::extended(TIMEOUT)))?;
     stream.write_all(request(address, what, header, body).as_bytes())?;
@@ -83,9 +83,9 @@ pub fn request(address: &str, what: &str, header: &str, body: &str) -> String {
     format!("{what} HTTP/1.1\r\nhost: {address}\r\n{header}\r\nconnection: close\r\n\r\n{body}")
 }
 
-pub fn parse(bytes: &[u8]) -> Result<HttpAnswer> {
+pub fn parse(bytes: &[u8]) -> Result<HttpResponse> {
     let text = String::from_utf8_lossy(bytes);
     let (head, body) = text.split_once("\r\n\r\n").context("an answer without an end of head")?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    Ok(HttpAnswer { status: status.context("no status code")?, body: body.to_owned() })
+    Ok(HttpResponse { status: status.context("no status code")?, body: body.to_owned() })
 }

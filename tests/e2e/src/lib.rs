@@ -34,7 +34,7 @@ pub use cli::{Cli, Finished, Running};
 pub use cluster::{Cluster, Options};
 pub use disk::SmallDisk;
 pub use http::{
-    HttpAnswer, http_get, http_get_as, http_get_showing, http_post, http_send, http_status,
+    HttpResponse, http_get, http_get_as, http_get_showing, http_post, http_send, http_status,
 };
 pub use link::{Count, Links, Rule};
 pub use nginx::Nginx;

@@ -15,7 +15,7 @@ const SPLITS_AHEAD: usize = 8;
 ///
 /// Positions outside the span are ignored. Returns `None` if no others are left, or if the span
 /// cannot be halved.
-pub fn parted_milli(mut span: Span, sample: &[u64]) -> Option<u32> {
+pub fn smaller_half_milli(mut span: Span, sample: &[u64]) -> Option<u32> {
     let count = |half: Span| sample.iter().filter(|at| half.contains(**at)).count();
     let shares = std::iter::from_fn(|| {
         let (lower, upper) = span.halves()?;

@@ -28,7 +28,7 @@ mod size;
 mod span;
 
 pub use duration::{DurationError, millis, parse_duration};
-pub use evenness::parted_milli;
+pub use evenness::smaller_half_milli;
 pub use floor::revision_floor;
 pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal, Write};
 
 use anyhow::{Context, Result};
 use holdfast_admin as admin;
-use holdfast_admin::health::{Answers, health};
+use holdfast_admin::health::{Statuses, health};
 use holdfast_model::{KeyspaceDescriptor, NodeId, RangeDescriptor};
 use holdfast_wire::v1::StatusResponse;
 
@@ -65,7 +65,7 @@ fn is_lowered(keyspace: &KeyspaceDescriptor, ranges: &[&RangeDescriptor], factor
 }
 
 /// Returns the nodes that hold replicas of `ranges` and are not known to be healthy.
-fn doubts(ranges: &[&RangeDescriptor], answers: &Answers) -> Doubts {
+fn doubts(ranges: &[&RangeDescriptor], answers: &Statuses) -> Doubts {
     let holders: BTreeSet<NodeId> =
         ranges.iter().flat_map(|range| &range.replicas).map(|replica| replica.node).collect();
     let serving = |node: NodeId| -> Option<&StatusResponse> {

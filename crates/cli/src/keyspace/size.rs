@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use holdfast_admin as admin;
-use holdfast_admin::health::{Answers, health};
+use holdfast_admin::health::{Statuses, health};
 use holdfast_model::{ClusterMap, RangeDescriptor};
 use holdfast_wire::{cluster_id, v1};
 use tonic::{Code, Status, Streaming};
@@ -110,7 +110,7 @@ impl Count<'_> {
 }
 
 /// Returns the size of `ranges` as their leaders report it, which every release does.
-fn reported(ranges: &[&RangeDescriptor], answers: &Answers) -> Size {
+fn reported(ranges: &[&RangeDescriptor], answers: &Statuses) -> Size {
     let leaders: Option<Vec<_>> = ranges.iter().map(|range| leader(range, answers)).collect();
     let Some(leaders) = leaders.filter(|leaders| !leaders.is_empty()) else {
         return Size::default();
@@ -124,7 +124,7 @@ fn reported(ranges: &[&RangeDescriptor], answers: &Answers) -> Size {
 }
 
 /// Returns the report of the leader of `range`, unless it lacks a quorum and so may be outdated.
-fn leader<'a>(range: &RangeDescriptor, answers: &'a Answers) -> Option<&'a v1::ReplicaStatus> {
+fn leader<'a>(range: &RangeDescriptor, answers: &'a Statuses) -> Option<&'a v1::ReplicaStatus> {
     let replicas = answers.values().flatten().flat_map(|status| &status.replicas);
     let leaders = replicas.filter(|one| one.range_id == range.id.0 && one.role == "leader");
     let leader = leaders.max_by_key(|leader| leader.term)?;
@@ -157,7 +157,7 @@ mod tests {
         let size = |second: Option<v1::ReplicaStatus>| {
             let replicas = [leading(1, true, &[3])].into_iter().chain(second).collect();
             let status = v1::StatusResponse { replicas, ..<_>::default() };
-            reported(&[&range(1, 3), &range(2, 3)], &Answers::from([(NodeId(1), Ok(status))]))
+            reported(&[&range(1, 3), &range(2, 3)], &Statuses::from([(NodeId(1), Ok(status))]))
         };
         let whole = Size { live_keys: Some(2), live_bytes: Some(20), data_bytes: Some(200) };
         assert_eq!(size(Some(leading(2, true, &[]))), whole);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_admin::health::{Answers, named};
+use holdfast_admin::health::{Statuses, named};
 use holdfast_client::Split;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor};
 use indicatif::HumanBytes;
@@ -24,7 +24,7 @@ pub fn requested(keyspace: &KeyspaceDescriptor) -> Option<u32> {
 }
 
 /// Returns the bytes that each range has yet to rewrite after a split, on all its nodes together.
-pub fn rewrites(answers: &Answers) -> BTreeMap<u64, u64> {
+pub fn rewrites(answers: &Statuses) -> BTreeMap<u64, u64> {
     let replicas = answers.values().flatten().flat_map(|status| &status.replicas);
     let mut rewrites = BTreeMap::new();
     for replica in replicas.filter(|replica| replica.foreign_bytes > 0) {
@@ -35,7 +35,7 @@ pub fn rewrites(answers: &Answers) -> BTreeMap<u64, u64> {
 
 /// Returns a line for each keyspace that is being split to a number of ranges, and one for all
 /// ranges that are being rewritten.
-pub fn progress(map: &ClusterMap, answers: &Answers) -> Vec<String> {
+pub fn progress(map: &ClusterMap, answers: &Statuses) -> Vec<String> {
     let growing = map.keyspaces.values().filter_map(|keyspace| {
         let (name, ranges, requested) = (&keyspace.name, keyspace.ranges, requested(keyspace)?);
         Some(format!("keyspace {name:?} has {ranges} of {requested} requested ranges"))
@@ -145,7 +145,7 @@ mod tests {
         };
         let replicas = [(1, 0), (2, 1 << 20)].map(replica).to_vec();
         let status = v1::StatusResponse { replicas, ..<_>::default() };
-        let answers = Answers::from([1, 2].map(|node| (NodeId(node), Ok(status.clone()))));
+        let answers = Statuses::from([1, 2].map(|node| (NodeId(node), Ok(status.clone()))));
         let expected = [
             "keyspace \"growing\" has 3 of 8 requested ranges",
             "range 2 is being rewritten after a split: 2.00 MiB left on all nodes",

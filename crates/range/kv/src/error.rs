@@ -35,7 +35,7 @@ pub enum Error {
     Unsettled,
     /// The caller has cancelled the read.
     #[error("the read was canceled")]
-    GivenUp,
+    Canceled,
     /// An entry does not continue the log; a bug in the caller.
     #[error("cannot apply entry {given}: expected entry {expected}")]
     OutOfOrder {
@@ -102,7 +102,7 @@ impl Error {
 impl From<holdfast_lsm::Error> for Error {
     fn from(error: holdfast_lsm::Error) -> Self {
         match error {
-            holdfast_lsm::Error::GivenUp => Self::GivenUp,
+            holdfast_lsm::Error::Canceled => Self::Canceled,
             holdfast_lsm::Error::Compacted { floor } => Self::Compacted { oldest: Revision(floor) },
             other => Self::Engine(other),
         }

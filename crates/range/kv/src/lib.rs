@@ -78,7 +78,7 @@ mod validate;
 mod working;
 
 pub use apply::{KeyEighths, fit_wide_reads};
-pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
+pub use auth::{AuthAccess, AuthRefusal, AuthResponse, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
 pub use claims::Claims;
 pub use command::{Command, Envelope, Item, Operation};

@@ -292,7 +292,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].
-    pub fn prepare_unanswered(&self, entries: &[LogEntry]) -> Result<Prepared> {
+    pub fn prepare_without_responses(&self, entries: &[LogEntry]) -> Result<Prepared> {
         self.prepare_for(entries, false)
     }
 

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};
 
-use crate::auth::{AuthAnswer, AuthRefusal};
+use crate::auth::{AuthRefusal, AuthResponse};
 use crate::command::{EtcdAlarmKind, PARTS_BYTES_MAX, PARTS_MAX, SpanPoint, Vote};
 use crate::{Entry, RangeConfig};
 
@@ -57,7 +57,7 @@ pub enum Outcome {
     /// The requested alarms, or the one that was raised or cleared.
     Alarms(Vec<Alarm>),
     /// An operation on the users of an etcd keyspace was applied.
-    EtcdAuth(AuthAnswer),
+    EtcdAuth(AuthResponse),
     /// The range's configuration was set.
     Configured(RangeConfig),
     /// The range gave the upper half of its span (its interval of key hashes) to a new range.

@@ -558,7 +558,7 @@ impl<'a> Prefetcher<'a> {
 
     fn get(&self, family: Family, key: &Bytes) -> Result<Cached<Option<Record>>> {
         Ok(if self.may_block {
-            Cached::Answer(self.engine.get(family, key, self.base)?)
+            Cached::Hit(self.engine.get(family, key, self.base)?)
         } else {
             self.engine.get_cached(family, key, self.base)?
         })
@@ -572,11 +572,11 @@ impl<'a> Prefetcher<'a> {
                 record.map(|record| Record { value: detached(record.value), ..record })
             }
             false => match self.entry_in_memory(key)? {
-                Cached::Answer(record) => record,
+                Cached::Hit(record) => record,
                 Cached::NeedsIo => return Ok(Cached::NeedsIo),
             },
         };
-        Ok(Cached::Answer(record.map(|record| decode(key.clone(), record)).transpose()?))
+        Ok(Cached::Hit(record.map(|record| decode(key.clone(), record)).transpose()?))
     }
 
     fn entry_in_memory(&self, key: &Bytes) -> Result<Cached<Option<Record>>> {
@@ -593,7 +593,7 @@ impl<'a> Prefetcher<'a> {
         if self.known.data.contains_key(key) {
             return Ok(true);
         }
-        let Cached::Answer(entry) = self.entry(key)? else { return Ok(false) };
+        let Cached::Hit(entry) = self.entry(key)? else { return Ok(false) };
         let version = entry.map(|entry| self.budgets.held.keep_detached(entry));
         self.insert_version(key.clone(), version)?;
         Ok(true)
@@ -612,7 +612,7 @@ impl<'a> Prefetcher<'a> {
         if self.known.data.get(key).is_some_and(is_known) || self.budgets.required.is_exhausted() {
             return self.key(key);
         }
-        let Cached::Answer(entry) = self.entry(key)? else { return Ok(false) };
+        let Cached::Hit(entry) = self.entry(key)? else { return Ok(false) };
         let bytes = entry.as_ref().map_or(0, |entry| entry.value.len());
         let fits = self.budgets.required.try_take(bytes);
         if !fits {
@@ -662,7 +662,7 @@ impl<'a> Prefetcher<'a> {
         if let Some(known) = self.known.records.get(&(family, key.clone())) {
             return Ok(Some(known.clone()));
         }
-        let Cached::Answer(record) = self.get(family, &key)? else { return Ok(None) };
+        let Cached::Hit(record) = self.get(family, &key)? else { return Ok(None) };
         let value = record.map(|record| record.value);
         self.known.records.insert((family, key), value.clone());
         Ok(Some(value))

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use holdfast_env::defect;
-use holdfast_lsm::{Batch, Engine, Family, IsWanted, ReadPoint, Record, Scan, StandIn};
+use holdfast_lsm::{Batch, Engine, Family, IsWanted, Placeholder, ReadPoint, Record, Scan};
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision, Span};
 use prost::Message;
@@ -492,7 +492,7 @@ impl<'a> Working<'a> {
         Ok(scan.while_wanted(self.scan_limit.clone()))
     }
 
-    /// Makes scans fail with [`Error::GivenUp`] once they have read about `records_max` records
+    /// Makes scans fail with [`Error::Canceled`] once they have read about `records_max` records
     /// together, deleted ones included. That differs between replicas, so it must not affect the
     /// state.
     pub fn limit_scans(&mut self, records_max: Option<usize>) {
@@ -932,7 +932,7 @@ pub(crate) fn newest_of(
     engine: &Engine,
     keys: Vec<Bytes>,
     at: ReadPoint,
-    stand_in: Option<StandIn>,
+    stand_in: Option<Placeholder>,
     keep: impl Fn(Entry) -> Version,
 ) -> Result<Vec<(Bytes, Option<Version>)>> {
     let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();

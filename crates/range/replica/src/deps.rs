@@ -10,7 +10,7 @@ use holdfast_runtime::{Handle, Pool};
 use holdfast_watch::WatchHistory;
 
 use crate::admission::Admission;
-use crate::landing::Landing;
+use crate::landing::AppendBatcher;
 use crate::peers::Peers;
 use crate::split::Relatives;
 
@@ -20,7 +20,7 @@ pub struct Deps {
     /// The node's journal; the replica's group exists in it.
     pub journal: Arc<Journal>,
     /// Batches the journal appends, and their completions, of all replicas on this reactor.
-    pub landing: Landing,
+    pub landing: AppendBatcher,
     /// The replica's engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,
     /// The connections to other nodes.

@@ -9,7 +9,7 @@ use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
 use holdfast_lsm::{Engine, Stats};
-use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, Span, parted_milli, position};
+use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, Span, position, smaller_half_milli};
 use holdfast_runtime::BoxFuture;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -128,7 +128,7 @@ impl Hosted {
         self.engine.stats().foreign_bytes
     }
 
-    /// Returns how evenly a split would divide the keys ([`parted_milli`]), estimated from a sample
+    /// Returns how evenly a split would divide the keys ([`smaller_half_milli`]), estimated from a sample
     /// of the range's keys; `None` if the span cannot be halved, or no key could be read. Reads on
     /// the pool.
     pub fn parted_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
@@ -137,7 +137,7 @@ impl Hosted {
             let engine = self.engine.clone();
             let sampled = self.replica.inner.pool.run(move || engine.sample_keys(SAMPLED_KEYS));
             let keys = sampled.await.ok()?.ok()?;
-            parted_milli(span, &keys.iter().map(|key| position(key)).collect::<Vec<_>>())
+            smaller_half_milli(span, &keys.iter().map(|key| position(key)).collect::<Vec<_>>())
         })
     }
 

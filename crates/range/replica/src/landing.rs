@@ -26,7 +26,7 @@ use crate::raft::types::TypeConfig;
 
 /// The batching of appends for all replicas of one reactor. Clones share it.
 #[derive(Clone)]
-pub struct Landing(Option<Arc<Batcher>>);
+pub struct AppendBatcher(Option<Arc<Batcher>>);
 
 struct Batcher {
     reactor: Handle,
@@ -37,7 +37,7 @@ struct Batcher {
     durable: Mutex<SmallVec<[IOFlushed<TypeConfig>; 1]>>,
 }
 
-impl Landing {
+impl AppendBatcher {
     /// Returns one for each of `reactors`, in their order. Must be called once for a journal.
     ///
     /// # Panics
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn appends_are_reported_together_once_their_sync_has_ended() {
         let batcher = Arc::new(Batcher::new(Handle::current(), Weak::new()));
-        let landing = Landing(Some(batcher.clone()));
+        let landing = AppendBatcher(Some(batcher.clone()));
         let mut reported = [(); 2].map(|()| {
             let (sender, reported) = TokioOneshot::channel();
             landing.add(IOFlushed::signal(sender));
@@ -166,8 +166,10 @@ mod tests {
         journal.set_wake(move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
-        let landing =
-            Landing(Some(Arc::new(Batcher::new(Handle::current(), Arc::downgrade(&journal)))));
+        let landing = AppendBatcher(Some(Arc::new(Batcher::new(
+            Handle::current(),
+            Arc::downgrade(&journal),
+        ))));
         for index in 0..3 {
             while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
             wakes.store(0, Ordering::Relaxed);
@@ -203,7 +205,7 @@ mod tests {
     async fn an_append_that_is_alone_needs_no_turn_of_its_reactor() {
         let batcher = Arc::new(Batcher::new(Handle::current(), Weak::new()));
         let (sender, mut reported) = TokioOneshot::channel();
-        Landing(Some(batcher.clone())).add(IOFlushed::signal(sender));
+        AppendBatcher(Some(batcher.clone())).add(IOFlushed::signal(sender));
         batcher.complete_appends();
         assert!(reported.try_recv().is_ok_and(|result| result.is_ok()));
     }

@@ -80,7 +80,7 @@ pub use holdfast_watch::{
 };
 pub use hosted::{Hosted, role_name};
 pub use inbound::SnapshotReceiver;
-pub use landing::Landing;
+pub use landing::AppendBatcher;
 pub use leadership::{LeaderInfo, ReplicationState, Role};
 pub use membership::MembershipInfo;
 pub use options::{
@@ -88,7 +88,7 @@ pub use options::{
     READS_WAITING_MAX, ReplicaOptions, Timings,
 };
 pub use peers::{
-    PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotSource, SnapshotTurn,
+    PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotPermit, SnapshotSource,
 };
 pub use probes::ProbeBudget;
 pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, ends_transactions, grows};

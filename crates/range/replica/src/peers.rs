@@ -103,8 +103,8 @@ pub trait Peers: Send + Sync + 'static {
     }
 
     /// Waits for a permit to send a snapshot. Few are sent at a time, in the order of the requests.
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
-        Box::pin(async { SnapshotTurn::default() })
+    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
+        Box::pin(async { SnapshotPermit::default() })
     }
 
     /// Sends a snapshot that has its permit: offers the header, passes `source` the parts that the
@@ -125,11 +125,11 @@ pub trait Peers: Send + Sync + 'static {
 
 /// Permission to send a snapshot, one of few at a time; dropping it lets the next snapshot begin.
 #[derive(Debug, Default)]
-pub struct SnapshotTurn {
+pub struct SnapshotPermit {
     _permit: Option<Box<dyn std::fmt::Debug + Send + Sync>>,
 }
 
-impl SnapshotTurn {
+impl SnapshotPermit {
     /// Wraps the transport's own `permit`.
     pub fn new(permit: impl std::fmt::Debug + Send + Sync + 'static) -> Self {
         Self { _permit: Some(Box::new(permit)) }

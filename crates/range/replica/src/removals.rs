@@ -64,7 +64,7 @@ pub(crate) fn keys_removed(
         || reader.parts(),
         intervals.get(),
         |lease| match reader.lease_cached(lease) {
-            Ok(Cached::Answer(lease)) => Some(lease.map_or(0, |lease| lease.attached)),
+            Ok(Cached::Hit(lease)) => Some(lease.map_or(0, |lease| lease.attached)),
             Ok(Cached::NeedsIo) | Err(_) => None,
         },
     )

@@ -226,7 +226,7 @@ impl Inner {
         for id in leases {
             // A lease that is not in memory was not renewed a moment ago; a missing one
             // is reported by an entry. So is one that a split has taken, which the reader refuses.
-            let Ok(Cached::Answer(Some(lease))) = self.reader.lease_cached(*id) else {
+            let Ok(Cached::Hit(Some(lease))) = self.reader.lease_cached(*id) else {
                 return None;
             };
             if lease.is_stale {

@@ -12,12 +12,12 @@ use std::net::IpAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use holdfast_gateway::api::{Answer, Operation, Password, RequiredRole, note_open_password};
+use holdfast_gateway::api::{ApiResponse, Operation, Password, RequiredRole, note_open_password};
 use holdfast_kv::command::{
     AuthEnable, AuthName, AuthPermission, AuthRoleGrant, AuthRoleRevoke, AuthUserAdd,
     AuthUserChangePassword, AuthUserRole, EtcdAuth, EtcdAuthChange as Change,
 };
-use holdfast_kv::{AuthAnswer, Outcome};
+use holdfast_kv::{AuthResponse, Outcome};
 use holdfast_model::KeyspaceId;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::etcd::authpb::Permission;
@@ -67,7 +67,7 @@ impl auth_server::Auth for Service {
 
     async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Reply<AuthStatusResponse> {
         self.respond(&request, Change::Status(()), |header, result| match result {
-            AuthAnswer::Status { enabled, revision } => {
+            AuthResponse::Status { enabled, revision } => {
                 Ok(AuthStatusResponse { header, enabled, auth_revision: revision })
             }
             other => Err(unexpected("status", &other)),
@@ -88,7 +88,7 @@ impl auth_server::Auth for Service {
             let call = &context.call;
             let keyspace = &context.keyspace;
             let result = self.gateway.authenticate(call, keyspace, name, password).await;
-            let Answer { header, value: token } = result?;
+            let ApiResponse { header, value: token } = result?;
             let builder = match header.range.0 {
                 // A user of the cluster, who may have no access to the keyspace of this request.
                 0 => ResponseBuilder::of(header.cluster, KeyspaceId(0)),
@@ -115,7 +115,7 @@ impl auth_server::Auth for Service {
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Reply<AuthUserGetResponse> {
         let name = request.get_ref().name.clone();
         self.respond(&request, Change::UserGet(AuthName { name }), |header, result| match result {
-            AuthAnswer::User { roles } => Ok(AuthUserGetResponse { header, roles }),
+            AuthResponse::User { roles } => Ok(AuthUserGetResponse { header, roles }),
             other => Err(unexpected("user get", &other)),
         })
         .await
@@ -126,7 +126,7 @@ impl auth_server::Auth for Service {
         request: Request<AuthUserListRequest>,
     ) -> Reply<AuthUserListResponse> {
         self.respond(&request, Change::UserList(()), |header, result| match result {
-            AuthAnswer::Names(users) => Ok(AuthUserListResponse { header, users }),
+            AuthResponse::Names(users) => Ok(AuthUserListResponse { header, users }),
             other => Err(unexpected("user list", &other)),
         })
         .await
@@ -188,7 +188,7 @@ impl auth_server::Auth for Service {
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Reply<AuthRoleGetResponse> {
         let name = request.get_ref().role.clone();
         self.respond(&request, Change::RoleGet(AuthName { name }), |header, result| match result {
-            AuthAnswer::Role { permissions } => {
+            AuthResponse::Role { permissions } => {
                 let perm = permissions.into_iter().map(permission).collect();
                 Ok(AuthRoleGetResponse { header, perm })
             }
@@ -202,7 +202,7 @@ impl auth_server::Auth for Service {
         request: Request<AuthRoleListRequest>,
     ) -> Reply<AuthRoleListResponse> {
         self.respond(&request, Change::RoleList(()), |header, result| match result {
-            AuthAnswer::Names(roles) => Ok(AuthRoleListResponse { header, roles }),
+            AuthResponse::Names(roles) => Ok(AuthRoleListResponse { header, roles }),
             other => Err(unexpected("role list", &other)),
         })
         .await
@@ -251,7 +251,7 @@ impl Service {
         convert: impl FnOnce(Option<ResponseHeader>) -> A + Send,
     ) -> Reply<A> {
         self.respond(request, change, |header, outcome| match outcome {
-            AuthAnswer::Done => Ok(convert(header)),
+            AuthResponse::Done => Ok(convert(header)),
             other => Err(unexpected("user or role update", &other)),
         })
         .await
@@ -262,7 +262,7 @@ impl Service {
         &self,
         request: &Request<Q>,
         change: Change,
-        convert: impl FnOnce(Option<ResponseHeader>, AuthAnswer) -> Result<A, Failure> + Send,
+        convert: impl FnOnce(Option<ResponseHeader>, AuthResponse) -> Result<A, Failure> + Send,
     ) -> Reply<A> {
         let started = self.gateway.now();
         let context = self.context(request)?;
@@ -276,7 +276,7 @@ impl Service {
         &self,
         context: &RequestContext,
         change: Change,
-    ) -> Result<(ResponseHeader, AuthAnswer), Failure> {
+    ) -> Result<(ResponseHeader, AuthResponse), Failure> {
         match self.write(context, EtcdAuth::from(change).into()).await? {
             (header, Outcome::EtcdAuth(outcome)) => {
                 Ok((self.builder(context).header(&header), outcome))

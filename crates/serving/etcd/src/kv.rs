@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
-    Answer, AnswerHeld, ApiError, EtcdRead, Get, GetResult, Header, Operation, ReadOptions,
-    RequiredRole, Write,
+    ApiError, ApiResponse, EtcdRead, Get, GetResult, Header, HeldReservation, Operation,
+    ReadOptions, RequiredRole, Write,
 };
 use holdfast_kv::command::{Compact, ETCD_DEPTH_MAX, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
@@ -305,7 +305,7 @@ impl Service {
     ) -> Result<Reply<RangeResponse>, Failure> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
         let get = Get { keyspace: context.keyspace.clone(), key: range.key, read, revision };
-        let Answer { header, value: GetResult { entry, held, .. } } =
+        let ApiResponse { header, value: GetResult { entry, held, .. } } =
             self.gateway.get(&context.call, get).await?;
         let count = i64::from(entry.is_some());
         let mut kvs: Vec<_> = entry.map(key_value).into_iter().collect();
@@ -325,7 +325,7 @@ impl Service {
         operation: holdfast_kv::Operation,
     ) -> Result<(Header, Outcome), Failure> {
         let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
-        let Answer { header, value } = self.gateway.write(&context.call, write).await?;
+        let ApiResponse { header, value } = self.gateway.write(&context.call, write).await?;
         match value {
             Outcome::ConditionFailed { current: None } => Err(EtcdError::KeyNotFound.into()),
             outcome => Ok((header, outcome)),
@@ -341,7 +341,8 @@ impl Service {
     ) -> Result<(Header, EtcdOutcome), Failure> {
         if let Some(read) = reads {
             let request = EtcdRead { keyspace: context.keyspace.clone(), txn, read };
-            let Answer { header, value } = self.gateway.etcd_read(&context.call, request).await?;
+            let ApiResponse { header, value } =
+                self.gateway.etcd_read(&context.call, request).await?;
             return Ok((header, value));
         }
         match self.write(context, txn.into()).await? {
@@ -362,7 +363,7 @@ impl Service {
         let read = read.clone();
         let request = EtcdRead { keyspace, txn, read };
         let read = || self.gateway.etcd_read(&context.call, request.clone());
-        let Answer { header, value } = retry_rate_limited(context.call.deadline, read).await?;
+        let ApiResponse { header, value } = retry_rate_limited(context.call.deadline, read).await?;
         Ok((header, value))
     }
 }
@@ -396,7 +397,7 @@ fn bytes_of(outcome: &EtcdOutcome) -> usize {
 }
 
 /// Creates a response that keeps its memory reservation until it is sent.
-pub(crate) fn with_reservation<T>((message, held): (T, Option<AnswerHeld>)) -> Response<T> {
+pub(crate) fn with_reservation<T>((message, held): (T, Option<HeldReservation>)) -> Response<T> {
     let mut response = Response::new(message);
     if let Some(held) = held {
         response.extensions_mut().insert(held);

@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{
-    Answer, AnswerHeld, ApiError, Lease as _, LeaseGrant, LeaseRemaining, Operation, RequiredRole,
+    ApiError, ApiResponse, HeldReservation, Lease as _, LeaseGrant, LeaseRemaining, Operation,
+    RequiredRole,
 };
 use holdfast_grpc::in_batches;
 use holdfast_model::limits::{LEASE_TTL_MAX, LEASES_LISTED_MAX};
@@ -121,7 +122,7 @@ impl Service {
             id: LeaseId(id.cast_unsigned()),
             session: None,
         };
-        let Answer { header, value } = self.gateway.grant(&context.call, grant).await?;
+        let ApiResponse { header, value } = self.gateway.grant(&context.call, grant).await?;
         Ok(LeaseGrantResponse {
             header: Some(self.builder(context).header(&header)),
             id: value.id.0.cast_signed(),
@@ -155,8 +156,8 @@ impl Service {
         let responses = batch.iter().zip(results).map(|(request, renewed)| {
             self.gateway.finished(Operation::Lease, None, renewed.as_ref().err(), started);
             let (header, ttl) = match renewed {
-                Ok(Answer { header, value: LeaseRemaining { ttl_ms: 0, .. } }) => (header, 0),
-                Ok(Answer { header, value }) => (header, seconds(value.granted_ms)),
+                Ok(ApiResponse { header, value: LeaseRemaining { ttl_ms: 0, .. } }) => (header, 0),
+                Ok(ApiResponse { header, value }) => (header, seconds(value.granted_ms)),
                 Err(ApiError::LeaseNotFound) => (self.gateway.plain_header(), 0),
                 Err(error) => return Err(crate::error_of(&error)),
             };
@@ -172,12 +173,12 @@ impl Service {
         context: &RequestContext,
         id: i64,
         keys: bool,
-    ) -> Result<(LeaseTimeToLiveResponse, Option<AnswerHeld>), Failure> {
+    ) -> Result<(LeaseTimeToLiveResponse, Option<HeldReservation>), Failure> {
         let found = match lease_id(id) {
             Ok(lease) => self.gateway.look(&context.call, &context.keyspace, lease, keys).await?,
             Err(_) => {
                 self.check_role(context, RequiredRole::User).await?;
-                Answer { header: self.header_now(context).await?, value: None }
+                ApiResponse { header: self.header_now(context).await?, value: None }
             }
         };
         let header = Some(self.builder(context).header(&found.header));
@@ -201,14 +202,14 @@ impl Service {
     async fn list_leases(
         &self,
         context: &RequestContext,
-    ) -> Result<(LeaseLeasesResponse, Option<AnswerHeld>), Failure> {
+    ) -> Result<(LeaseLeasesResponse, Option<HeldReservation>), Failure> {
         let mut found = Vec::new();
         let mut after = LeaseId(0);
         let mut reservation = None;
         let header = loop {
             let part =
                 self.gateway.leases(&context.call, &context.keyspace, after, LEASES_LISTED_MAX);
-            let Answer { header, value } = part.await?;
+            let ApiResponse { header, value } = part.await?;
             let is_last = value.len() < LEASES_LISTED_MAX;
             after = value.last().map_or(after, |lease| lease.id);
             found.extend(value.into_iter().map(|lease| (lease.expires_at_ms, lease.id)));

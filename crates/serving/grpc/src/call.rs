@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use holdfast_gateway::answer_by;
-use holdfast_gateway::api::{AnswerHeld, ApiError, Call, Gateway, Operation, ReadLevel};
+use holdfast_gateway::api::{ApiError, Call, Gateway, HeldReservation, Operation, ReadLevel};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::net::ConnectionInfo;
 use http::header::AUTHORIZATION;
@@ -76,7 +76,10 @@ impl Service {
 }
 
 /// Keeps the memory reservation `held` until `response` has been sent or dropped.
-pub(super) fn until_sent<T>(held: Option<AnswerHeld>, mut response: Response<T>) -> Response<T> {
+pub(super) fn until_sent<T>(
+    held: Option<HeldReservation>,
+    mut response: Response<T>,
+) -> Response<T> {
     if let Some(held) = held {
         response.extensions_mut().insert(held);
     }

@@ -7,8 +7,8 @@
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Get, GetResult,
-    Operation, Reply, Scan, ScanPage, SessionTag, Write,
+    ApiError, ApiResponse, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Get,
+    GetResult, Operation, Reply, Scan, ScanPage, SessionTag, Write,
 };
 use holdfast_gateway::convert;
 use holdfast_kv as kv;
@@ -159,7 +159,7 @@ impl Service {
         call: &'a Call,
         write: Write,
         guard: Option<Compare>,
-    ) -> Reply<'a, Answer<kv::Outcome>> {
+    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         match guard {
             Some(guard) => self.gateway.write_guarded(call, write, guard, None),
             None => self.gateway.write(call, write),
@@ -179,7 +179,7 @@ impl Service {
         let put: Put = messages::txn_put(put, condition)?;
         let session = messages::session(request.session)?;
         let write = Write { keyspace: request.keyspace, operation: put.into(), session };
-        let Answer { header, value } = self.write(call, write, guard).await?;
+        let ApiResponse { header, value } = self.write(call, write, guard).await?;
         let header = Some(convert::header(&header));
         match value {
             kv::Outcome::Applied(m) => Ok(v1::PutResponse {
@@ -220,7 +220,7 @@ impl Service {
         let v1::DeleteRequest { keyspace, key, return_previous, .. } = request;
         let delete = Delete { key, return_previous, condition };
         let write = Write { keyspace, operation: delete.into(), session };
-        let Answer { header, value } = self.write(call, write, guard).await?;
+        let ApiResponse { header, value } = self.write(call, write, guard).await?;
         let header = Some(convert::header(&header));
         match value {
             kv::Outcome::Applied(m) => Ok(v1::DeleteResponse {
@@ -299,7 +299,7 @@ impl Service {
     }
 }
 
-fn get_response(answer: Answer<GetResult>) -> v1::GetResponse {
+fn get_response(answer: ApiResponse<GetResult>) -> v1::GetResponse {
     let GetResult { entry, staleness, .. } = answer.value;
     v1::GetResponse {
         header: Some(convert::header(&answer.header)),
@@ -348,9 +348,9 @@ fn batch_write_item(item: v1::BatchWriteItem) -> Result<BatchWriteItem, ApiError
     Ok(BatchWriteItem { operation, seq: item.seq })
 }
 
-fn batch_write_result(result: Result<Answer<kv::Outcome>, ApiError>) -> v1::BatchWriteResult {
+fn batch_write_result(result: Result<ApiResponse<kv::Outcome>, ApiError>) -> v1::BatchWriteResult {
     let status = Some(convert::item_status(result.as_ref().err()));
-    let Ok(Answer { header, value }) = result else {
+    let Ok(ApiResponse { header, value }) = result else {
         return v1::BatchWriteResult { status, ..Default::default() };
     };
     let range_id = header.range.0;

@@ -5,7 +5,7 @@
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
-    Answer, ApiError, Call, Lease, LeaseGrant, LeaseRemaining, LeaseState, Operation,
+    ApiError, ApiResponse, Call, Lease, LeaseGrant, LeaseRemaining, LeaseState, Operation,
 };
 use holdfast_gateway::{answer_by, convert};
 use holdfast_model::LeaseId;
@@ -118,10 +118,10 @@ impl Service {
 
 fn renewal_response(
     lease_id: u64,
-    result: Result<Answer<LeaseRemaining>, ApiError>,
+    result: Result<ApiResponse<LeaseRemaining>, ApiError>,
 ) -> v1::LeaseKeepAliveResponse {
     match result {
-        Ok(Answer { header, value: LeaseRemaining { ttl_ms, .. } }) => {
+        Ok(ApiResponse { header, value: LeaseRemaining { ttl_ms, .. } }) => {
             let header = Some(convert::header(&header));
             v1::LeaseKeepAliveResponse { header, lease_id, ttl_ms, error: None }
         }
@@ -135,8 +135,8 @@ fn renewal_response(
     }
 }
 
-fn state_response(answer: Answer<Option<LeaseState>>) -> v1::LeaseTimeToLiveResponse {
-    let Answer { header, value } = answer;
+fn state_response(answer: ApiResponse<Option<LeaseState>>) -> v1::LeaseTimeToLiveResponse {
+    let ApiResponse { header, value } = answer;
     let wire_header = Some(convert::header(&header));
     let Some(state) = value else {
         return v1::LeaseTimeToLiveResponse { header: wire_header, ..Default::default() };

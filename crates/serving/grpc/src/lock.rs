@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use holdfast_gateway::api::{
-    Answer, ApiError, Header, Lock, LockAcquire, LockKeepAlive, LockName, LockRelease, Operation,
+    ApiError, ApiResponse, Header, Lock, LockAcquire, LockKeepAlive, LockName, LockRelease,
+    Operation,
 };
 use holdfast_gateway::convert;
 use holdfast_kv as kv;
@@ -35,7 +36,7 @@ impl v1::lock_server::Lock for Service {
                 wait: request.wait,
                 value: request.value,
             };
-            let Answer { header, value } = self.gateway.acquire(&call?, acquire).await?;
+            let ApiResponse { header, value } = self.gateway.acquire(&call?, acquire).await?;
             Ok(v1::LockAcquireResponse {
                 header: Some(convert::header(&header)),
                 acquired: value.token != 0,
@@ -94,7 +95,7 @@ impl v1::lock_server::Lock for Service {
         let result = async {
             let v1::LockInspectRequest { keyspace, name, read } = request.into_inner();
             let read = messages::read_options(read)?;
-            let Answer { header, value } =
+            let ApiResponse { header, value } =
                 self.gateway.inspect(&call?, &keyspace, name, read).await?;
             Ok(v1::LockInspectResponse {
                 header: Some(convert::header(&header)),

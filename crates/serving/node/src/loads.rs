@@ -24,7 +24,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS: usize = 13;
 
 /// For each range that got requests: their number in the sample, and how evenly a split would
-/// divide them ([`holdfast_model::parted_milli`]).
+/// divide them ([`holdfast_model::smaller_half_milli`]).
 type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
 
 /// Returns the requests of the last minute to the ranges with the given spans.

@@ -7,7 +7,7 @@ use std::fmt;
 use axum::response::Response;
 use bytes::Bytes;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, ItemWritten, Operation, ReadLevel,
+    ApiError, ApiResponse, BatchGet, BatchWrite, BatchWriteItem, ItemWritten, Operation, ReadLevel,
     Write,
 };
 use holdfast_kv::command::{Condition, Get, Put, Txn, TxnOperation};
@@ -140,7 +140,7 @@ async fn read_atomically(request: &ApiRequest, keys: Vec<Bytes>) -> Result<Respo
     let operation = Txn { success, ..Txn::default() }.into();
     let write = Write { keyspace: request.keyspace.clone(), operation, session: None };
     let answer = request.gateway.write(&request.call, write).await;
-    let Answer { header, value } = request.done(Operation::Txn, None, started, answer)?;
+    let ApiResponse { header, value } = request.done(Operation::Txn, None, started, answer)?;
     let txn = match value {
         Outcome::Txn(txn) if txn.results_lost => {
             let text = "the history was compacted during the read";
@@ -233,15 +233,15 @@ pub(crate) async fn write(mut request: ApiRequest) -> Result<Response, Problem> 
 
 fn written_result(request: &ApiRequest, item: ItemWritten) -> WriteResult {
     let problem = match item {
-        Ok(Answer { value: Outcome::Applied(done), .. }) => {
+        Ok(ApiResponse { value: Outcome::Applied(done), .. }) => {
             let revision = Some(done.revision.0);
             let version = Some(done.version);
             return WriteResult { status: 200, revision, version, problem: None };
         }
-        Ok(Answer { value: Outcome::ConditionFailed { current }, .. }) => {
+        Ok(ApiResponse { value: Outcome::ConditionFailed { current }, .. }) => {
             Problem::condition(current.map(|entry| entry.revision))
         }
-        Ok(Answer { value, .. }) => request.problem(&ApiError::unexpected("batch", &value)),
+        Ok(ApiResponse { value, .. }) => request.problem(&ApiError::unexpected("batch", &value)),
         Err(error) => request.problem(&error),
     };
     let status = problem.status().as_u16();

@@ -13,7 +13,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holdfast_gateway::answer_by;
 use holdfast_gateway::api::{
-    Answer, Lease, Lock, LockAcquire, LockKeepAlive, LockList, LockName, LockRelease, Operation,
+    ApiResponse, Lease, Lock, LockAcquire, LockKeepAlive, LockList, LockName, LockRelease,
+    Operation,
 };
 use holdfast_kv::LockState;
 use holdfast_kv::command::owner_hash;
@@ -128,7 +129,7 @@ pub(crate) async fn acquire(mut request: ApiRequest) -> Result<Response, Problem
     let owner_hash = Some(v1::guard::Holder::OwnerHash(owner_hash(&lock.owner)));
     let acquire = LockAcquire { lock, ttl_ms, wait: wait.is_some(), value: holder.into() };
     let answer = request.gateway.acquire(&request.call, acquire).await;
-    let Answer { header, value } = request.done(Operation::Lock, None, started, answer)?;
+    let ApiResponse { header, value } = request.done(Operation::Lock, None, started, answer)?;
     let ttl_ms = value.state.expires_at_ms.saturating_sub(header.clock_ms);
     if value.token == 0 {
         let listed = LockJson { name: &request.subject, state: &value.state, ttl_ms };
@@ -171,7 +172,7 @@ pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
     let read = request.read_options()?;
     let name = request.subject.clone();
     let answer = request.gateway.inspect(&request.call, &request.keyspace, name, read).await;
-    let Answer { header, value } = request.done(Operation::Lock, None, started, answer)?;
+    let ApiResponse { header, value } = request.done(Operation::Lock, None, started, answer)?;
     let ttl_ms = value.expires_at_ms.saturating_sub(header.clock_ms);
     forms::json(&LockJson { name: &request.subject, state: &value, ttl_ms })
 }

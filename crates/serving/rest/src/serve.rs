@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use holdfast_gateway::api::{AnswerHeld, ApiError, Gateway};
+use holdfast_gateway::api::{ApiError, Gateway, HeldReservation};
 use holdfast_gateway::{Arrival, Outcome, RequestName, answer_by, limits, origin};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
@@ -186,7 +186,7 @@ async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
 /// The body of a large response, which keeps its memory reservation until it has been sent.
 struct ReservedBody {
     text: Bytes,
-    _reservation: AnswerHeld,
+    _reservation: HeldReservation,
 }
 
 impl AsRef<[u8]> for ReservedBody {
@@ -196,7 +196,7 @@ impl AsRef<[u8]> for ReservedBody {
 }
 
 /// Keeps `held`, the memory reservation of a read, until the response has its own.
-pub(crate) fn with_reservation(held: Option<AnswerHeld>, mut response: Response) -> Response {
+pub(crate) fn with_reservation(held: Option<HeldReservation>, mut response: Response) -> Response {
     if let Some(held) = held {
         response.extensions_mut().insert(held);
     }
@@ -211,7 +211,7 @@ async fn held(
 ) -> Result<Response, Problem> {
     // Released when this function returns, since a client may take any time to receive the
     // response.
-    let _read = response.extensions_mut().remove::<AnswerHeld>();
+    let _read = response.extensions_mut().remove::<HeldReservation>();
     let length = response.body().size_hint().exact().unwrap_or_default();
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length < HELD_BYTES_MIN {

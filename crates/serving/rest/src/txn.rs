@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use bytes::Bytes;
-use holdfast_gateway::api::{Answer, ApiError, Gateway, Header, Operation};
+use holdfast_gateway::api::{ApiError, ApiResponse, Gateway, Header, Operation};
 use holdfast_kv::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, Get, Increment, Put, RangeRead, Txn,
     TxnOperation, TxnStep,
@@ -306,7 +306,7 @@ pub(crate) fn ahead_of_entries(
 pub(crate) async fn run(mut request: ApiRequest) -> Result<Response, Problem> {
     let txn = forms::read::<GivenTxn>(&request.take_body().0)?.txn()?;
     let key = key_of(&txn).ok_or_else(|| Problem::invalid("transaction has no keys"))?;
-    let Answer { header, value } = write(&request, Operation::Txn, &key, txn).await?;
+    let ApiResponse { header, value } = write(&request, Operation::Txn, &key, txn).await?;
     match value {
         Outcome::Txn(outcome) if outcome.results_lost => {
             let text = "the transaction already ran, but its results are no longer in the history";

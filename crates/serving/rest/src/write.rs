@@ -8,7 +8,7 @@
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use holdfast_gateway::api::{Answer, ApiError, Get, Operation, Write};
+use holdfast_gateway::api::{ApiError, ApiResponse, Get, Operation, Write};
 use holdfast_gateway::convert;
 use holdfast_kv::command::{Compare, Condition, Delete, Increment, Put, Txn};
 use holdfast_kv::{self as kv, Entry, Outcome};
@@ -259,7 +259,7 @@ pub(crate) async fn write(
     kind: Operation,
     key: &Bytes,
     operation: impl Into<kv::Operation>,
-) -> Result<Answer<Outcome>, Problem> {
+) -> Result<ApiResponse<Outcome>, Problem> {
     write_in(request, kind, key, None, operation).await
 }
 
@@ -270,7 +270,7 @@ async fn write_in(
     key: &Bytes,
     range: Option<RangeId>,
     operation: impl Into<kv::Operation>,
-) -> Result<Answer<Outcome>, Problem> {
+) -> Result<ApiResponse<Outcome>, Problem> {
     let started = request.gateway.now();
     let mut operation = operation.into();
     let mut guard = guard(request)?;
@@ -318,7 +318,7 @@ async fn read_modify_write(
     kind: Operation,
     condition: &Precondition,
     operation: impl Fn(Option<&Entry>, u64) -> kv::Operation,
-) -> Result<Answer<Outcome>, Problem> {
+) -> Result<ApiResponse<Outcome>, Problem> {
     if request.idempotency_key()?.is_some() {
         // A retry by the client would derive a different write.
         let text = "Idempotency-Key cannot be combined with keep_ttl, or with an If-Match that is \
@@ -331,7 +331,7 @@ async fn read_modify_write(
         let key = request.subject.clone();
         let get = Get { keyspace, key, ..Get::default() };
         let found = request.gateway.get(&request.call, get).await;
-        let Answer { header, value } = found.map_err(|error| request.problem(&error))?;
+        let ApiResponse { header, value } = found.map_err(|error| request.problem(&error))?;
         let current = value.entry.as_ref();
         if !condition.holds(request, header.range, current) {
             if is_guarded {
@@ -343,7 +343,7 @@ async fn read_modify_write(
         let now_ms = request.gateway.range_time_ms(&header, value.now_ms);
         let operation = operation(current, now_ms);
         match write_in(request, kind, &request.subject, Some(header.range), operation).await {
-            Ok(Answer { value: Outcome::ConditionFailed { .. }, .. }) => {}
+            Ok(ApiResponse { value: Outcome::ConditionFailed { .. }, .. }) => {}
             // The entry's lease has expired meanwhile, which deletes the entry.
             Err(problem) if problem.is("LeaseNotFound") => {}
             settled => return settled,

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{RangeId, Span, millis, parted_milli, position};
+use holdfast_model::{RangeId, Span, millis, position, smaller_half_milli};
 use holdfast_wire::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -166,7 +166,7 @@ impl HotKeys {
     }
 
     /// Returns, for each range of `spans` that got requests in the last minute, their counted
-    /// number, and their [`parted_milli`] if the sample is large enough.
+    /// number, and their [`smaller_half_milli`] if the sample is large enough.
     pub fn requests(
         &mut self,
         now: Duration,
@@ -179,7 +179,7 @@ impl HotKeys {
             let positions = windows.flat_map(|requests| &requests.positions).copied();
             // The others were counted before a split.
             let own: Vec<u64> = positions.filter(|at| span.contains(*at)).collect();
-            let parted = parted_milli(*span, &own).filter(|_| own.len() >= POSITIONS_MIN);
+            let parted = smaller_half_milli(*span, &own).filter(|_| own.len() >= POSITIONS_MIN);
             (count > 0).then_some((*range, (count, parted)))
         };
         spans.iter().filter_map(of_range).collect()

@@ -214,7 +214,7 @@ pub struct RangeLoad {
     pub reactor_busy_milli: u32,
     /// Its share of the requests to all ranges of that reactor.
     pub reactor_share_milli: u32,
-    /// The [`holdfast_model::parted_milli`] of a sample of its requests; `None` if unknown.
+    /// The [`holdfast_model::smaller_half_milli`] of a sample of its requests; `None` if unknown.
     pub parted_requests_milli: Option<u32>,
 }
 
@@ -355,7 +355,7 @@ pub struct Reach {
 
 /// A pending response from another node. The outer error means that the request could not be sent,
 /// and the inner one that no response arrived.
-pub type Asked<T> = Result<BoxFuture<'static, Result<T, String>>, String>;
+pub type PendingResponse<T> = Result<BoxFuture<'static, Result<T, String>>, String>;
 
 /// The response stream of a node that reads one of its replicas. Dropping it cancels the read.
 /// Errors are texts for operators, and are empty if the node does not know the request.
@@ -441,7 +441,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn sizes(&self) -> BTreeMap<RangeId, RangeSize>;
 
     /// Sets the sizes of the ranges led here, which the other nodes get with their next request.
-    fn tell_sizes(&self, sizes: Vec<RangeSize>);
+    fn publish_sizes(&self, sizes: Vec<RangeSize>);
 
     /// Asks the node at `address` for its identity, without joining anything.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<HandshakeResponse, String>>;
@@ -461,27 +461,27 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn maps(&self) -> Vec<(u64, String)>;
 
     /// Asks the node at `address` for its copy of the map.
-    fn read_map(&self, address: &str, request: ReadMapRequest) -> Asked<MapResponse>;
+    fn read_map(&self, address: &str, request: ReadMapRequest) -> PendingResponse<MapResponse>;
 
     /// Asks the node at `address` to take part in bootstrapping a cluster.
-    fn found(&self, address: &str, request: FoundRequest) -> Asked<FoundResponse>;
+    fn found(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse>;
 
     /// Asks the node at `address` to admit this empty node to its cluster.
-    fn join(&self, address: &str, request: JoinRequest) -> Asked<JoinResponse>;
+    fn join(&self, address: &str, request: JoinRequest) -> PendingResponse<JoinResponse>;
 
     /// Asks the node at `address` to execute a step of a recovery. Errors are empty if it does not
     /// know the request.
-    fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse>;
+    fn recover(&self, address: &str, request: RecoverRequest) -> PendingResponse<RecoverResponse>;
 
     /// Requests the report of `node`, and waits until it arrives or the node becomes unreachable.
     /// After a response, the connection is kept for the next request.
-    fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
+    fn report(&self, node: NodeId, request: ReportRequest) -> PendingResponse<NodeReport>;
 
     /// Sends a step of a cut to `node`. The connection is kept for the next one.
-    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> Asked<CutStepResponse>;
+    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> PendingResponse<CutStepResponse>;
 
     /// Asks `node` for its status.
-    fn status(&self, node: NodeId, request: ReportRequest) -> Asked<v1::StatusResponse>;
+    fn status(&self, node: NodeId, request: ReportRequest) -> PendingResponse<v1::StatusResponse>;
 
     /// Closes the connections that were kept for reports.
     fn end_reports(&self);
@@ -493,14 +493,14 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String>;
 
     /// Asks `node` to create replicas.
-    fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> Asked<()>;
+    fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> PendingResponse<()>;
 
     /// Asks `node` to transfer the leadership of a range that it leads.
     fn transfer_leadership(
         &self,
         node: NodeId,
         request: TransferLeadershipRequest,
-    ) -> Asked<TransferLeadershipResponse>;
+    ) -> PendingResponse<TransferLeadershipResponse>;
 
     /// Stops this node, because its binary is too old for the cluster.
     fn outdated(&self, problem: String);

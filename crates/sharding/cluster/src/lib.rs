@@ -73,8 +73,8 @@ pub use backups::BackupSchedules;
 pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::Verdicts;
 pub use deps::{
-    Asked, BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas,
-    NodeFiles, OtherNodes, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
+    BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles,
+    OtherNodes, PendingResponse, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
     SystemHandler,
 };
 pub use health::{Health, RangeView};

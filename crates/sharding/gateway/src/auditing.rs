@@ -18,7 +18,7 @@ use crate::audit::{Audit, AuditedCall, Class, Common, Ended, Records, Steps, Who
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
-use crate::types::{Answer, ApiError, Call, ItemFound, ItemWritten, Items, Reply};
+use crate::types::{ApiError, ApiResponse, Call, ItemFound, ItemWritten, Items, Reply};
 
 /// Writes the records of requests to the audit log.
 pub(crate) struct Auditor {
@@ -330,33 +330,33 @@ pub(crate) fn logged_in<T>(_: &T) -> Ended<'_> {
 }
 
 /// The outcome of a successful request, at the revision of its response.
-pub(crate) fn done_at<T>(answer: &Answer<T>) -> Ended<'_> {
+pub(crate) fn done_at<T>(answer: &ApiResponse<T>) -> Ended<'_> {
     done_if(answer, true)
 }
 
 /// The outcome of a request that may have changed nothing.
-pub(crate) fn done_if<T>(answer: &Answer<T>, has_changed: bool) -> Ended<'_> {
+pub(crate) fn done_if<T>(answer: &ApiResponse<T>, has_changed: bool) -> Ended<'_> {
     Ended::Done { revision: answer.header.revision.0, has_changed }
 }
 
 /// The end of an operation.
-pub(crate) fn ran(answer: &Answer<kv::Outcome>) -> Ended<'_> {
+pub(crate) fn ran(answer: &ApiResponse<kv::Outcome>) -> Ended<'_> {
     Ended::Ran(answer.header.revision.0, &answer.value)
 }
 
 /// The end of a read with etcd's semantics.
-pub(crate) fn ran_read(answer: &Answer<kv::EtcdOutcome>) -> Ended<'_> {
+pub(crate) fn ran_read(answer: &ApiResponse<kv::EtcdOutcome>) -> Ended<'_> {
     Ended::Read(answer.header.revision.0, &answer.value)
 }
 
 /// The ends of the writes of a batch.
-pub(crate) fn each_ran(answer: &Answer<Vec<ItemWritten>>) -> Ended<'_> {
+pub(crate) fn each_ran(answer: &ApiResponse<Vec<ItemWritten>>) -> Ended<'_> {
     let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, ran));
     Ended::Items(ends.collect())
 }
 
 /// The ends of the reads of a batch.
-pub(crate) fn each_found(answer: &Answer<Vec<ItemFound>>) -> Ended<'_> {
+pub(crate) fn each_found(answer: &ApiResponse<Vec<ItemFound>>) -> Ended<'_> {
     let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, done));
     Ended::Items(ends.collect())
 }

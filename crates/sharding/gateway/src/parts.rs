@@ -118,7 +118,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
 
     /// Whether `range` accepts writes that add data again, after a local replica has just rejected
     /// one because of a quota.
-    fn has_room_again(&self, _range: RangeId) -> bool {
+    fn accepts_writes_again(&self, _range: RangeId) -> bool {
         false
     }
 

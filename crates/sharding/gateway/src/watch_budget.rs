@@ -69,7 +69,7 @@ impl WatchBudget {
         self.open.lock().clone()
     }
 
-    /// Serves [`crate::api::Gateway::bulk_watch_turn`].
+    /// Serves [`crate::api::Gateway::bulk_watch_permit`].
     pub(crate) async fn bulk_permit(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
         self.bulk_senders.take(keyspace.to_owned()).await
     }

@@ -69,7 +69,7 @@ pub use destroy::{Refusal, Verdict, destroy, may_create};
 pub use divergence::{Comparison, Content, Doubt, Judgement, judge};
 pub use drain::{CannotLeave, can_drain, can_remove};
 pub use homes::homes;
-pub use loads::room_needed;
+pub use loads::disk_space_needed;
 pub use manual::{CannotMove, manual_move};
 pub use plan::{Decision, Plan, plan_moves};
 pub use reason::Reason;

@@ -167,7 +167,8 @@ impl Loads {
         self.reserve_snapshot_slot(node, range.leader);
         self.account(node, range, 1.0);
         if let Some(load) = self.get_mut(node) {
-            load.free_bytes = load.free_bytes.saturating_sub(room_needed(range.snapshot_bytes()));
+            load.free_bytes =
+                load.free_bytes.saturating_sub(disk_space_needed(range.snapshot_bytes()));
         }
     }
 
@@ -269,7 +270,7 @@ fn zone_fractions(view: &ClusterView) -> BTreeMap<&str, f64> {
 
 impl Load {
     pub fn has_disk_space(&self, range: &Range) -> bool {
-        self.free_bytes > room_needed(range.snapshot_bytes())
+        self.free_bytes > disk_space_needed(range.snapshot_bytes())
     }
 
     /// Whether it can receive a snapshot now.
@@ -295,6 +296,6 @@ pub(crate) fn sum(a: Amounts, b: Amounts) -> Amounts {
 
 /// Returns the bytes that a new replica of a range with `data_bytes` needs, with what is written
 /// meanwhile.
-pub fn room_needed(data_bytes: u64) -> u64 {
+pub fn disk_space_needed(data_bytes: u64) -> u64 {
     data_bytes.saturating_add(data_bytes / 5)
 }

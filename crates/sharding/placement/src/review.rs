@@ -12,7 +12,7 @@ use std::time::Duration;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{any_node, choose};
-use crate::loads::room_needed;
+use crate::loads::disk_space_needed;
 use crate::plan::Planner;
 use crate::vote::majority;
 use crate::{Cause, PlannedMove, Range, Reason, silence};
@@ -108,7 +108,7 @@ impl Planner<'_> {
         let is_new = self.view.now.abs_diff(planned_move.since) < BEGUN_AFTER;
         // The data that has already arrived uses disk space itself.
         let may_arrive = range.copy.is_learner(newcomer) || is_new;
-        let needed = if may_arrive { 0 } else { room_needed(range.snapshot_bytes()) };
+        let needed = if may_arrive { 0 } else { disk_space_needed(range.snapshot_bytes()) };
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
         is_full.then_some(Reason::NoRoom(host))
     }

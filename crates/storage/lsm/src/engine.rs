@@ -36,7 +36,7 @@ use crate::span::{Owns, SpanFilter};
 use crate::stats::{Stats, overload_milli};
 use crate::table::{Lookup, ReadMode, SeqRange, key_hash};
 use crate::tree::{Durable, Tree, TreeState};
-use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
+use crate::types::{Batch, Cached, Change, Changes, Family, Placeholder, ReadPoint, Record};
 use crate::view::StateView;
 
 /// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
@@ -205,7 +205,7 @@ impl Engine {
         family: Family,
         keys: &[&[u8]],
         at: ReadPoint,
-        stand_in: Option<StandIn>,
+        stand_in: Option<Placeholder>,
         keep: impl Fn(Record) -> T,
     ) -> Result<Vec<Option<T>>> {
         let state = self.tree.state.load();
@@ -296,7 +296,7 @@ impl Engine {
     /// at most the creations and deletions in the memtables.
     ///
     /// # Errors
-    /// As [`Engine::get`]; [`Error::GivenUp`] soon after `is_wanted` returns false.
+    /// As [`Engine::get`]; [`Error::Canceled`] soon after `is_wanted` returns false.
     pub fn count(
         &self,
         range: (Bound<Bytes>, Bound<Bytes>),
@@ -695,8 +695,8 @@ impl Engine {
 #[inline]
 fn cached(found: Lookup) -> Cached<Option<Record>> {
     match found {
-        Lookup::Found(record) => Cached::Answer(record),
-        Lookup::Absent => Cached::Answer(None),
+        Lookup::Found(record) => Cached::Hit(record),
+        Lookup::Absent => Cached::Hit(None),
         Lookup::NeedsIo(_) => Cached::NeedsIo,
     }
 }

@@ -31,7 +31,7 @@ pub enum Error {
     Unflushed,
     /// The read was canceled, because its caller no longer waits for it.
     #[error("the read was canceled")]
-    GivenUp,
+    Canceled,
     /// The engine was destroyed, or a snapshot has replaced the files that the job worked on.
     #[error("the engine was destroyed or replaced")]
     Void,

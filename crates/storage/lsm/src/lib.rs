@@ -99,6 +99,6 @@ pub use span::Owns;
 pub use stats::Stats;
 pub use tree::Durable;
 pub use types::{
-    Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn,
+    Batch, Cached, Change, Changes, Family, Placeholder, RangeDeletion, ReadPoint, Record,
 };
 pub use view::StateView;

@@ -102,13 +102,13 @@ pub struct Record {
 /// A function that returns a placeholder for a blob value that a read leaves on the disk. It is
 /// called with the time at which the value expires ([`ExpiresAt`](crate::ExpiresAt)), and with its
 /// length in bytes.
-pub type StandIn = fn(Option<u64>, usize) -> Bytes;
+pub type Placeholder = fn(Option<u64>, usize) -> Bytes;
 
 /// The result of a read that must not wait for a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cached<T> {
     /// The result; it was all in memory.
-    Answer(T),
+    Hit(T),
     /// A block would have to be read: read again on a thread that may wait for the disk.
     NeedsIo,
 }

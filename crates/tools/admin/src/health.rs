@@ -30,7 +30,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const RELAYS_MAX: usize = 3;
 
 /// Statuses by node.
-pub type Answers = BTreeMap<NodeId, Result<StatusResponse>>;
+pub type Statuses = BTreeMap<NodeId, Result<StatusResponse>>;
 
 /// The health of a cluster, as reported by its nodes.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub struct Health {
     /// Conditions that need attention although the cluster is healthy.
     pub warnings: Vec<String>,
     /// Status of every node in the map.
-    pub answers: Answers,
+    pub answers: Statuses,
     /// The newest map of the nodes.
     pub map: ClusterMap,
     /// The state of every node and range, and the problems and warnings with their kinds.
@@ -50,7 +50,7 @@ pub struct Health {
 }
 
 impl Health {
-    fn new(map: ClusterMap, answers: Answers, assessment: Assessment) -> Self {
+    fn new(map: ClusterMap, answers: Statuses, assessment: Assessment) -> Self {
         let mut health = Self { map, answers, assessment, ..Self::default() };
         health.problems = health.findings(|kind| kind != Kind::Warning);
         health.warnings = health.findings(|kind| kind == Kind::Warning);
@@ -102,7 +102,7 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
             let findings = vec![Finding { kind: Kind::Outage, text: message(&error) }];
             let assessment = Assessment { findings, ..Assessment::default() };
             let denial = (Exit::from(&error) == Exit::Usage).then_some(error);
-            let health = Health::new(ClusterMap::default(), Answers::new(), assessment);
+            let health = Health::new(ClusterMap::default(), Statuses::new(), assessment);
             return Health { denial, ..health };
         }
     };
@@ -133,7 +133,11 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
 /// Returns the permission error of a caller who may read the map, but no status. It queries the
 /// endpoints, because such a caller may not even trust the certificates at the advertised
 /// addresses.
-async fn denial(answers: &Answers, endpoints: &[String], limit: Duration) -> Option<anyhow::Error> {
+async fn denial(
+    answers: &Statuses,
+    endpoints: &[String],
+    limit: Duration,
+) -> Option<anyhow::Error> {
     if answers.values().any(Result::is_ok) {
         return None;
     }

@@ -43,7 +43,7 @@ impl Nodes {
         nodes.0.nodes = count;
         nodes.0.settings = settings;
         nodes.launch()?;
-        lifecycle::found_and_wait(&nodes.0).await?;
+        lifecycle::bootstrap_and_wait(&nodes.0).await?;
         Ok(nodes)
     }
 
@@ -58,7 +58,7 @@ impl Nodes {
         // Launching creates the certificates.
         nodes.launch()?;
         network::encrypt_all_but(ADDRESS, &nodes.0.files())?;
-        lifecycle::found_and_wait(&nodes.0).await?;
+        lifecycle::bootstrap_and_wait(&nodes.0).await?;
         Ok(nodes)
     }
 

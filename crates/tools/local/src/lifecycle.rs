@@ -109,7 +109,7 @@ pub async fn restart(layout: &Layout, i: u16) -> Result<()> {
     server::require(&layout.server)?;
     stop(layout, &[i]);
     launch(layout, i)?;
-    await_answer(layout, i).await?;
+    wait_until_responding(layout, i).await?;
     layout.keep_settings(i)?;
     Ok(())
 }
@@ -118,7 +118,7 @@ pub async fn restart(layout: &Layout, i: u16) -> Result<()> {
 ///
 /// # Errors
 /// The node exits, or does not respond within a minute.
-pub async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
+pub async fn wait_until_responding(layout: &Layout, i: u16) -> Result<()> {
     certificates::use_for(layout)?;
     let end = Instant::now() + HEALTHY_LIMIT;
     loop {
@@ -152,9 +152,9 @@ fn log_tail(layout: &Layout, i: u16) -> String {
 ///
 /// # Errors
 /// The problems that remain after a minute.
-pub async fn found_and_wait(layout: &Layout) -> Result<()> {
+pub async fn bootstrap_and_wait(layout: &Layout) -> Result<()> {
     for i in layout.numbers() {
-        await_answer(layout, i).await?;
+        wait_until_responding(layout, i).await?;
     }
     let mut is_bootstrapped = false;
     for i in layout.numbers() {
@@ -244,7 +244,7 @@ async fn restart_all(layout: &Layout, accept_plain: bool) -> Result<()> {
             format!("tls.accept_plain={accept_plain}"),
         ]);
         restart(&node, i).await?;
-        found_and_wait(layout).await?;
+        bootstrap_and_wait(layout).await?;
     }
     Ok(())
 }

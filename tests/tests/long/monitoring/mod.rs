@@ -5,14 +5,14 @@ mod members;
 mod tenants;
 
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cluster, HttpAnswer};
+use holdfast_tests::{Cluster, HttpResponse};
 
 /// The body of a successful scrape.
 #[derive(Debug)]
 struct Page(String);
 
 impl Page {
-    fn of(answer: HttpAnswer) -> Result<Self> {
+    fn of(answer: HttpResponse) -> Result<Self> {
         ensure!(answer.status == 200, "{answer:?}");
         Ok(Self(answer.body))
     }

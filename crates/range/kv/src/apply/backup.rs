@@ -216,7 +216,7 @@ impl Applier<'_> {
         let found = self.has_records();
         self.work.limit_scans(None);
         match found {
-            Err(Error::GivenUp) => Ok(false),
+            Err(Error::Canceled) => Ok(false),
             found => found.map(|has_records| !has_records),
         }
     }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    AUTH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX, AuthAnswer,
-    AuthRecordId, AuthRefusal, AuthRole, AuthStore, AuthTokenKey, AuthUser, ROOT,
+    AUTH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX, AuthRecordId,
+    AuthRefusal, AuthResponse, AuthRole, AuthStore, AuthTokenKey, AuthUser, ROOT,
     permission_weight, weight,
 };
 use crate::command::{
@@ -21,26 +21,26 @@ type Checked<T = ()> = Result<T, AuthRefusal>;
 
 impl AuthStore {
     /// Returns the response to a read-only operation.
-    pub(crate) fn response(&self, change: &EtcdAuthChange) -> Checked<AuthAnswer> {
+    pub(crate) fn response(&self, change: &EtcdAuthChange) -> Checked<AuthResponse> {
         Ok(match change {
             EtcdAuthChange::UserGet(get) => {
                 let user = self.user(&get.name).ok_or(AuthRefusal::UserNotFound)?;
-                AuthAnswer::User { roles: user.roles.clone() }
+                AuthResponse::User { roles: user.roles.clone() }
             }
             EtcdAuthChange::RoleGet(get) => {
                 let role = self.role(&get.name).ok_or(AuthRefusal::RoleNotFound)?;
                 let everything = || vec![root_permission()];
                 let is_root = get.name == ROOT;
                 let permissions = if is_root { everything() } else { role.permissions.clone() };
-                AuthAnswer::Role { permissions }
+                AuthResponse::Role { permissions }
             }
             EtcdAuthChange::UserList(()) => {
-                AuthAnswer::Names(self.users().map(|(name, _)| name.clone()).collect())
+                AuthResponse::Names(self.users().map(|(name, _)| name.clone()).collect())
             }
             EtcdAuthChange::RoleList(()) => {
-                AuthAnswer::Names(self.roles().map(|(name, _)| name.clone()).collect())
+                AuthResponse::Names(self.roles().map(|(name, _)| name.clone()).collect())
             }
-            _ => AuthAnswer::Status { enabled: self.is_enabled(), revision: self.revision() },
+            _ => AuthResponse::Status { enabled: self.is_enabled(), revision: self.revision() },
         })
     }
 
@@ -51,7 +51,7 @@ impl AuthStore {
         &mut self,
         change: &EtcdAuthChange,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked<AuthAnswer> {
+    ) -> Checked<AuthResponse> {
         let before = self.revision;
         // Stored data may already break these two invariants, but no change does.
         let (was_locked_out, bytes_max) = (self.is_locked_out(), self.bytes.max(AUTH_BYTES_MAX));
@@ -78,7 +78,7 @@ impl AuthStore {
         if self.revision > before {
             touched.insert(AuthRecordId::State);
         }
-        Ok(AuthAnswer::Done)
+        Ok(AuthResponse::Done)
     }
 
     /// Whether authentication is enabled, although no user `root` has the role `root`.
@@ -364,7 +364,7 @@ mod tests {
         for (change, most) in kinds {
             for name in 0..most {
                 let done = store.change(&change(name.to_string()), &mut touched);
-                assert_eq!(done, Ok(AuthAnswer::Done));
+                assert_eq!(done, Ok(AuthResponse::Done));
             }
             let before = store.clone();
             let refused = store.change(&change(most.to_string()), &mut touched);
@@ -373,7 +373,7 @@ mod tests {
             );
             assert!(store == before);
         }
-        assert_eq!(store.change(&grant("7".into()), &mut touched), Ok(AuthAnswer::Done));
+        assert_eq!(store.change(&grant("7".into()), &mut touched), Ok(AuthResponse::Done));
     }
 
     #[test]
@@ -381,7 +381,7 @@ mod tests {
         let mut store = AuthStore::default();
         let mut touched = BTreeSet::new();
         for change in [add("ann".into()), role("0".into())] {
-            assert_eq!(store.change(&change, &mut touched), Ok(AuthAnswer::Done));
+            assert_eq!(store.change(&change, &mut touched), Ok(AuthResponse::Done));
         }
         let weighs = store.bytes;
         store.bytes = AUTH_BYTES_MAX;
@@ -400,10 +400,10 @@ mod tests {
         let gone =
             [EtcdAuthChange::UserDelete(delete("ann")), EtcdAuthChange::RoleDelete(delete("0"))];
         for change in gone {
-            assert_eq!(store.change(&change, &mut touched), Ok(AuthAnswer::Done));
+            assert_eq!(store.change(&change, &mut touched), Ok(AuthResponse::Done));
         }
         assert_eq!(store.bytes, AUTH_BYTES_MAX - weighs, "what goes is counted as it came");
-        assert_eq!(store.change(&add("bob".into()), &mut touched), Ok(AuthAnswer::Done));
+        assert_eq!(store.change(&add("bob".into()), &mut touched), Ok(AuthResponse::Done));
     }
 
     #[test]

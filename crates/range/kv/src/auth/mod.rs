@@ -88,7 +88,7 @@ pub(crate) struct AuthRole {
 
 /// The response to an operation on users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthAnswer {
+pub enum AuthResponse {
     /// The change was made.
     Done,
     /// The state of authentication.

@@ -117,10 +117,8 @@ impl Reader {
 
     fn read_lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
         Ok(match self.engine.get_cached(Family::Lease, &lease_key(id), newest())? {
-            Cached::Answer(Some(record)) => {
-                Cached::Answer(Some(self.decode_lease(id, record.value)?))
-            }
-            Cached::Answer(None) => Cached::Answer(None),
+            Cached::Hit(Some(record)) => Cached::Hit(Some(self.decode_lease(id, record.value)?)),
+            Cached::Hit(None) => Cached::Hit(None),
             Cached::NeedsIo => Cached::NeedsIo,
         })
     }

@@ -211,7 +211,7 @@ impl Reader {
         self.planned_epoch
     }
 
-    /// Returns the same view for a read that ends with [`Error::GivenUp`] soon after `is_wanted`
+    /// Returns the same view for a read that ends with [`Error::Canceled`] soon after `is_wanted`
     /// returns false. It is called between keys and must be cheap.
     #[must_use]
     pub fn while_wanted(&self, is_wanted: impl Fn() -> bool + Send + Sync + 'static) -> Self {
@@ -222,7 +222,7 @@ impl Reader {
     fn check_wanted(&self, keys: usize) -> Result<()> {
         match &self.is_wanted {
             Some(is_wanted) if keys.is_multiple_of(CANCEL_CHECK_KEYS) && !is_wanted() => {
-                Err(Error::GivenUp)
+                Err(Error::Canceled)
             }
             _ => Ok(()),
         }
@@ -381,7 +381,7 @@ impl Reader {
         self.read_at(at, |view| {
             self.check_span(view, key)?;
             Ok(match self.engine.get_resident(Family::Data, key, view.point, |value| value)? {
-                Cached::Answer(record) => Cached::Answer(visible_entry(view, key, record)?),
+                Cached::Hit(record) => Cached::Hit(visible_entry(view, key, record)?),
                 Cached::NeedsIo => Cached::NeedsIo,
             })
         })
@@ -427,10 +427,10 @@ impl Reader {
             for key in keys {
                 self.check_span(view, key)?;
                 found.push(match self.engine.get_cached(Family::Data, key, view.point)? {
-                    Cached::Answer(Some(record)) if !fits(key.len() + record.value.len()) => {
+                    Cached::Hit(Some(record)) if !fits(key.len() + record.value.len()) => {
                         return Ok(None);
                     }
-                    Cached::Answer(record) => Cached::Answer(visible_entry(view, key, record)?),
+                    Cached::Hit(record) => Cached::Hit(visible_entry(view, key, record)?),
                     Cached::NeedsIo => Cached::NeedsIo,
                 });
             }

@@ -109,7 +109,7 @@ proptest! {
         let (mut leader, mut follower) = (World::bare(), World::bare());
         leader.replay(&entries, 1);
         for batch in entries.chunks(step) {
-            let prepared = follower.machine.prepare_unanswered(batch)?;
+            let prepared = follower.machine.prepare_without_responses(batch)?;
             follower.machine.apply_prepared(prepared, 0)?;
         }
         prop_assert_eq!(leader.reader().state_hash()?, follower.reader().state_hash()?);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_env::Disk;
 use holdfast_env::real::RealDisk;
 use holdfast_kv::command::*;
-use holdfast_kv::{AuthAnswer, BackupPart, BackupRequest, Kind, Operation, Outcome};
+use holdfast_kv::{AuthResponse, BackupPart, BackupRequest, Kind, Operation, Outcome};
 use holdfast_lsm::Family;
 use holdfast_model::{ClientId, History, LeaseId, RangeEpoch, Span};
 use prost::Message;
@@ -182,7 +182,7 @@ fn auth() -> Vec<(&'static str, EtcdAuthChange)> {
 /// Adds users of every kind, then enables authentication.
 pub fn add_users(world: &mut World) {
     let change = |world: &mut World, change: EtcdAuthChange| {
-        let done = Outcome::EtcdAuth(AuthAnswer::Done);
+        let done = Outcome::EtcdAuth(AuthResponse::Done);
         assert_eq!(world.one(EtcdAuth::from(change)), done);
     };
     for (name, no_password) in [("root", false), ("ann", true)] {

@@ -379,7 +379,7 @@ fn asked_for_long_values(is_answered: bool) -> (u64, u64) {
     let before = world.disk.counters().bytes_read;
     let prepared = match is_answered {
         true => world.machine.prepare(entries),
-        false => world.machine.prepare_unanswered(entries),
+        false => world.machine.prepare_without_responses(entries),
     };
     let prepared = prepared.expect("a command");
     world.machine.apply_prepared(prepared, 0).expect("a healthy disk");

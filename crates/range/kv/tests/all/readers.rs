@@ -136,12 +136,12 @@ fn cached_reads_answer_from_memory_and_say_when_they_cannot() {
     let mut world = World::new();
     put(&mut world, "a", "1", 0);
     let read = |world: &World| world.reader().get_cached(&"a".into(), At::Current).unwrap();
-    assert!(matches!(read(&world), Cached::Answer(Some(_))));
+    assert!(matches!(read(&world), Cached::Hit(Some(_))));
     world.flush();
     let world = world.after_power_cut(1);
     assert_eq!(read(&world), Cached::NeedsIo);
     let entry = world.reader().get(&"a".into(), At::Current).unwrap();
-    assert_eq!(read(&world), Cached::Answer(entry));
+    assert_eq!(read(&world), Cached::Hit(entry));
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn many_keys_are_read_at_one_state() {
     assert_eq!(found, [true, false, false, true]);
     let found = world.reader().multi_get(&asked, At::Current).unwrap();
     let cached = world.reader().multi_get_cached_within(&asked, At::Current, &|_| true).unwrap();
-    let in_memory: Vec<_> = found.into_iter().map(Cached::Answer).collect();
+    let in_memory: Vec<_> = found.into_iter().map(Cached::Hit).collect();
     assert_eq!(cached, Some(in_memory), "nothing was flushed");
 }
 
@@ -293,9 +293,9 @@ fn a_read_that_nobody_waits_for_any_more_ends_early() {
         .reader()
         .while_wanted(move || counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 0);
     let count = reader.count(&Bytes::new(), &Bytes::new(), At::Current);
-    assert!(matches!(count, Err(Error::GivenUp)), "{count:?}");
-    assert!(matches!(reader.history_hash(Revision(0)), Err(Error::GivenUp)));
-    assert!(matches!(reader.state_hash(), Err(Error::GivenUp)));
+    assert!(matches!(count, Err(Error::Canceled)), "{count:?}");
+    assert!(matches!(reader.history_hash(Revision(0)), Err(Error::Canceled)));
+    assert!(matches!(reader.state_hash(), Err(Error::Canceled)));
     assert_eq!(asked.load(std::sync::atomic::Ordering::Relaxed), 4);
     let whole = world.reader().count(&Bytes::new(), &Bytes::new(), At::Current).unwrap();
     assert_eq!(whole.count, 600);
@@ -311,9 +311,9 @@ fn a_read_over_removed_keys_that_nobody_waits_for_any_more_ends_early() {
     hide_a_key(&mut world);
     let reader = world.reader().while_wanted(|| false);
     let count = reader.count(&Bytes::new(), &Bytes::new(), At::Current);
-    assert!(matches!(count, Err(Error::GivenUp)), "{count:?}");
+    assert!(matches!(count, Err(Error::Canceled)), "{count:?}");
     let page = reader.scan(&ScanRequest::new("", ""));
-    assert!(matches!(page, Err(Error::GivenUp)), "{page:?}");
+    assert!(matches!(page, Err(Error::Canceled)), "{page:?}");
 }
 
 #[test]

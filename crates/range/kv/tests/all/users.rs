@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use holdfast_kv::command::*;
-use holdfast_kv::{AuthAccess, AuthAnswer, AuthRefusal, Error, Limits, Outcome, validate};
+use holdfast_kv::{AuthAccess, AuthRefusal, AuthResponse, Error, Limits, Outcome, validate};
 
 use crate::world::World;
 
-const DONE: Outcome = Outcome::EtcdAuth(AuthAnswer::Done);
+const DONE: Outcome = Outcome::EtcdAuth(AuthResponse::Done);
 
 fn change(world: &mut World, change: EtcdAuthChange) -> Outcome {
     let mut command = Command::single(EtcdAuth::from(change));

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::health::Health;
-use crate::landing::Landing;
+use crate::landing::AppendBatcher;
 use crate::leadership::LastStamp;
 use crate::options::ENTRY_BYTES_MAX;
 use crate::promises::{self, Promise};
@@ -51,7 +51,7 @@ pub(crate) struct LogStore {
     pub(crate) tail: Arc<Tail>,
     pub(crate) health: Arc<Health>,
     pub(crate) disk_wait: Arc<DiskWait>,
-    pub(crate) landing: Landing,
+    pub(crate) landing: AppendBatcher,
     /// Threads that read entries which are no longer in memory.
     pub(crate) reads: Pool,
     /// The last vote whose sync was awaited. Only openraft's core saves votes.

@@ -331,7 +331,7 @@ impl Machine {
     async fn prepare(&self, entries: &[LogEntry], has_callers: bool) -> io::Result<Box<Prepared>> {
         let prepared = self.state.with(|state| match has_callers {
             true => state.prepare(entries),
-            false => state.prepare_unanswered(entries),
+            false => state.prepare_without_responses(entries),
         })?;
         // Boxed, or each future that it passes through would grow by its size.
         let mut prepared = Box::new(prepared.map_err(|e| self.failed(e))?);

@@ -35,7 +35,7 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::options::Timings;
 use crate::pace::PaceTracker;
-use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
+use crate::peers::{PeerAddress, PeerError, Peers, SnapshotPermit};
 use crate::raft::acks::QuorumAcks;
 use crate::raft::convert;
 use crate::raft::disk_wait::DiskWait;
@@ -248,7 +248,7 @@ pub(crate) struct Network {
     /// Monotonic time at which it was made: when the replica began to lead, or the peer was added.
     known_at: Duration,
     /// The permit for the next snapshot, if it was acquired already.
-    permit: Option<SnapshotTurn>,
+    permit: Option<SnapshotPermit>,
     /// Time that the response to the last heartbeat took.
     round_trip: Duration,
     /// Whether the peer has accepted the last heartbeat, and so has compared its log with this one.
@@ -507,7 +507,7 @@ async fn deliver(
     shared: &NetworkShared,
     to: &PeerAddress,
     outgoing: &Outgoing,
-    permit: SnapshotTurn,
+    permit: SnapshotPermit,
 ) -> Result<peer::SnapshotResult, PeerError> {
     let mut permit = Some(permit);
     let mut furthest_bytes = 0;
@@ -542,8 +542,8 @@ async fn deliver(
 async fn permit_to_resume(
     shared: &NetworkShared,
     node: NodeId,
-    mut permit: Option<SnapshotTurn>,
-) -> SnapshotTurn {
+    mut permit: Option<SnapshotPermit>,
+) -> SnapshotPermit {
     sleep(RESUME_PAUSE).await;
     while !shared.peers.is_connected(node) {
         permit = None;

@@ -32,7 +32,7 @@ use super::types::{
 };
 use crate::deps::{ApplyPools, FatalHook};
 use crate::health::Health;
-use crate::landing::Landing;
+use crate::landing::AppendBatcher;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
@@ -172,7 +172,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         health: health.clone(),
         tail: Tail::new(0),
         disk_wait: DiskWait::new(Arc::new(RealClock)),
-        landing: Landing::at_once(),
+        landing: AppendBatcher::at_once(),
         reads: Pool::inline(),
         durable_vote: None,
     }

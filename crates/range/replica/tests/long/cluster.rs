@@ -17,7 +17,7 @@ use holdfast_model::{
     ClusterId, History, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, Span,
 };
 use holdfast_replica::{
-    Admission, ApplyPools, Committed, Deps, FatalHook, Force, Landing, Peers, ProposeError,
+    Admission, AppendBatcher, ApplyPools, Committed, Deps, FatalHook, Force, Peers, ProposeError,
     ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
@@ -521,7 +521,7 @@ pub async fn open_node(
     let engine = open_engine(&any_disk, &entropy, &options.dir, &journal)?;
     spawn(run_jobs(engine.clone(), stop.clone(), engine_stalls.subscribe()));
     let ended = fatal.clone();
-    let landings = Landing::on(&journal, [Handle::current()]);
+    let landings = AppendBatcher::on(&journal, [Handle::current()]);
     let family = Arc::new(Family::of(&journal, options.node));
     let deps = Deps {
         journal: journal.clone(),

@@ -11,8 +11,8 @@ use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId};
 use holdfast_replica::{
-    Error, PeerAddress, PeerError, Peers, Replica, SESSION_REQUESTS_MAX, Session, SnapshotSource,
-    SnapshotTurn,
+    Error, PeerAddress, PeerError, Peers, Replica, SESSION_REQUESTS_MAX, Session, SnapshotPermit,
+    SnapshotSource,
 };
 use holdfast_runtime::{sleep, spawn, timeout};
 use holdfast_wire::peer::v1 as peer;
@@ -388,7 +388,7 @@ impl Peers for End {
         self.net().is_ok_and(|net| net.is_up(self.node, node) && is_there(&net))
     }
 
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
+    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
         let net = self.net.clone();
         if let Some(net) = net.upgrade() {
             net.snapshot_turns.fetch_add(1, Ordering::Relaxed);
@@ -397,7 +397,7 @@ impl Peers for End {
             while net.upgrade().is_some_and(|net| net.stuck_turns.load(Ordering::Relaxed)) {
                 sleep(SNAPSHOT_PAUSE * 1_000).await;
             }
-            SnapshotTurn::default()
+            SnapshotPermit::default()
         })
     }
 

@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_gateway::api::{ApiError, HeldReservation};
 use holdfast_gateway::excerpt::Quoting;
 use holdfast_grpc::{PacedBody, Reconnect, Splice};
 use holdfast_runtime::request::{Panicked, contain};
@@ -66,7 +66,7 @@ pub(super) async fn respond(
     };
     let Ok(mut response) = routes.call(request).await;
     Splice::apply(&mut response);
-    let held = response.extensions_mut().remove::<AnswerHeld>();
+    let held = response.extensions_mut().remove::<HeldReservation>();
     let mut reader = MessageReader { reconnect, ..MessageReader::of(response) };
     if method.returns_stream {
         return lines(reader, method.response);
@@ -84,7 +84,7 @@ pub(super) async fn respond(
 
 /// Returns a body that keeps its memory reservation `held` until it is sent. A task on this thread
 /// writes its pieces, not the thread that serves the connection.
-fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<AnswerHeld>) -> Body {
+fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<HeldReservation>) -> Body {
     let (text, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let on_panic = text.clone();
     let writing = contain(Box::pin(async move { write_pieces(&mut reader, pieces, &text).await }));
@@ -367,7 +367,7 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::{StreamExt, stream};
-    use holdfast_gateway::api::AnswerRoom;
+    use holdfast_gateway::api::ResponseReservation;
     use holdfast_grpc::LongMessages;
     use holdfast_wire::etcd::etcdserverpb::RangeResponse;
     use holdfast_wire::etcd::mvccpb::KeyValue;
@@ -423,7 +423,7 @@ mod tests {
             let message = RangeResponse { kvs: vec![kv; 8], ..<_>::default() }.encode_to_vec();
             let prefix = [&[0][..], &(message.len() as u32).to_be_bytes()].concat();
             let parts = stream::iter([Ok(prefix.into()), Ok(message.into())]).boxed();
-            let held = AnswerRoom::of(room.try_acquire_owned().unwrap()).keep(1);
+            let held = ResponseReservation::of(room.try_acquire_owned().unwrap()).keep(1);
             let reply = Reply::<()>::Long(LongMessages::new(parts, held)).into_response(drop);
             let mut response = Response::new(Body::empty());
             *response.extensions_mut() = reply.into_parts().2;

@@ -102,7 +102,7 @@ impl Service {
     ) -> Result<LongMessages, Failure> {
         context.call.identity = Identity::system();
         let reader = Reader::new(&self, &context, header, false);
-        let permit = self.gateway.bulk_watch_turn(&context.keyspace).await;
+        let permit = self.gateway.bulk_watch_permit(&context.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
         let held =
             self.gateway.hold_answer(&context.keyspace, working_bytes, reader.deadline()).await?;

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_gateway::api::{ApiError, HeldReservation};
 use holdfast_grpc::LongMessages;
 use holdfast_kv::Entry;
 use holdfast_kv::command::EtcdRange;
@@ -47,7 +47,7 @@ enum Part {
     },
     /// The memory of earlier parts, which is released when they have been sent.
     Memory {
-        _held: AnswerHeld,
+        _held: HeldReservation,
     },
 }
 
@@ -118,7 +118,7 @@ impl Layout {
     }
 
     /// Holds memory until the parts so far have been sent.
-    pub fn hold(&mut self, held: impl IntoIterator<Item = AnswerHeld>) {
+    pub fn hold(&mut self, held: impl IntoIterator<Item = HeldReservation>) {
         self.parts.extend(held.into_iter().map(|_held| Part::Memory { _held }));
     }
 
@@ -150,7 +150,7 @@ impl Layout {
     }
 
     /// Returns the second pass, which produces each part when the transport asks for it.
-    pub fn send(self, reader: Reader, held: AnswerHeld) -> LongMessages {
+    pub fn send(self, reader: Reader, held: HeldReservation) -> LongMessages {
         self.send_with_permit(reader, held, ())
     }
 
@@ -158,7 +158,7 @@ impl Layout {
     pub fn send_with_permit(
         self,
         reader: Reader,
-        held: AnswerHeld,
+        held: HeldReservation,
         permit: impl Send + 'static,
     ) -> LongMessages {
         let state = (self.parts.into_iter(), reader, permit);

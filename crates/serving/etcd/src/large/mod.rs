@@ -27,7 +27,7 @@ mod skeleton;
 mod sorted;
 
 use futures_util::FutureExt;
-use holdfast_gateway::api::{AnswerHeld, ApiError, Header, ReadOptions};
+use holdfast_gateway::api::{ApiError, Header, HeldReservation, ReadOptions};
 use holdfast_grpc::{LongMessages, Splice};
 use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdTxn};
@@ -55,7 +55,7 @@ const RESTARTS_MAX: usize = 2;
 /// A response of type `T`.
 pub(crate) enum Reply<T> {
     /// It is in memory, which is reserved if the response is not small.
-    Whole(T, Option<AnswerHeld>),
+    Whole(T, Option<HeldReservation>),
     /// It is read while it is sent.
     Long(LongMessages),
 }
@@ -130,7 +130,7 @@ impl Service {
         context: &RequestContext,
         read_at: Header,
         response: RangeResponse,
-        held: Option<AnswerHeld>,
+        held: Option<HeldReservation>,
         form: Form,
     ) -> Result<Reply<RangeResponse>, Failure> {
         let Some(held) = held else { return Ok(Reply::Whole(response, None)) };
@@ -184,7 +184,7 @@ impl Service {
         reader: &Reader,
         executed: Executed<'_>,
         form: Form,
-        held: AnswerHeld,
+        held: HeldReservation,
     ) -> Result<LongMessages, Failure> {
         match Planner::new(reader).response(executed, form).await {
             Err(Stop::SortMemory { .. }) => drop(held),

@@ -6,7 +6,7 @@
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use holdfast_gateway::api::AnswerHeld;
+use holdfast_gateway::api::HeldReservation;
 use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdSort};
 use holdfast_model::limits::ANSWER_BYTES_MAX;
@@ -70,7 +70,7 @@ impl Sorter {
         &self,
         reader: &Reader,
         range: &EtcdRange,
-    ) -> Result<(Vec<Row>, Vec<AnswerHeld>), Stop> {
+    ) -> Result<(Vec<Row>, Vec<HeldReservation>), Stop> {
         let bytes_max = self.reserved_bytes.unwrap_or(ANSWER_BYTES_MAX);
         let bytes_left = bytes_max - self.used_bytes;
         let mut scan = Scan::of(range, None);

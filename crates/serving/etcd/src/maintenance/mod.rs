@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use holdfast_gateway::api::{Answer, ApiError, Operation, RequiredRole, Write};
+use holdfast_gateway::api::{ApiError, ApiResponse, Operation, RequiredRole, Write};
 use holdfast_grpc::timeout;
 use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
@@ -155,7 +155,7 @@ impl Service {
         let AlarmRequest { action, member_id, alarm } = *request;
         let operation = EtcdAlarm { action, member: member_id, kind: alarm }.into();
         let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
-        let Answer { header, value } = self.gateway.write(&context.call, write).await?;
+        let ApiResponse { header, value } = self.gateway.write(&context.call, write).await?;
         let mut alarms: BTreeSet<Alarm> = match value {
             Outcome::Alarms(alarms) => alarms.into_iter().collect(),
             other => return Err(unexpected("alarm", &other)),

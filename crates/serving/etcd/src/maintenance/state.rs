@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_etcdfile::Wanted;
-use holdfast_gateway::api::{Answer, ApiError, Call, EtcdRead, Lease as _};
+use holdfast_gateway::api::{ApiError, ApiResponse, Call, EtcdRead, Lease as _};
 use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdTxn};
 use holdfast_kv::{Entry, EtcdResult};
 use holdfast_model::{LeaseId, RangeId};
@@ -164,7 +164,7 @@ impl State {
             part_bytes: PART_BYTES.into(),
             ..EtcdRange::default()
         };
-        let Answer { header, mut value } = self.read(vec![range]).await?;
+        let ApiResponse { header, mut value } = self.read(vec![range]).await?;
         if self.range.replace(header.range).is_none() {
             self.revision = header.revision.0;
         }
@@ -180,7 +180,7 @@ impl State {
     async fn read(
         &self,
         ranges: Vec<EtcdRange>,
-    ) -> Result<Answer<Vec<(Vec<Entry>, bool)>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<(Vec<Entry>, bool)>>, ApiError> {
         let success = ranges.into_iter().map(|range| EtcdOperation::Range(range).into()).collect();
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
         let request =
@@ -188,7 +188,7 @@ impl State {
         let request = &request;
         let read =
             || async move { self.service.gateway.etcd_read(&self.call(), request.clone()).await };
-        let Answer { header, value } =
+        let ApiResponse { header, value } =
             retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await?;
         if self.range.is_some_and(|range| range != header.range) {
             return Err(replaced());
@@ -197,7 +197,7 @@ impl State {
             EtcdResult::Range { entries, more, .. } => Ok((entries, more)),
             _ => Err(ApiError::unexpected("range", &"another step")),
         });
-        Ok(Answer { header, value: results.collect::<Result<_, _>>()? })
+        Ok(ApiResponse { header, value: results.collect::<Result<_, _>>()? })
     }
 
     /// Reads one value from the mark. A key is the first of those that it is a prefix of.

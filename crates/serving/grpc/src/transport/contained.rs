@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_gateway::api::{ApiError, HeldReservation};
 use holdfast_gateway::{Arrived, Outcome, TimedRequest};
 use holdfast_runtime::request::{Contained, Panicked, RequestId, contained};
 use http::{HeaderMap, Response, StatusCode};
@@ -100,7 +100,7 @@ impl Future for Serving {
         Poll::Ready(match response {
             Ok(Ok(mut response)) => {
                 Splice::apply(&mut response);
-                let held = response.extensions_mut().remove::<AnswerHeld>();
+                let held = response.extensions_mut().remove::<HeldReservation>();
                 let mut response = response.map(|body| ResponseBody::new(request, body, held));
                 match self.reconnect.take() {
                     Some(one) if response.body().is_end_stream() => one.inspect(response.headers()),
@@ -122,7 +122,7 @@ pub(super) struct ResponseBody {
 }
 
 impl ResponseBody {
-    fn new(request: RequestId, body: tonic::body::Body, held: Option<AnswerHeld>) -> Self {
+    fn new(request: RequestId, body: tonic::body::Body, held: Option<HeldReservation>) -> Self {
         let held = held.filter(|_| !body.is_end_stream());
         Self { request, body: Some(PacedBody::new(body, held)), reconnect: None }
     }

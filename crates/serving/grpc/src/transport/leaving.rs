@@ -1,6 +1,6 @@
 //! Sends large responses to clients that may have stopped reading.
 //!
-//! A large response has a reservation ([`AnswerHeld`]) in the node's memory budget, and stays in
+//! A large response has a reservation ([`HeldReservation`]) in the node's memory budget, and stays in
 //! memory until its last frame has been sent. A client that stops reading could keep both for as
 //! long as it keeps its connection. So the response is sent in pieces. HTTP/2 polls for the next
 //! piece when the previous one has been sent, and if it does not poll for a minute, the whole
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::api::AnswerHeld;
+use holdfast_gateway::api::HeldReservation;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{sleep, spawn, yield_now};
 use http_body::{Body, Frame, SizeHint};
@@ -42,7 +42,7 @@ pub struct Large<B> {
     body: Option<B>,
     /// The unsent rest of the current frame.
     frame: Bytes,
-    _held: Option<AnswerHeld>,
+    _held: Option<HeldReservation>,
     /// Whether something was sent since the last check.
     has_progressed: bool,
     is_aborted: bool,
@@ -52,7 +52,7 @@ pub struct Large<B> {
 
 impl<B: Send + 'static> PacedBody<B> {
     /// Sends `body`, and releases `held` when it is sent or aborted. Must be called in a runtime.
-    pub fn new(body: B, held: Option<AnswerHeld>) -> Self {
+    pub fn new(body: B, held: Option<HeldReservation>) -> Self {
         if held.is_none() {
             return Self::Small(body);
         }
@@ -173,7 +173,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use holdfast_gateway::api::AnswerRoom;
+    use holdfast_gateway::api::ResponseReservation;
     use holdfast_runtime::request::survivable;
 
     async fn next(leaving: &mut PacedBody<tonic::body::Body>) -> Option<Result<Bytes, Status>> {
@@ -184,7 +184,7 @@ mod tests {
     fn answer(text: &str, room: &Arc<Semaphore>) -> PacedBody<tonic::body::Body> {
         let body = tonic::body::Body::new(text.to_owned());
         let taken = room.clone().try_acquire_many_owned(10).unwrap();
-        PacedBody::new(body, Some(AnswerRoom::of(taken).keep(10)))
+        PacedBody::new(body, Some(ResponseReservation::of(taken).keep(10)))
     }
 
     #[tokio::test(start_paused = true)]
@@ -247,7 +247,7 @@ mod tests {
         let (room, memory) = (Arc::new(Semaphore::new(10)), Arc::<AtomicBool>::default());
         let taken = room.clone().try_acquire_many_owned(10).unwrap();
         let body = tonic::body::Body::new(Keeps { memory: memory.clone(), has_said: false });
-        let mut leaving = PacedBody::new(body, Some(AnswerRoom::of(taken).keep(10)));
+        let mut leaving = PacedBody::new(body, Some(ResponseReservation::of(taken).keep(10)));
         assert_eq!(next(&mut leaving).await.unwrap().unwrap().len(), PIECE_BYTES);
         assert_eq!(room.available_permits(), 0);
         sleep(3 * PIECE_MAX).await;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::api::AnswerHeld;
+use holdfast_gateway::api::HeldReservation;
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame};
 use tokio::sync::oneshot;
@@ -25,7 +25,7 @@ type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 /// One or more gRPC messages with their prefixes, in parts of any size.
 pub struct LongMessages {
     parts: Parts,
-    held: AnswerHeld,
+    held: HeldReservation,
 }
 
 /// The messages that are being sent.
@@ -56,7 +56,7 @@ struct Spliced {
 impl LongMessages {
     /// Polls each of the `parts` when the client has received the previous one. If the client stops
     /// reading, drops them and releases `held`, their memory reservation.
-    pub fn new(parts: BoxStream<'static, Result<Bytes, Status>>, held: AnswerHeld) -> Self {
+    pub fn new(parts: BoxStream<'static, Result<Bytes, Status>>, held: HeldReservation) -> Self {
         Self { parts: Parts(parts), held }
     }
 }

@@ -140,8 +140,8 @@ impl LocalNode for ThisNode {
         self.system.quotas.usage(keyspace)
     }
 
-    fn has_room_again(&self, range: RangeId) -> bool {
-        self.system.quotas.has_room_again(range)
+    fn accepts_writes_again(&self, range: RangeId) -> bool {
+        self.system.quotas.accepts_writes_again(range)
     }
 
     fn ports(&self, node: NodeId) -> Option<Vec<KeyspacePort>> {

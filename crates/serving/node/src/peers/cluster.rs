@@ -1,7 +1,7 @@
 //! Implements [`OtherNodes`], through which the control loops of `holdfast-cluster` read the state
 //! of the peers and send them administrative requests.
 //!
-//! A method that returns [`Asked`] fails at once if the request cannot be sent. Otherwise it
+//! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise it
 //! returns the future of the response.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use holdfast_cluster::{Asked, ClockSkew, Digests, OtherNodes, Reach, Slots};
+use holdfast_cluster::{ClockSkew, Digests, OtherNodes, PendingResponse, Reach, Slots};
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, FoundRequest,
@@ -107,8 +107,8 @@ impl OtherNodes for Transport {
         self.sizes()
     }
 
-    fn tell_sizes(&self, sizes: Vec<RangeSize>) {
-        self.tell_sizes(sizes);
+    fn publish_sizes(&self, sizes: Vec<RangeSize>) {
+        self.publish_sizes(sizes);
     }
 
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<HandshakeResponse, String>> {
@@ -131,27 +131,27 @@ impl OtherNodes for Transport {
         self.maps()
     }
 
-    fn read_map(&self, address: &str, request: ReadMapRequest) -> Asked<MapResponse> {
+    fn read_map(&self, address: &str, request: ReadMapRequest) -> PendingResponse<MapResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.read_map(request).await) }))
     }
 
-    fn found(&self, address: &str, request: FoundRequest) -> Asked<FoundResponse> {
+    fn found(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.found(request).await) }))
     }
 
-    fn join(&self, address: &str, request: JoinRequest) -> Asked<JoinResponse> {
+    fn join(&self, address: &str, request: JoinRequest) -> PendingResponse<JoinResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.join(request).await) }))
     }
 
-    fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse> {
+    fn recover(&self, address: &str, request: RecoverRequest) -> PendingResponse<RecoverResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.recover(request).await) }))
     }
 
-    fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport> {
+    fn report(&self, node: NodeId, request: ReportRequest) -> PendingResponse<NodeReport> {
         let peer = self.inner.node(node).map_err(|error| error.to_string())?;
         let address = peer.address();
         let mut silences = peer.silences.subscribe();
@@ -173,12 +173,12 @@ impl OtherNodes for Transport {
         }))
     }
 
-    fn status(&self, node: NodeId, request: ReportRequest) -> Asked<StatusResponse> {
+    fn status(&self, node: NodeId, request: ReportRequest) -> PendingResponse<StatusResponse> {
         let mut client = self.dial_node(node)?;
         Ok(Box::pin(async move { into_body(client.status(request).await) }))
     }
 
-    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> Asked<CutStepResponse> {
+    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> PendingResponse<CutStepResponse> {
         self.send_cut_step(node, request)
     }
 
@@ -200,7 +200,7 @@ impl OtherNodes for Transport {
         Ok(request_stream.try_flatten_stream().boxed())
     }
 
-    fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> Asked<()> {
+    fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> PendingResponse<()> {
         let mut client = self.dial_node(node)?;
         let (_, own) = self.inner.identity.membership().unwrap_or_default();
         let request = CreateReplicaRequest { from_node: own.0, ..request };
@@ -211,7 +211,7 @@ impl OtherNodes for Transport {
         &self,
         node: NodeId,
         request: TransferLeadershipRequest,
-    ) -> Asked<TransferLeadershipResponse> {
+    ) -> PendingResponse<TransferLeadershipResponse> {
         let mut client = self.dial_node(node)?;
         Ok(Box::pin(async move { into_body(client.transfer_leadership(request).await) }))
     }

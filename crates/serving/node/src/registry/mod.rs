@@ -52,8 +52,8 @@ use holdfast_lsm::{Engine, Shared};
 use holdfast_model::{ClusterId, NodeId, RangeDescriptor, RangeId};
 use holdfast_placement::Refusal;
 use holdfast_replica::{
-    Admission, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, Hosted, Landing, Peers, Replica,
-    ReplicaOptions, WatchHistory,
+    Admission, AppendBatcher, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, Hosted, Peers,
+    Replica, ReplicaOptions, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Pool, Priority, Reactors, Stop, Workers};
 use holdfast_wire::system::v1::ReplicaDescriptor;
@@ -191,7 +191,7 @@ struct Inner {
     admission: Arc<Admission>,
     watch_history: Arc<WatchHistory>,
     /// One for each reactor.
-    landings: Vec<Landing>,
+    landings: Vec<AppendBatcher>,
     replicas: ArcSwap<BTreeMap<RangeId, Arc<Hosted>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
@@ -247,7 +247,7 @@ impl Registry {
         let forked = store.report_strays(&found.retired)?;
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
         let inner = Inner {
-            landings: Landing::on(&store.journal, reactors),
+            landings: AppendBatcher::on(&store.journal, reactors),
             apply_pools: apply_pools(&deps.workers, deps.reactors.len())?,
             admission: Admission::new(
                 "too many bytes are in flight on the node",

@@ -13,8 +13,8 @@ use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, Replica
 use holdfast_wire::v1::{MapResponse, Node};
 
 use crate::deps::{
-    Asked, Digests, Loads, LocalReplicas, NodeFiles, OtherNodes, RangeLoad, RecoveringReplicas,
-    Slots, Space,
+    Digests, Loads, LocalReplicas, NodeFiles, OtherNodes, PendingResponse, RangeLoad,
+    RecoveringReplicas, Slots, Space,
 };
 
 /// The cluster of the other nodes.
@@ -161,12 +161,12 @@ impl OtherNodes for Network {
         Vec::new()
     }
 
-    fn read_map(&self, address: &str, _: wire::ReadMapRequest) -> Asked<MapResponse> {
+    fn read_map(&self, address: &str, _: wire::ReadMapRequest) -> PendingResponse<MapResponse> {
         self.asked.lock().push(address.to_owned());
         Ok(ready(Ok(map_at(address))).boxed())
     }
 
-    fn join(&self, address: &str, _: wire::JoinRequest) -> Asked<wire::JoinResponse> {
+    fn join(&self, address: &str, _: wire::JoinRequest) -> PendingResponse<wire::JoinResponse> {
         let is_first = self.asked.lock().is_empty();
         self.asked.lock().push(address.to_owned());
         let mut answer = wire::JoinResponse::default();
@@ -186,22 +186,22 @@ impl OtherNodes for Network {
         is_away(NodeId) -> bool;
         silence(NodeId) -> Option<Duration>;
         unheard_for(NodeId) -> Duration;
-        recover(&str, wire::RecoverRequest) -> Asked<wire::RecoverResponse>;
+        recover(&str, wire::RecoverRequest) -> PendingResponse<wire::RecoverResponse>;
         connected_for(NodeId) -> Option<Duration>;
         free_slots() -> Slots;
         can_lead_more(NodeId) -> BoxFuture<'_, bool>;
         is_reached() -> bool;
         sizes() -> BTreeMap<RangeId, wire::RangeSize>;
-        tell_sizes(Vec<wire::RangeSize>);
-        found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
-        report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;
-        status(NodeId, wire::ReportRequest) -> Asked<holdfast_wire::v1::StatusResponse>;
-        cut_step(NodeId, wire::CutStepRequest) -> Asked<wire::CutStepResponse>;
+        publish_sizes(Vec<wire::RangeSize>);
+        found(&str, wire::FoundRequest) -> PendingResponse<wire::FoundResponse>;
+        report(NodeId, wire::ReportRequest) -> PendingResponse<wire::NodeReport>;
+        status(NodeId, wire::ReportRequest) -> PendingResponse<holdfast_wire::v1::StatusResponse>;
+        cut_step(NodeId, wire::CutStepRequest) -> PendingResponse<wire::CutStepResponse>;
         end_reports();
         digest(NodeId, wire::DigestRequest) -> Result<Digests, String>;
-        create_replicas(NodeId, wire::CreateReplicaRequest) -> Asked<()>;
+        create_replicas(NodeId, wire::CreateReplicaRequest) -> PendingResponse<()>;
         transfer_leadership(NodeId, wire::TransferLeadershipRequest)
-            -> Asked<wire::TransferLeadershipResponse>;
+            -> PendingResponse<wire::TransferLeadershipResponse>;
         outdated(String);
     }
 }

@@ -8,9 +8,9 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get, GetResult,
-    Header, History, ItemFound, ItemWritten, Items, Kv, Point, RangeRequest, Reply, Scan, ScanPage,
-    Watch, WatchItem, Write,
+    ApiError, ApiResponse, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
+    GetResult, Header, History, ItemFound, ItemWritten, Items, Kv, Point, RangeRequest, Reply,
+    Scan, ScanPage, Watch, WatchItem, Write,
 };
 use holdfast_kv as kv;
 use holdfast_kv::command::{Compare, CompareTarget, Comparison, TxnOperation, TxnStep};
@@ -163,7 +163,7 @@ impl RangeZero {
         Ok(())
     }
 
-    async fn transact(&self, request: Write) -> Result<Answer<Outcome>, ApiError> {
+    async fn transact(&self, request: Write) -> Result<ApiResponse<Outcome>, ApiError> {
         let Operation::Txn(txn) = request.operation else { unreachable!("only transactions") };
         assert!(txn.compares.len() + txn.success.len() <= TRANSACTION_OPERATIONS_MAX);
         let meanwhile = self.meanwhile.lock().take();
@@ -177,27 +177,27 @@ impl RangeZero {
         }
         let revision = Revision(self.revision());
         let value = Outcome::Txn(TxnOutcome { succeeded, revision, ..TxnOutcome::default() });
-        Ok(Answer { header: Header::default(), value })
+        Ok(ApiResponse { header: Header::default(), value })
     }
 }
 
 /// Implements methods of [`Kv`] that the code under test must not call.
 macro_rules! never_called {
     ($($name:ident($request:ty) -> $value:ty;)*) => {
-        $(fn $name<'a>(&'a self, _: &'a Call, _: $request) -> Reply<'a, Answer<$value>> {
+        $(fn $name<'a>(&'a self, _: &'a Call, _: $request) -> Reply<'a, ApiResponse<$value>> {
             unreachable!("{} is not called", stringify!($name))
         })*
     };
 }
 
 impl Kv for RangeZero {
-    fn get<'a>(&'a self, _: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
+    fn get<'a>(&'a self, _: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
         let entry = self.entries.lock().get(&request.key).cloned().map(|one| self.counted(one));
         let value = GetResult { entry, now_ms: 0, staleness: None, held: None };
-        ready(Ok(Answer { header: Header::default(), value })).boxed()
+        ready(Ok(ApiResponse { header: Header::default(), value })).boxed()
     }
 
-    fn write<'a>(&'a self, _: &'a Call, request: Write) -> Reply<'a, Answer<Outcome>> {
+    fn write<'a>(&'a self, _: &'a Call, request: Write) -> Reply<'a, ApiResponse<Outcome>> {
         self.transact(request).boxed()
     }
 
@@ -237,9 +237,9 @@ impl Kv for RangeZero {
         &'a self,
         _: &'a Call,
         request: RangeRequest,
-    ) -> Reply<'a, Answer<Outcome>> {
+    ) -> Reply<'a, ApiResponse<Outcome>> {
         let applied = self.take_write().and_then(|()| self.others.lock().apply(request));
-        ready(applied.map(|value| Answer { header: Header::default(), value })).boxed()
+        ready(applied.map(|value| ApiResponse { header: Header::default(), value })).boxed()
     }
 
     fn floor(&self, _: KeyspaceKind, above: u64) -> Result<u64, ApiError> {

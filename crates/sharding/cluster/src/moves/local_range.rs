@@ -15,7 +15,7 @@ use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    Membership, MoveStep, Peer, RangeRecords, Reason, ReplicaRecord, room_needed,
+    Membership, MoveStep, Peer, RangeRecords, Reason, ReplicaRecord, disk_space_needed,
 };
 use holdfast_replica::{Hosted, Role};
 use holdfast_runtime::Deadline;
@@ -383,7 +383,7 @@ impl LocalRange {
 /// Whether a node that reports `room_bytes` can take a new replica and what is written meanwhile.
 /// A node that has not polled its disk yet cannot, because the disk may be full or hang.
 fn has_room(room_bytes: u64, data_bytes: u64) -> bool {
-    room_bytes != ROOM_UNKNOWN && room_bytes > room_needed(data_bytes)
+    room_bytes != ROOM_UNKNOWN && room_bytes > disk_space_needed(data_bytes)
 }
 
 /// Lists `learners` in a range, besides its members.

@@ -80,7 +80,7 @@ impl Quotas {
 
     /// Whether `range`, which has just rejected a write because of a quota, accepts it now. Enough
     /// may have been deleted since the last round.
-    pub fn has_room_again(&self, range: RangeId) -> bool {
+    pub fn accepts_writes_again(&self, range: RangeId) -> bool {
         let map = self.context.map.load();
         let Some(keyspace) = map.keyspace_of_range(range) else { return false };
         if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
@@ -125,7 +125,7 @@ impl Quotas {
         let led =
             hosted.values().filter(|one| usages.contains_key(&one.range.keyspace) && one.leads());
         let reports = led.filter_map(|one| Some(Local::of(one)?.report(one.group.range)));
-        self.context.transport.tell_sizes(reports.collect());
+        self.context.transport.publish_sizes(reports.collect());
         usages
     }
 

@@ -112,7 +112,7 @@ impl Reporter {
                 behind_node_ids: status.behind_node_ids.clone(),
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
-                upper_keys_milli: self.samples.parted_milli(hosted.group.range, config.epoch),
+                upper_keys_milli: self.samples.smaller_half_milli(hosted.group.range, config.epoch),
                 upper_requests_milli: load.parted_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,
                 reactor_share_milli: load.reactor_share_milli,

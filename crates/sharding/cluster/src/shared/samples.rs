@@ -17,8 +17,8 @@ const CHANGE_DIVISOR: u64 = 16;
 pub(crate) struct Sample {
     pub(crate) epoch: RangeEpoch,
     pub(crate) stored_bytes: u64,
-    /// The [`holdfast_model::parted_milli`] of the keys.
-    pub(crate) parted_milli: u32,
+    /// The [`holdfast_model::smaller_half_milli`] of the keys.
+    pub(crate) smaller_half_milli: u32,
 }
 
 /// The samples, by range.
@@ -27,9 +27,9 @@ pub(crate) struct Samples(Mutex<BTreeMap<RangeId, Sample>>);
 
 impl Samples {
     /// Returns how evenly splits would divide the keys of a range, if it was sampled at `epoch`.
-    pub(crate) fn parted_milli(&self, range: RangeId, epoch: RangeEpoch) -> Option<u32> {
+    pub(crate) fn smaller_half_milli(&self, range: RangeId, epoch: RangeEpoch) -> Option<u32> {
         let sample = self.0.lock().get(&range).copied();
-        sample.filter(|sample| sample.epoch == epoch).map(|sample| sample.parted_milli)
+        sample.filter(|sample| sample.epoch == epoch).map(|sample| sample.smaller_half_milli)
     }
 
     /// Whether the range has a sample from this epoch and about this size.
@@ -58,11 +58,11 @@ mod tests {
     #[test]
     fn sample_lasts_until_its_range_splits_or_changes_its_size() {
         let (samples, range, epoch) = (Samples::default(), RangeId(4), RangeEpoch(1));
-        samples.put(range, Sample { epoch, stored_bytes: 1_600, parted_milli: 480 });
+        samples.put(range, Sample { epoch, stored_bytes: 1_600, smaller_half_milli: 480 });
         let sizes = [1_499, 1_500, 1_700, 1_701].map(|size| samples.is_current(range, epoch, size));
         assert_eq!(sizes, [false, true, true, false]);
         assert!(!samples.is_current(range, RangeEpoch(2), 1_600));
-        assert_eq!(samples.parted_milli(range, epoch), Some(480));
-        assert_eq!(samples.parted_milli(range, RangeEpoch(2)), None);
+        assert_eq!(samples.smaller_half_milli(range, epoch), Some(480));
+        assert_eq!(samples.smaller_half_milli(range, RangeEpoch(2)), None);
     }
 }

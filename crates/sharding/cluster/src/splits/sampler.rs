@@ -39,9 +39,9 @@ impl KeySampler {
         samples.retain(|range| large.contains_key(&range));
         for (range, (hosted, (epoch, stored_bytes))) in large {
             if !samples.is_current(range, epoch, stored_bytes)
-                && let Some(parted_milli) = hosted.parted_keys_milli().await
+                && let Some(smaller_half_milli) = hosted.parted_keys_milli().await
             {
-                samples.put(range, Sample { epoch, stored_bytes, parted_milli });
+                samples.put(range, Sample { epoch, stored_bytes, smaller_half_milli });
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, REVISION_MAX};
 use crate::convert;
 use crate::topology::{Locator, unknown_range};
-use crate::types::{Answer, ApiError, Call, Fill, RangeRequest};
+use crate::types::{ApiError, ApiResponse, Call, Fill, RangeRequest};
 
 /// The start of the cursor of a migration from etcd.
 const MIGRATION_CURSOR: &[u8] = b"etcd";
@@ -161,7 +161,7 @@ impl BackupService {
         &self,
         call: &Call,
         RangeRequest { range, operation }: RangeRequest,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         self.topology.local.admit()?;
         if !call.identity.is_system() {
             return Err(ApiError::PermissionDenied);
@@ -171,7 +171,7 @@ impl BackupService {
             self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
         }
         let (header, value) = self.router.execute_operation(call, locator, None, operation).await?;
-        Ok(Answer { header, value })
+        Ok(ApiResponse { header, value })
     }
 
     /// Serves [`crate::api::Kv::floor`].

@@ -13,11 +13,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::limits;
-use crate::memory::AnswerRoom;
+use crate::memory::ResponseReservation;
 use crate::query::{LeasesQuery, Query, ReadSpec, Reply, query_limit};
 use crate::topology::{Locator, keyspace_of};
 use crate::types::{
-    Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
+    ApiError, ApiResponse, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
 };
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
@@ -30,7 +30,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         request: LeaseGrant,
-    ) -> Result<Answer<kv::LeaseOutcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::LeaseOutcome>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         limits::lease_ttl(request.ttl_ms)?;
         let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
@@ -53,7 +53,9 @@ impl CoordinationService {
             let locator =
                 Locator::Position { keyspace: &request.keyspace, position: id.position() };
             match self.router.execute_operation(call, locator, request.session, operation).await {
-                Ok((header, kv::Outcome::Lease(value))) => return Ok(Answer { header, value }),
+                Ok((header, kv::Outcome::Lease(value))) => {
+                    return Ok(ApiResponse { header, value });
+                }
                 Ok((_, other)) => return Err(ApiError::unexpected("lease", &other)),
                 Err(ApiError::AlreadyExists(_))
                     if request.id.0 == 0 && request.session.is_none() => {}
@@ -69,7 +71,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         request: &LeaseGrant,
-    ) -> Result<Option<Answer<kv::LeaseOutcome>>, ApiError> {
+    ) -> Result<Option<ApiResponse<kv::LeaseOutcome>>, ApiError> {
         // Clients choose the range of the session by the empty key.
         let (keyspace, at) = (request.keyspace.as_str(), position(&request.key));
         let was_whole = self
@@ -87,7 +89,7 @@ impl CoordinationService {
         let locator = Locator::Position { keyspace, position: at };
         let grant = GrantCommand::new(id.0, request.ttl_ms).into();
         match self.router.recall(call, locator, session, grant).await? {
-            Some((header, kv::Outcome::Lease(value))) => Ok(Some(Answer { header, value })),
+            Some((header, kv::Outcome::Lease(value))) => Ok(Some(ApiResponse { header, value })),
             Some((_, other)) => Err(ApiError::unexpected("lease", &other)),
             None => Ok(None),
         }
@@ -154,7 +156,7 @@ impl CoordinationService {
         call: &Call,
         keyspace: &str,
         ids: &[LeaseId],
-    ) -> Result<Answer<Vec<LeaseRemaining>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<LeaseRemaining>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let positions = || ids.iter().map(|id| id.position());
@@ -168,7 +170,7 @@ impl CoordinationService {
                     ttl_ms: renewal.expires_at_ms.saturating_sub(header.clock_ms),
                     granted_ms: renewal.ttl_ms,
                 };
-                Ok(Answer { header, value: renewals.into_iter().map(remaining).collect() })
+                Ok(ApiResponse { header, value: renewals.into_iter().map(remaining).collect() })
             }
             (_, other) => Err(ApiError::unexpected("renewal", &other)),
         }
@@ -186,7 +188,7 @@ impl CoordinationService {
         keyspace: &str,
         id: LeaseId,
         session: Option<SessionTag>,
-    ) -> Result<Answer<kv::LeaseOutcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::LeaseOutcome>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let locator = Locator::Position { keyspace, position: id.position() };
@@ -195,7 +197,7 @@ impl CoordinationService {
             .execute_operation(call, locator, session, LeaseRevoke { id: id.0 })
             .await?
         {
-            (header, kv::Outcome::Lease(value)) => Ok(Answer { header, value }),
+            (header, kv::Outcome::Lease(value)) => Ok(ApiResponse { header, value }),
             (_, other) => Err(ApiError::unexpected("revoke", &other)),
         }
     }
@@ -206,13 +208,13 @@ impl CoordinationService {
         keyspace: &str,
         id: LeaseId,
         keys: bool,
-    ) -> Result<Answer<Option<LeaseState>>, ApiError> {
+    ) -> Result<ApiResponse<Option<LeaseState>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let locator = Locator::Position { keyspace, position: id.position() };
         let query = Query::Lease { id, keys };
         let mut spec = ReadSpec::default();
-        let mut room = None::<AnswerRoom>;
+        let mut room = None::<ResponseReservation>;
         // Reads at most twice: any number of keys fits into the memory reservation.
         loop {
             let served = self.router.read(call, locator, &spec, &query).await?;
@@ -229,7 +231,7 @@ impl CoordinationService {
                 if let Some(lease) = &mut value {
                     lease.held = held;
                 }
-                return Ok(Answer { header: served.header, value });
+                return Ok(ApiResponse { header: served.header, value });
             }
             drop(value);
             room = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
@@ -243,7 +245,7 @@ impl CoordinationService {
         keyspace: &str,
         after: LeaseId,
         limit: usize,
-    ) -> Result<Answer<Vec<ListedLease>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<ListedLease>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         limits::at_most("number of leases to list", ceiling::LEASES_LISTED_MAX, limit)?;
@@ -251,7 +253,7 @@ impl CoordinationService {
         let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
         let served = self.router.read(call, locator, &ReadSpec::default(), &query).await?;
         match served.reply {
-            Reply::Leases(value) => Ok(Answer { header: served.header, value }),
+            Reply::Leases(value) => Ok(ApiResponse { header: served.header, value }),
             other => Err(ApiError::unexpected("lease listing", &other)),
         }
     }

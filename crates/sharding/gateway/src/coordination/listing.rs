@@ -19,7 +19,7 @@ use crate::query::{
 };
 use crate::router::fan_out;
 use crate::types::{
-    Answer, ApiError, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
+    ApiError, ApiResponse, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
 };
 
 /// Minimum number of locks that are requested from each range.
@@ -33,7 +33,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         request: LockList,
-    ) -> Result<Answer<ListedLocks>, ApiError> {
+    ) -> Result<ApiResponse<ListedLocks>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let LockList { keyspace, prefix, after, limit } = request;
         at_most("lock name prefix size in bytes", NAME_BYTES_MAX, prefix.len())?;
@@ -62,7 +62,7 @@ impl CoordinationService {
         for lock in &mut value.locks {
             lock.state = shown(&lock.name, std::mem::take(&mut lock.state), call.identity.name());
         }
-        Ok(Answer { header: self.topology.plain_header(), value })
+        Ok(ApiResponse { header: self.topology.plain_header(), value })
     }
 
     /// Lists leases; see [`crate::api::Lease::remaining`].
@@ -72,7 +72,7 @@ impl CoordinationService {
         keyspace: &str,
         after: LeaseId,
         limit: usize,
-    ) -> Result<Answer<(Vec<LeaseRemaining>, bool)>, ApiError> {
+    ) -> Result<ApiResponse<(Vec<LeaseRemaining>, bool)>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         at_most("number of leases to list", LEASES_LISTED_MAX, limit)?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
@@ -104,7 +104,7 @@ impl CoordinationService {
         }
         leases.sort_unstable_by_key(|lease| lease.id);
         leases.truncate(limit);
-        Ok(Answer { header: self.topology.plain_header(), value: (leases, more) })
+        Ok(ApiResponse { header: self.topology.plain_header(), value: (leases, more) })
     }
 }
 

@@ -19,7 +19,7 @@ use crate::lock_owners::{NOBODY, marked, shown};
 use crate::query::{Query, Reply, lock_outcome};
 use crate::topology::Locator;
 use crate::types::{
-    Answer, ApiError, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
+    ApiError, ApiResponse, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
     ReadOptions,
 };
 
@@ -41,7 +41,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         request: LockAcquire,
-    ) -> Result<Answer<LockAcquired>, ApiError> {
+    ) -> Result<ApiResponse<LockAcquired>, ApiError> {
         let step = Call { deadline: step_of(call.deadline), ..call.clone() };
         self.admission.enter(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
@@ -68,14 +68,14 @@ impl CoordinationService {
             kv::LockStanding::Waiting { .. } | kv::LockStanding::Absent => 0,
         };
         let state = shown(&request.lock.name, lock.state, user);
-        Ok(Answer { header, value: LockAcquired { token, state } })
+        Ok(ApiResponse { header, value: LockAcquired { token, state } })
     }
 
     pub(crate) async fn lock_keep_alive(
         &self,
         call: &Call,
         request: LockKeepAlive,
-    ) -> Result<Answer<u64>, ApiError> {
+    ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.enter(call, &request.lock.keyspace).await?;
         let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
@@ -86,7 +86,7 @@ impl CoordinationService {
         let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
         match lock.standing {
             kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
-            _ => Ok(Answer { header, value: left }),
+            _ => Ok(ApiResponse { header, value: left }),
         }
     }
 
@@ -94,7 +94,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         request: LockRelease,
-    ) -> Result<Answer<bool>, ApiError> {
+    ) -> Result<ApiResponse<bool>, ApiError> {
         self.admission.enter(call, &request.lock.keyspace).await?;
         let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
@@ -103,11 +103,11 @@ impl CoordinationService {
         let (header, lock) =
             match self.router.execute_operation(call, locator, None, operation).await {
                 Err(ApiError::LockNotHeld) => {
-                    return Ok(Answer { header: self.topology.plain_header(), value: false });
+                    return Ok(ApiResponse { header: self.topology.plain_header(), value: false });
                 }
                 released => lock_outcome(released?)?,
             };
-        Ok(Answer { header, value: lock.changed })
+        Ok(ApiResponse { header, value: lock.changed })
     }
 
     pub(crate) async fn lock_inspect(
@@ -116,7 +116,7 @@ impl CoordinationService {
         keyspace: &str,
         name: Bytes,
         read: ReadOptions,
-    ) -> Result<Answer<kv::LockState>, ApiError> {
+    ) -> Result<ApiResponse<kv::LockState>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         lock_name(&name)?;
         self.authorizer.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
@@ -126,7 +126,7 @@ impl CoordinationService {
         match served.reply {
             Reply::Lock(state) => {
                 let value = shown(&name, state, call.identity.name());
-                Ok(Answer { header: served.header, value })
+                Ok(ApiResponse { header: served.header, value })
             }
             other => Err(ApiError::unexpected("lock", &other)),
         }

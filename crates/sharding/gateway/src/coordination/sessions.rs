@@ -6,7 +6,7 @@ use holdfast_kv::command::SessionOpen;
 use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError, Call, Header, SessionFor, SessionOf, SessionSubject};
+use crate::types::{ApiError, ApiResponse, Call, Header, SessionFor, SessionOf, SessionSubject};
 
 impl CoordinationService {
     /// Opens, keeps or closes a session, as `operation` says.
@@ -15,7 +15,7 @@ impl CoordinationService {
         call: &Call,
         SessionOf { keyspace, range, .. }: SessionOf,
         operation: kv::Operation,
-    ) -> Result<Answer<u64>, ApiError> {
+    ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.enter(call, &keyspace).await?;
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
         match self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await {
@@ -39,7 +39,7 @@ impl CoordinationService {
         &self,
         call: &Call,
         SessionFor { keyspace, subject, client }: SessionFor,
-    ) -> Result<Answer<u64>, ApiError> {
+    ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.enter(call, &keyspace).await?;
         // The session is for all keys of the range, so this one needs no permission of its own.
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
@@ -59,9 +59,9 @@ impl CoordinationService {
 }
 
 /// Returns the time for which a session may be idle, from the outcome of an operation on it.
-fn idle_time((header, outcome): (Header, kv::Outcome)) -> Result<Answer<u64>, ApiError> {
+fn idle_time((header, outcome): (Header, kv::Outcome)) -> Result<ApiResponse<u64>, ApiError> {
     match outcome {
-        kv::Outcome::Session { idle_max_ms } => Ok(Answer { header, value: idle_max_ms }),
+        kv::Outcome::Session { idle_max_ms } => Ok(ApiResponse { header, value: idle_max_ms }),
         other => Err(ApiError::unexpected("session", &other)),
     }
 }

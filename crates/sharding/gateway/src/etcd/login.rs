@@ -8,7 +8,7 @@ use holdfast_runtime::Deadline;
 
 use super::EtcdService;
 use crate::query::{Query, ReadSpec, Reply};
-use crate::types::{Answer, ApiError, Call, Password, RequiredRole};
+use crate::types::{ApiError, ApiResponse, Call, Password, RequiredRole};
 
 /// Time limit of a dummy request, which is sent only so that all logins take equally long.
 const DUMMY_REQUEST_MAX: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ impl EtcdService {
         keyspace: &str,
         name: String,
         password: Password,
-    ) -> Result<Answer<String>, ApiError> {
+    ) -> Result<ApiResponse<String>, ApiError> {
         self.topology.local.admit()?;
         if call.identity.tenant().is_some() {
             self.admission.enter(call, keyspace).await?;
@@ -60,7 +60,7 @@ impl EtcdService {
             read => read?,
         };
         match served.reply {
-            Reply::Token(Some(value)) => Ok(Answer { header: served.header, value }),
+            Reply::Token(Some(value)) => Ok(ApiResponse { header: served.header, value }),
             Reply::Token(None) => Err(ApiError::Auth(kv::AuthRefusal::AuthFailed)),
             other => Err(ApiError::unexpected("password", &other)),
         }
@@ -72,9 +72,9 @@ impl EtcdService {
         call: &Call,
         name: &str,
         password: &Password,
-    ) -> Result<Answer<String>, ApiError> {
+    ) -> Result<ApiResponse<String>, ApiError> {
         let token = self.authorizer.token_of_cluster(call, name, password).await?;
         let value = token.ok_or(ApiError::Auth(kv::AuthRefusal::AuthFailed))?;
-        Ok(Answer { header: self.topology.plain_header(), value })
+        Ok(ApiResponse { header: self.topology.plain_header(), value })
     }
 }

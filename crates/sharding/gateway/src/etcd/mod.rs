@@ -19,7 +19,7 @@ use crate::query::{Query, Reply};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
-use crate::types::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
+use crate::types::{ApiError, ApiResponse, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
 use crate::validation::{Validator, check_options};
 
 /// Interval at which a request checks whether its defragmentation has finished.
@@ -42,7 +42,7 @@ impl EtcdService {
         &self,
         call: &Call,
         request: EtcdRead,
-    ) -> Result<Answer<kv::EtcdOutcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::EtcdOutcome>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let EtcdRead { keyspace, txn, read } = request;
         check_options(&read)?;
@@ -52,7 +52,7 @@ impl EtcdService {
         self.validator.validate(&call.identity, &kv::Command::single(txn.clone()))?;
         let served = self.router.read_monotonic(call, locator, &spec, &Query::Etcd(txn)).await?;
         match served.reply {
-            Reply::Etcd(Ok(value)) => Ok(Answer { header: served.header, value }),
+            Reply::Etcd(Ok(value)) => Ok(ApiResponse { header: served.header, value }),
             other => Err(ApiError::unexpected("etcd", &other)),
         }
     }
@@ -93,7 +93,7 @@ impl EtcdService {
         call: &Call,
         keyspace: &str,
         revision: Revision,
-    ) -> Result<Answer<kv::HistoryHash>, ApiError> {
+    ) -> Result<ApiResponse<kv::HistoryHash>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Admin, keyspace, Keys::None)?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
@@ -106,7 +106,7 @@ impl EtcdService {
         };
         let value =
             self.disk.read_disk(Effort::Everything, call.deadline, replica.reader(), hash).await?;
-        Ok(Answer { header: self.own_header(&replica), value })
+        Ok(ApiResponse { header: self.own_header(&replica), value })
     }
 
     /// Serves [`crate::api::Gateway::defragment`].

@@ -17,9 +17,9 @@ use crate::auditing::{Begun, Recorded, done_at, done_if};
 use crate::timing::Outcome;
 use crate::topology::Locator;
 use crate::types::{
-    self, Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
-    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
-    SessionFor, SessionOf, SessionTag,
+    self, ApiError, ApiResponse, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease,
+    ListedLocks, LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease,
+    ReadOptions, Reply, SessionFor, SessionOf, SessionTag,
 };
 
 /// Concurrent renewals of a batch that was refused because of its caller. Anyone can cause that,
@@ -27,7 +27,7 @@ use crate::types::{
 const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
 impl types::Session for Gateway {
-    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
         let noted = self.note_session(call, "open_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
@@ -36,7 +36,7 @@ impl types::Session for Gateway {
             .recorded(noted, done_at)
     }
 
-    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, Answer<u64>> {
+    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
         let noted = self.shared.auditor.note(call, keyspace, || {
             let place = Locator::Position { keyspace, position: session.subject.position() };
@@ -47,14 +47,14 @@ impl types::Session for Gateway {
         self.services.coordination.session_for(call, session).recorded(noted, done_at)
     }
 
-    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
         let noted = self.note_session(call, "keep_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         let operation = SessionKeepAlive { client, watermark: session.watermark };
         self.services.coordination.session(call, session, operation.into()).recorded(noted, done_at)
     }
 
-    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
         let noted = self.note_session(call, "close_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
@@ -69,7 +69,7 @@ impl types::Lease for Gateway {
         &'a self,
         call: &'a Call,
         request: LeaseGrant,
-    ) -> Reply<'a, Answer<kv::LeaseOutcome>> {
+    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
         let class = Class::Write;
         let id = request.id;
         let noted = self.note_lease(call, (class, "grant_lease"), &request.keyspace, id);
@@ -81,12 +81,12 @@ impl types::Lease for Gateway {
         call: &'a Call,
         keyspace: &'a str,
         id: LeaseId,
-    ) -> Reply<'a, Answer<LeaseRemaining>> {
+    ) -> Reply<'a, ApiResponse<LeaseRemaining>> {
         let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, id);
         let renewed = async move {
-            let Answer { header, mut value } =
+            let ApiResponse { header, mut value } =
                 self.services.coordination.lease_renew(call, keyspace, &[id]).await?;
-            Ok(Answer { header, value: value.remove(0) })
+            Ok(ApiResponse { header, value: value.remove(0) })
         };
         renewed.recorded(noted, done_at)
     }
@@ -97,7 +97,7 @@ impl types::Lease for Gateway {
         keyspace: &'a str,
         id: LeaseId,
         session: Option<SessionTag>,
-    ) -> Reply<'a, Answer<kv::LeaseOutcome>> {
+    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
         let noted = self.note_lease(call, (Class::Write, "revoke_lease"), keyspace, id);
         self.services
             .coordination
@@ -111,7 +111,7 @@ impl types::Lease for Gateway {
         keyspace: &'a str,
         id: LeaseId,
         keys: bool,
-    ) -> Reply<'a, Answer<Option<LeaseState>>> {
+    ) -> Reply<'a, ApiResponse<Option<LeaseState>>> {
         let noted = self.note_lease(call, (Class::Read, "get_lease"), keyspace, id);
         self.services.coordination.lease_get(call, keyspace, id, keys).recorded(noted, done_at)
     }
@@ -122,7 +122,7 @@ impl types::Lease for Gateway {
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, Answer<Vec<ListedLease>>> {
+    ) -> Reply<'a, ApiResponse<Vec<ListedLease>>> {
         let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
         self.services.coordination.lease_list(call, keyspace, after, limit).recorded(noted, done_at)
     }
@@ -133,7 +133,7 @@ impl types::Lease for Gateway {
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, Answer<(Vec<LeaseRemaining>, bool)>> {
+    ) -> Reply<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>> {
         let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
         self.services
             .coordination
@@ -147,17 +147,21 @@ impl types::Lock for Gateway {
         &'a self,
         call: &'a Call,
         request: LockAcquire,
-    ) -> Reply<'a, Answer<LockAcquired>> {
+    ) -> Reply<'a, ApiResponse<LockAcquired>> {
         let noted = self.note_lock(call, (Class::Write, "acquire_lock"), &request.lock);
         self.services.coordination.lock_acquire(call, request).recorded(noted, acquired)
     }
 
-    fn keep_alive<'a>(&'a self, call: &'a Call, request: LockKeepAlive) -> Reply<'a, Answer<u64>> {
+    fn keep_alive<'a>(
+        &'a self,
+        call: &'a Call,
+        request: LockKeepAlive,
+    ) -> Reply<'a, ApiResponse<u64>> {
         let noted = self.note_lock(call, (Class::Read, "keep_lock"), &request.lock);
         self.services.coordination.lock_keep_alive(call, request).recorded(noted, done_at)
     }
 
-    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, Answer<bool>> {
+    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, ApiResponse<bool>> {
         let noted = self.note_lock(call, (Class::Write, "release_lock"), &request.lock);
         self.services.coordination.lock_release(call, request).recorded(noted, released)
     }
@@ -168,13 +172,17 @@ impl types::Lock for Gateway {
         keyspace: &'a str,
         name: Bytes,
         read: ReadOptions,
-    ) -> Reply<'a, Answer<kv::LockState>> {
+    ) -> Reply<'a, ApiResponse<kv::LockState>> {
         let steps = || Steps::Keys(Class::Read, "get_lock", vec![name.clone()]);
         let noted = self.shared.auditor.note(call, keyspace, steps);
         self.services.coordination.lock_inspect(call, keyspace, name, read).recorded(noted, done_at)
     }
 
-    fn list<'a>(&'a self, call: &'a Call, request: LockList) -> Reply<'a, Answer<ListedLocks>> {
+    fn list<'a>(
+        &'a self,
+        call: &'a Call,
+        request: LockList,
+    ) -> Reply<'a, ApiResponse<ListedLocks>> {
         let noted = self.shared.auditor.note(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
             Steps::Interval(Class::Read, "list_locks", start, end)
@@ -205,7 +213,7 @@ impl Gateway {
         call: &Call,
         keyspace: &str,
         ids: &[LeaseId],
-    ) -> Vec<Result<Answer<LeaseRemaining>, ApiError>> {
+    ) -> Vec<Result<ApiResponse<LeaseRemaining>, ApiError>> {
         let outcome = |results: &Vec<Result<_, ApiError>>| {
             let failed = results.iter().find(|result| result.is_err());
             failed.map_or(Outcome::Grpc(tonic::Code::Ok), Outcome::of)
@@ -219,7 +227,7 @@ impl Gateway {
         call: &Call,
         keyspace: &str,
         ids: &[LeaseId],
-    ) -> Vec<Result<Answer<LeaseRemaining>, ApiError>> {
+    ) -> Vec<Result<ApiResponse<LeaseRemaining>, ApiError>> {
         let mut at_once = REFUSED_RENEWALS_AT_ONCE;
         if ids.len() > 1 {
             let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, LeaseId(0));
@@ -230,8 +238,11 @@ impl Gateway {
                 .recorded(noted, done_at)
                 .await
             {
-                Ok(Answer { header, value }) => {
-                    return value.into_iter().map(|value| Ok(Answer { header, value })).collect();
+                Ok(ApiResponse { header, value }) => {
+                    return value
+                        .into_iter()
+                        .map(|value| Ok(ApiResponse { header, value }))
+                        .collect();
                 }
                 // No lease may expire while it waits for a half that has no leader yet.
                 Err(error) if error.is_split() => at_once = ids.len(),
@@ -292,11 +303,11 @@ impl Gateway {
 }
 
 /// The end of an attempt to take a lock, for its record.
-fn acquired(answer: &Answer<LockAcquired>) -> Ended<'_> {
+fn acquired(answer: &ApiResponse<LockAcquired>) -> Ended<'_> {
     done_if(answer, answer.value.token != 0)
 }
 
 /// The end of a release, for its record.
-fn released(answer: &Answer<bool>) -> Ended<'_> {
+fn released(answer: &ApiResponse<bool>) -> Ended<'_> {
     done_if(answer, answer.value)
 }

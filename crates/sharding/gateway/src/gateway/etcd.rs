@@ -10,7 +10,7 @@ use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
 use crate::meter::Measured;
 use crate::types::{
-    Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole,
+    ApiError, ApiResponse, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole,
 };
 
 impl Gateway {
@@ -19,7 +19,7 @@ impl Gateway {
         &'a self,
         call: &'a Call,
         request: EtcdRead,
-    ) -> Reply<'a, Answer<kv::EtcdOutcome>> {
+    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>> {
         let steps = || Steps::Operations(vec![request.txn.clone().into()]);
         let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -66,7 +66,7 @@ impl Gateway {
         call: &'a Call,
         keyspace: &'a str,
         revision: Revision,
-    ) -> Reply<'a, Answer<kv::HistoryHash>> {
+    ) -> Reply<'a, ApiResponse<kv::HistoryHash>> {
         let steps = || Steps::Whole(Class::Read, "history_hash", String::new());
         let noted = self.shared.auditor.note(call, keyspace, steps);
         self.services.etcd.history_hash(call, keyspace, revision).recorded(noted, done_at)
@@ -95,7 +95,7 @@ impl Gateway {
         keyspace: &'a str,
         name: String,
         password: Password,
-    ) -> Reply<'a, Answer<String>> {
+    ) -> Reply<'a, ApiResponse<String>> {
         let steps = || Steps::Whole(Class::Admin, "log_in", name.clone());
         let noted = self.shared.auditor.note(call, keyspace, steps);
         self.services.etcd.authenticate(call, keyspace, name, password).recorded(noted, logged_in)

@@ -16,14 +16,14 @@ use crate::keys::DistantLease;
 use crate::meter::Measured;
 use crate::topology::Locator;
 use crate::types::{
-    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
+    self, ApiError, ApiResponse, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
     GetResult, Header, History, ItemFound, ItemWritten, Items, RangeRequest, Reply, Scan, ScanPage,
     Watch, WatchItem, Write,
 };
 
 impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
-    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
+    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
         let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -35,7 +35,7 @@ impl Gateway {
         &'a self,
         call: &'a Call,
         request: BatchGet,
-    ) -> Reply<'a, Answer<Vec<ItemFound>>> {
+    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>> {
         let steps = || Steps::Keys(Class::Read, "get", request.keys.clone());
         let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -43,7 +43,11 @@ impl Gateway {
     }
 
     /// Carries out one mutation or transaction; see [`crate::api::Kv::write`].
-    pub fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
+    pub fn write<'a>(
+        &'a self,
+        call: &'a Call,
+        request: Write,
+    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -62,7 +66,7 @@ impl Gateway {
         call: &'a Call,
         request: Write,
         range: RangeId,
-    ) -> Reply<'a, Answer<kv::Outcome>> {
+    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -82,7 +86,7 @@ impl Gateway {
         request: Write,
         guard: kv::command::Compare,
         range: Option<RangeId>,
-    ) -> Reply<'a, Answer<kv::Outcome>> {
+    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
@@ -102,7 +106,7 @@ impl Gateway {
         &'a self,
         call: &'a Call,
         request: DeletePrefix,
-    ) -> Reply<'a, Answer<Deleted>> {
+    ) -> Reply<'a, ApiResponse<Deleted>> {
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
@@ -116,7 +120,7 @@ impl Gateway {
         &'a self,
         call: &'a Call,
         request: BatchWrite,
-    ) -> Reply<'a, Answer<Vec<ItemWritten>>> {
+    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>> {
         let steps = || {
             let operations = request.items.iter().map(|item| item.operation.clone());
             Steps::Operations(operations.collect())
@@ -239,18 +243,22 @@ impl Gateway {
 }
 
 impl types::Kv for Gateway {
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
+    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
         Gateway::get(self, call, request)
     }
 
-    fn history<'a>(&'a self, call: &'a Call, request: History) -> Reply<'a, Answer<kv::Versions>> {
+    fn history<'a>(
+        &'a self,
+        call: &'a Call,
+        request: History,
+    ) -> Reply<'a, ApiResponse<kv::Versions>> {
         let steps = || Steps::Keys(Class::Read, "history", vec![request.key.clone()]);
         let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         self.services.kv.history(call, request).measured(timed).recorded(noted, done_at)
     }
 
-    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
+    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, ApiResponse<kv::Outcome>> {
         Gateway::write(self, call, request)
     }
 
@@ -258,7 +266,7 @@ impl types::Kv for Gateway {
         &'a self,
         call: &'a Call,
         request: EtcdRead,
-    ) -> Reply<'a, Answer<kv::EtcdOutcome>> {
+    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>> {
         Gateway::etcd_read(self, call, request)
     }
 
@@ -266,7 +274,7 @@ impl types::Kv for Gateway {
         &'a self,
         call: &'a Call,
         request: DeletePrefix,
-    ) -> Reply<'a, Answer<Deleted>> {
+    ) -> Reply<'a, ApiResponse<Deleted>> {
         Gateway::delete_prefix(self, call, request)
     }
 
@@ -274,7 +282,7 @@ impl types::Kv for Gateway {
         &'a self,
         call: &'a Call,
         request: BatchGet,
-    ) -> Reply<'a, Answer<Vec<ItemFound>>> {
+    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>> {
         Gateway::batch_get(self, call, request)
     }
 
@@ -282,7 +290,7 @@ impl types::Kv for Gateway {
         &'a self,
         call: &'a Call,
         request: BatchWrite,
-    ) -> Reply<'a, Answer<Vec<ItemWritten>>> {
+    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>> {
         Gateway::batch_write(self, call, request)
     }
 
@@ -290,7 +298,7 @@ impl types::Kv for Gateway {
         &'a self,
         call: &'a Call,
         request: RangeRequest,
-    ) -> Reply<'a, Answer<kv::Outcome>> {
+    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         Box::pin(self.services.backup.command_range(call, request))
     }
 
@@ -308,6 +316,6 @@ impl types::Kv for Gateway {
 }
 
 /// The end of a deletion by prefix, for its record.
-fn deleted(answer: &Answer<Deleted>) -> Ended<'_> {
+fn deleted(answer: &ApiResponse<Deleted>) -> Ended<'_> {
     done_if(answer, answer.value.count > 0)
 }

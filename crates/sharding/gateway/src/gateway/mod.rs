@@ -48,7 +48,7 @@ use crate::forward::ForwardHandler;
 use crate::keys::KvService;
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
-use crate::memory::{AnswerHeld, AnswerRoom, NoRoom, ResponseMemory};
+use crate::memory::{HeldReservation, PoolExhausted, ResponseMemory, ResponseReservation};
 use crate::meter::Meter;
 use crate::origin::name_of;
 use crate::parts::GatewayParts;
@@ -300,13 +300,13 @@ impl Gateway {
         &self,
         keyspace: &str,
         deadline: Deadline,
-    ) -> impl Future<Output = Result<AnswerRoom, ApiError>> {
+    ) -> impl Future<Output = Result<ResponseReservation, ApiError>> {
         self.shared.memory.answer_room(keyspace, deadline)
     }
 
     /// Waits until a watch of `keyspace` may reserve memory for sending a bulk deletion. Few do so
     /// at a time, which leaves memory for other keyspaces. Keep the result until it has been sent.
-    pub async fn bulk_watch_turn(&self, keyspace: &str) -> impl Send + use<> {
+    pub async fn bulk_watch_permit(&self, keyspace: &str) -> impl Send + use<> {
         self.shared.parts.watch_budget.bulk_permit(keyspace).await
     }
 
@@ -319,12 +319,12 @@ impl Gateway {
         keyspace: &str,
         bytes: usize,
         deadline: Deadline,
-    ) -> impl Future<Output = Result<AnswerHeld, ApiError>> {
+    ) -> impl Future<Output = Result<HeldReservation, ApiError>> {
         self.shared.memory.hold_answer(keyspace, bytes, deadline)
     }
 
     /// As [`Gateway::hold_answer`], but without waiting, and only if half of the pool stays free.
-    pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+    pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         self.shared.memory.hold_spare(keyspace, bytes)
     }
 
@@ -332,14 +332,18 @@ impl Gateway {
     /// small.
     ///
     /// # Errors
-    /// [`NoRoom`]: drop the response, wait for a reservation, and read again.
-    pub fn hold_read(&self, keyspace: &str, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
+    /// [`PoolExhausted`]: drop the response, wait for a reservation, and read again.
+    pub fn hold_read(
+        &self,
+        keyspace: &str,
+        bytes: usize,
+    ) -> Result<Option<HeldReservation>, PoolExhausted> {
         self.shared.memory.hold_read(keyspace, bytes)
     }
 
     /// Reserves `bytes` for the response to a write, or nothing if the pool is exhausted: the
     /// outcome of a write must be returned. `None` if the response is small.
-    pub fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+    pub fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         self.shared.memory.hold_written(keyspace, bytes)
     }
 }

@@ -13,7 +13,7 @@ use crate::types::Call;
 
 impl Gateway {
     /// Returns a view of the requests that the ranges with the given spans have served here in the
-    /// last minute: their number in a sample, and their [`holdfast_model::parted_milli`].
+    /// last minute: their number in a sample, and their [`holdfast_model::smaller_half_milli`].
     pub fn range_requests(
         &self,
     ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {

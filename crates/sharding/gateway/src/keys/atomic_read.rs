@@ -22,7 +22,7 @@ use crate::merge::read_interval;
 use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
-use crate::types::{Answer, ApiError, Call, Header, Point};
+use crate::types::{ApiError, ApiResponse, Call, Header, Point};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;
@@ -53,7 +53,7 @@ impl KvService {
         call: &Call,
         keyspace: &str,
         txn: &Txn,
-    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+    ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
         let Some(reads) = Reads::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
         // As for the coordinator of a transaction, the other ranges may be on any node.
@@ -130,7 +130,7 @@ impl KvService {
         reads: &Reads<'_>,
         txn: &Txn,
         moment: &Moment,
-    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+    ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         let home = moment.ranges.iter().find(|(part, _)| part.span.contains(reads.home));
         let Some(&(home, header)) = home else { return Ok(None) };
         let succeeded = txn.compares.iter().all(|one| one.holds(moment.entries.get(&one.key)));
@@ -169,7 +169,7 @@ impl KvService {
             results_lost: false,
             across: Some(Box::new(kv::Across { points, ..kv::Across::default() })),
         };
-        Ok(Some(Answer { header, value: kv::Outcome::Txn(outcome) }))
+        Ok(Some(ApiResponse { header, value: kv::Outcome::Txn(outcome) }))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::auth::Identity;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::router::fan_out;
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError, BatchWrite, Call, ItemWritten};
+use crate::types::{ApiError, ApiResponse, BatchWrite, Call, ItemWritten};
 
 /// Time limit of the lookup. Without a result, the refusal stays as it is.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ impl KvService {
         &self,
         call: &Call,
         request: BatchWrite,
-    ) -> Result<Answer<Vec<ItemWritten>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<ItemWritten>>, ApiError> {
         let mut distant = Vec::new();
         for (index, item) in request.items.iter().enumerate() {
             let found = DistantLease::of(&request.keyspace, &item.operation);

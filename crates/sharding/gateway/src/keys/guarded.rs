@@ -10,7 +10,7 @@ use holdfast_model::{RangeId, Revision, position};
 
 use super::KvService;
 use crate::permissions::key_of;
-use crate::types::{Answer, ApiError, Call, Header, Write};
+use crate::types::{ApiError, ApiResponse, Call, Header, Write};
 
 impl KvService {
     /// Serves [`crate::api::Gateway::write_guarded`].
@@ -20,7 +20,7 @@ impl KvService {
         Write { keyspace, operation, session }: Write,
         guard: Compare,
         range: Option<RangeId>,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let key = key_of(&operation)?.clone();
         let returns_previous = matches!(&operation, kv::Operation::Put(put) if put.return_previous);
         let operation = transaction(guard.clone(), &key, operation).into();
@@ -39,7 +39,7 @@ impl KvService {
             return Err(ApiError::unexpected("guarded write", &answer.value));
         };
         let header = header_at(position(&key), answer.header, &ran);
-        Ok(Answer { header, value: outcome(ran, header.revision, returns_previous)? })
+        Ok(ApiResponse { header, value: outcome(ran, header.revision, returns_previous)? })
     }
 }
 

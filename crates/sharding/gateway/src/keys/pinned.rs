@@ -12,7 +12,7 @@ use super::KvService;
 use crate::permissions::key_of;
 use crate::query::{Query, ReadSpec, Reply};
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError, Call, Write};
+use crate::types::{ApiError, ApiResponse, Call, Write};
 
 impl KvService {
     /// Serves [`crate::api::Gateway::write_in_range`].
@@ -21,7 +21,7 @@ impl KvService {
         call: &Call,
         Write { keyspace, operation, session }: Write,
         range: RangeId,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let keyspace = keyspace.as_str();
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
@@ -40,7 +40,7 @@ impl KvService {
         let mut results = self.router.execute_in(call, keyspace, part, session, &operation).await;
         let missing = || Err(ApiError::BadResult("a command returned no result".into()));
         let (header, value) = results.pop().unwrap_or_else(missing)?;
-        Ok(Answer { header, value })
+        Ok(ApiResponse { header, value })
     }
 
     /// Returns a failed condition if `key` is in a range that does not continue `range`.
@@ -50,7 +50,7 @@ impl KvService {
         keyspace: &str,
         key: &Bytes,
         range: RangeId,
-    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+    ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         self.validator.limits.key(key)?;
         let locator = Locator::Position { keyspace, position: position(key) };
         let continues = |now: RangeId| self.topology.continues(now, range);
@@ -66,6 +66,9 @@ impl KvService {
             Reply::GetMany(entries) => entries.into_iter().next().flatten(),
             other => return Err(ApiError::unexpected("get", &other)),
         };
-        Ok(Some(Answer { header: read.header, value: kv::Outcome::ConditionFailed { current } }))
+        Ok(Some(ApiResponse {
+            header: read.header,
+            value: kv::Outcome::ConditionFailed { current },
+        }))
     }
 }

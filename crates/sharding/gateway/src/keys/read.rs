@@ -11,13 +11,14 @@ use holdfast_model::{Revision, position};
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{AnswerRoom, ResponseBudget};
+use crate::memory::{ResponseBudget, ResponseReservation};
 use crate::query::{
     Query, ReadResponse, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
 };
 use crate::topology::Locator;
 use crate::types::{
-    Answer, ApiError, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point, ReadLevel,
+    ApiError, ApiResponse, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point,
+    ReadLevel,
 };
 use crate::validation::check_options;
 
@@ -27,7 +28,7 @@ impl KvService {
         &self,
         call: &Call,
         request: Get,
-    ) -> Result<Answer<GetResult>, ApiError> {
+    ) -> Result<ApiResponse<GetResult>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         self.validator.limits.key(&request.key)?;
         check_options(&request.read)?;
@@ -38,7 +39,7 @@ impl KvService {
         let query = Query::Get(request.key);
         let is_monotonic =
             spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
-        let mut room = None::<AnswerRoom>;
+        let mut room = None::<ResponseReservation>;
         // Reads at most twice: any value fits into the reservation.
         loop {
             let served = if is_monotonic {
@@ -61,7 +62,10 @@ impl KvService {
                 None => self.memory.hold_read(&request.keyspace, bytes),
             };
             if let Ok(held) = held {
-                return Ok(Answer { header, value: GetResult { entry, now_ms, staleness, held } });
+                return Ok(ApiResponse {
+                    header,
+                    value: GetResult { entry, now_ms, staleness, held },
+                });
             }
             drop(entry);
             // In a box, because this is rare.
@@ -76,7 +80,7 @@ impl KvService {
         &self,
         call: &Call,
         mut request: BatchGet,
-    ) -> Result<Answer<Vec<ItemFound>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<ItemFound>>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let keyspace = &request.keyspace;
         let keys = &request.keys;
@@ -96,7 +100,7 @@ impl KvService {
             positions.push(position(key));
         }
         self.topology.known_keyspace(keyspace)?;
-        let mut reserved = None::<AnswerRoom>;
+        let mut reserved = None::<ResponseReservation>;
         // Reads at most twice: the reservation is large enough for any response.
         loop {
             let room = if reserved.is_some() || call.identity.is_system() {
@@ -113,7 +117,7 @@ impl KvService {
                 if let Some(first) = value.iter_mut().flatten().next() {
                     first.held = held;
                 }
-                return Ok(Answer { header: self.topology.plain_header(), value });
+                return Ok(ApiResponse { header: self.topology.plain_header(), value });
             }
             // It holds nothing while it waits, or two batches could wait for each other.
             drop(value);
@@ -171,7 +175,7 @@ impl KvService {
         &self,
         call: &Call,
         request: History,
-    ) -> Result<Answer<kv::Versions>, ApiError> {
+    ) -> Result<ApiResponse<kv::Versions>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let History { keyspace, key, limit, read } = request;
         self.validator.limits.key(&key)?;
@@ -188,7 +192,7 @@ impl KvService {
             Reply::Versions(value) => {
                 // The clock of a read point stands still while nothing is written.
                 let clock_ms = served.now_ms.max(served.header.clock_ms);
-                Ok(Answer { header: Header { clock_ms, ..served.header }, value })
+                Ok(ApiResponse { header: Header { clock_ms, ..served.header }, value })
             }
             other => Err(ApiError::unexpected("history", &other)),
         }

@@ -9,7 +9,7 @@ use holdfast_kv::command::Txn;
 use super::KvService;
 use crate::topology::Locator;
 use crate::transactions::{Extent, TRANSACTIONS_VERSION, check_flat};
-use crate::types::{Answer, ApiError, Call, SessionTag};
+use crate::types::{ApiError, ApiResponse, Call, SessionTag};
 
 impl KvService {
     /// Runs a transaction that has been authorized.
@@ -19,7 +19,7 @@ impl KvService {
         keyspace: &str,
         txn: &Txn,
         session: Option<SessionTag>,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let covers_all = txn.covers_all();
         if covers_all {
             let what = "reading an interval of all ranges in a transaction";
@@ -36,7 +36,7 @@ impl KvService {
             Err(error) if error.is_split() && is_apart() => {
                 Box::pin(self.transact_across(call, keyspace, txn, extent.home, session)).await
             }
-            ran => ran.map(|(header, value)| Answer { header, value }),
+            ran => ran.map(|(header, value)| ApiResponse { header, value }),
         }
     }
 
@@ -48,7 +48,7 @@ impl KvService {
         txn: &Txn,
         home: u64,
         session: Option<SessionTag>,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         check_flat(txn)?;
         // A retry in a session must return the same results, which requires a decision.
         if session.is_none() {

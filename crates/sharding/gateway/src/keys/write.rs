@@ -23,7 +23,7 @@ use crate::query::{
 use crate::router::fan_out;
 use crate::topology::{Locator, Part};
 use crate::types::{
-    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
+    ApiError, ApiResponse, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
     ReadLevel, Write,
 };
 
@@ -47,7 +47,7 @@ impl KvService {
         &self,
         call: &Call,
         request: Write,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let Write { keyspace, operation, session } = request;
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
@@ -65,7 +65,7 @@ impl KvService {
         };
         let command = self.validator.single(call, session, operation)?;
         let (header, value) = self.router.execute(call, locator, command).await?.single()?;
-        Ok(Answer { header, value })
+        Ok(ApiResponse { header, value })
     }
 
     /// Serves [`crate::api::Gateway::delete_prefix`].
@@ -73,7 +73,7 @@ impl KvService {
         &self,
         call: &Call,
         request: DeletePrefix,
-    ) -> Result<Answer<Deleted>, ApiError> {
+    ) -> Result<ApiResponse<Deleted>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let DeletePrefix { keyspace, prefix, session } = request;
         self.validator.limits.prefix(&prefix)?;
@@ -162,7 +162,7 @@ impl KvService {
         &self,
         left: usize,
         responses: Vec<Result<(Header, kv::Outcome), ApiError>>,
-    ) -> Result<Answer<Deleted>, ApiError> {
+    ) -> Result<ApiResponse<Deleted>, ApiError> {
         let mut deleted = Deleted { more: left > 0, ..Deleted::default() };
         let mut header = self.topology.plain_header();
         let several = responses.len() + left > 1;
@@ -185,7 +185,7 @@ impl KvService {
             }
         }
         match failed {
-            None => Ok(Answer { header, value: deleted }),
+            None => Ok(ApiResponse { header, value: deleted }),
             Some(error) if deleted.count == 0 => Err(error),
             // Some ranges have deleted keys and others have not: the outcome is unknown.
             Some(error) => Err(ApiError::OutcomeUnknown {
@@ -203,7 +203,7 @@ impl KvService {
         &self,
         call: &Call,
         request: BatchWrite,
-    ) -> Result<Answer<Vec<ItemWritten>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<ItemWritten>>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let BatchWrite { keyspace, items, session } = request;
         let most = self.validator.rules(&call.identity).batch_operations_max;
@@ -228,7 +228,7 @@ impl KvService {
         // If all items are in one range, the header has it and its leader, as for a single write.
         let mut headers = value.iter().flatten().map(|item| item.header);
         let header = headers.next().filter(|first| headers.all(|other| other.range == first.range));
-        Ok(Answer { header: header.unwrap_or_else(|| self.topology.plain_header()), value })
+        Ok(ApiResponse { header: header.unwrap_or_else(|| self.topology.plain_header()), value })
     }
 
     /// Sends each range its items, all ranges at once unless they may return entries. Items that
@@ -295,8 +295,10 @@ impl KvService {
             Ok(mut proposed) if proposed.items.len() == members.len() => {
                 self.router.allow_retry_of_overtaken(&mut proposed);
                 let header = proposed.header;
-                let response =
-                    |value: kv::Outcome| Answer { header: with_revision(header, &value), value };
+                let response = |value: kv::Outcome| ApiResponse {
+                    header: with_revision(header, &value),
+                    value,
+                };
                 let returned = proposed.items.into_iter().map(|item| fitting(room, item));
                 returned.map(|item| item.map(response)).collect()
             }

@@ -95,7 +95,9 @@ impl Executor {
         let permit = if is_bulk(command) { Some(acquire_permit().await?) } else { None };
         let mut waited = Waited::default();
         let mut proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
-        if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
+        if proposed == Err(ProposeError::DiskFull)
+            && self.topology.local.accepts_writes_again(range)
+        {
             // A deletion frees quota at once, not only when sizes are next compared.
             proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         }

@@ -12,7 +12,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::limits::REQUEST_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{AnswerHeld, AnswerRoom, SMALL_BYTES_MAX};
+use super::{HeldReservation, ResponseReservation, SMALL_BYTES_MAX};
 use crate::errors::ApiError;
 
 /// The bytes that one response may still grow by. Clones share them.
@@ -66,9 +66,9 @@ impl ResponseBudget {
 
     /// Returns the reservation of the whole response, to be held until that has been sent. A small
     /// response has none.
-    pub fn held(&self) -> Option<AnswerHeld> {
+    pub fn held(&self) -> Option<HeldReservation> {
         let taken = self.share.as_ref()?.taken.lock().take()?;
-        Some(AnswerRoom::of(taken).keep(self.used()))
+        Some(ResponseReservation::of(taken).keep(self.used()))
     }
 }
 

@@ -35,17 +35,17 @@ pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
 /// The reservation of a response that is being read: in the node's pool, and in its tenant's share.
 #[derive(Debug)]
-pub struct AnswerRoom(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+pub struct ResponseReservation(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The reservation of a response that was read. In the extensions of a response on a client port,
 /// it is held until the response has been sent.
 #[derive(Clone, Debug)]
-pub struct AnswerHeld {
-    _room: Arc<AnswerRoom>,
+pub struct HeldReservation {
+    _room: Arc<ResponseReservation>,
 }
 
 /// Reservations do not affect the equality of responses.
-impl PartialEq for AnswerHeld {
+impl PartialEq for HeldReservation {
     fn eq(&self, _other: &Self) -> bool {
         true
     }
@@ -53,9 +53,9 @@ impl PartialEq for AnswerHeld {
 
 /// The error for a response that cannot stay in memory, because the pool is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoRoom;
+pub struct PoolExhausted;
 
-impl AnswerRoom {
+impl ResponseReservation {
     /// Creates a reservation from `taken`, which has one permit for each byte.
     pub fn of(taken: OwnedSemaphorePermit) -> Self {
         Self(taken, None)
@@ -67,11 +67,11 @@ impl AnswerRoom {
     }
 
     /// Releases the memory that a response of `bytes` does not need.
-    pub fn keep(mut self, bytes: usize) -> AnswerHeld {
+    pub fn keep(mut self, bytes: usize) -> HeldReservation {
         for room in std::iter::once(&mut self.0).chain(&mut self.1) {
             drop(room.split(room.num_permits().saturating_sub(bytes)));
         }
-        AnswerHeld { _room: Arc::new(self) }
+        HeldReservation { _room: Arc::new(self) }
     }
 }
 
@@ -99,7 +99,7 @@ impl ResponseMemory {
         &self,
         keyspace: &str,
         deadline: Deadline,
-    ) -> Result<AnswerRoom, ApiError> {
+    ) -> Result<ResponseReservation, ApiError> {
         self.answers.take(keyspace, ANSWER_BYTES_MAX, deadline).await
     }
 
@@ -109,12 +109,12 @@ impl ResponseMemory {
         keyspace: &str,
         bytes: usize,
         deadline: Deadline,
-    ) -> Result<AnswerHeld, ApiError> {
+    ) -> Result<HeldReservation, ApiError> {
         Ok(self.answers.take(keyspace, bytes, deadline).await?.keep(bytes))
     }
 
     /// Serves [`crate::api::Gateway::hold_spare`].
-    pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+    pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         if self.answers.all.available_permits().checked_sub(bytes)? < self.answers.bytes_max / 2 {
             return None;
         }
@@ -130,15 +130,15 @@ impl ResponseMemory {
         &self,
         keyspace: &str,
         bytes: usize,
-    ) -> Result<Option<AnswerHeld>, NoRoom> {
+    ) -> Result<Option<HeldReservation>, PoolExhausted> {
         if bytes <= SMALL_BYTES_MAX {
             return Ok(None);
         }
-        self.reads.try_take(keyspace, bytes).map(|room| Some(room.keep(bytes))).ok_or(NoRoom)
+        self.reads.try_take(keyspace, bytes).map(|room| Some(room.keep(bytes))).ok_or(PoolExhausted)
     }
 
     /// Serves [`crate::api::Gateway::hold_written`].
-    pub(crate) fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+    pub(crate) fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         if bytes <= SMALL_BYTES_MAX {
             return None;
         }
@@ -154,7 +154,7 @@ impl ResponseMemory {
         &self,
         keyspace: &str,
         deadline: Deadline,
-    ) -> Result<AnswerRoom, ApiError> {
+    ) -> Result<ResponseReservation, ApiError> {
         self.reads.take(keyspace, REQUEST_BYTES_MAX, deadline).await
     }
 }
@@ -170,9 +170,13 @@ mod tests {
         assert_eq!(gateway.hold_written("", SMALL_BYTES_MAX), None);
         let long = 2 * SMALL_BYTES_MAX;
         let told = gateway.hold_written("", long).unwrap();
-        assert_eq!(gateway.hold_read("", long), Err(NoRoom));
+        assert_eq!(gateway.hold_read("", long), Err(PoolExhausted));
         assert!(gateway.hold_written("", long).is_some());
-        assert_eq!(gateway.hold_read("", long), Err(NoRoom), "the first one has not been sent");
+        assert_eq!(
+            gateway.hold_read("", long),
+            Err(PoolExhausted),
+            "the first one has not been sent"
+        );
         drop(told);
         assert!(gateway.hold_read("", long).is_ok());
     }
@@ -180,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_keeps_what_it_needs_until_it_has_left() {
         let all = Arc::new(tokio::sync::Semaphore::new(100));
-        let room = AnswerRoom::of(all.clone().acquire_many_owned(80).await.unwrap());
+        let room = ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
         assert_eq!((room.bytes(), all.available_permits()), (80, 20));
         let held = room.keep(30);
         assert_eq!(all.available_permits(), 70);
@@ -189,7 +193,7 @@ mod tests {
         assert_eq!(all.available_permits(), 70);
         drop(other);
         assert_eq!(all.available_permits(), 100);
-        let room = AnswerRoom::of(all.clone().acquire_many_owned(80).await.unwrap());
+        let room = ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
         let _held = room.keep(90);
         assert_eq!(all.available_permits(), 20, "it is not larger than its room");
     }

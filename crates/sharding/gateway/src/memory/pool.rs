@@ -9,7 +9,7 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::tls::Tenants;
 use tokio::sync::Semaphore;
 
-use super::AnswerRoom;
+use super::ResponseReservation;
 use crate::errors::ApiError;
 use crate::keyed_semaphore::KeyedSemaphore;
 
@@ -34,10 +34,10 @@ impl Pool {
         if self.tenants.has(keyspace) { Arc::new(Semaphore::new(0)) } else { self.all.clone() }
     }
 
-    pub fn try_take(&self, keyspace: &str, bytes: usize) -> Option<AnswerRoom> {
+    pub fn try_take(&self, keyspace: &str, bytes: usize) -> Option<ResponseReservation> {
         let (share, permits) = self.share(keyspace, bytes);
         let share = share.map(|share| share.try_acquire_many_owned(permits)).transpose().ok()?;
-        Some(AnswerRoom(self.all.clone().try_acquire_many_owned(permits).ok()?, share))
+        Some(ResponseReservation(self.all.clone().try_acquire_many_owned(permits).ok()?, share))
     }
 
     pub async fn take(
@@ -45,7 +45,7 @@ impl Pool {
         keyspace: &str,
         bytes: usize,
         deadline: Deadline,
-    ) -> Result<AnswerRoom, ApiError> {
+    ) -> Result<ResponseReservation, ApiError> {
         let (share, permits) = self.share(keyspace, bytes);
         let taken = async {
             // The share comes first, so that a tenant does not wait in the queue of the others.
@@ -53,7 +53,10 @@ impl Pool {
                 Some(share) => Some(share.acquire_many_owned(permits).await.ok()?),
                 None => None,
             };
-            Some(AnswerRoom(self.all.clone().acquire_many_owned(permits).await.ok()?, share))
+            Some(ResponseReservation(
+                self.all.clone().acquire_many_owned(permits).await.ok()?,
+                share,
+            ))
         };
         let late = |_| ApiError::Deadline("other large responses are still being sent".into());
         let closed = || ApiError::NotReady("the node is stopping".into());

@@ -16,10 +16,10 @@ use super::{Destination, Retries, Router, answer_by, messages, unsent};
 use crate::auth::Identity;
 use crate::query::Proposed;
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError, Call};
+use crate::types::{ApiError, ApiResponse, Call};
 
 /// The response of a coordinator.
-pub(crate) type Coordinated = Result<Answer<kv::Outcome>, ApiError>;
+pub(crate) type Coordinated = Result<ApiResponse<kv::Outcome>, ApiError>;
 
 /// Serves a command of one item as the coordinator at a replica of this node. An error that names
 /// a leader or an epoch must be about the range of that replica.
@@ -81,7 +81,7 @@ impl Router {
         };
         let command = self.forwarded_command(&identity, bytes)?;
         let call = Call { identity, deadline, direct: false };
-        let Answer { header, value } = here(home, call, command).await?;
+        let ApiResponse { header, value } = here(home, call, command).await?;
         Ok(messages::proposed_message(Proposed { header, items: vec![Ok(value)] }))
     }
 
@@ -95,7 +95,7 @@ impl Router {
         let proposing = self.executor.propose(replica, &call.identity, &mut command, call.deadline);
         let ran = Box::pin(proposing).await.and_then(Proposed::single);
         let (header, value) = ran.map_err(|e| self.note_refusal(replica.options().range, e))?;
-        Ok(Answer { header, value })
+        Ok(ApiResponse { header, value })
     }
 
     fn coordinated(&self, response: ForwardResponse) -> Coordinated {
@@ -103,6 +103,6 @@ impl Router {
         // The revision of the outcome may be that of another range.
         let header = proposed.header;
         self.note_seen(&header);
-        Ok(Answer { header, value: proposed.single()?.1 })
+        Ok(ApiResponse { header, value: proposed.single()?.1 })
     }
 }

@@ -146,7 +146,7 @@ enums! {
         Txn { flag as succeeded, results },
     } else "transaction step"
 
-    kv::AuthAnswer = peer::ForwardAuth, peer::forward_auth::Kind {
+    kv::AuthResponse = peer::ForwardAuth, peer::forward_auth::Kind {
         Done {},
         Status { enabled, revision },
         User { names as roles },
@@ -258,16 +258,16 @@ mod tests {
         kv::EtcdOutcome { succeeded: true, revision, changed: true, results }
     }
 
-    fn auth_answers() -> impl Iterator<Item = kv::AuthAnswer> {
+    fn auth_answers() -> impl Iterator<Item = kv::AuthResponse> {
         let names = vec!["a".to_owned(), "b".to_owned()];
         let (key, range_end) = ("k".into(), "\0".into());
         let permissions = vec![AuthPermission { verb: 2, key, range_end }];
         let responses = [
-            kv::AuthAnswer::Done,
-            kv::AuthAnswer::Status { enabled: true, revision: 7 },
-            kv::AuthAnswer::User { roles: names.clone() },
-            kv::AuthAnswer::Role { permissions },
-            kv::AuthAnswer::Names(names),
+            kv::AuthResponse::Done,
+            kv::AuthResponse::Status { enabled: true, revision: 7 },
+            kv::AuthResponse::User { roles: names.clone() },
+            kv::AuthResponse::Role { permissions },
+            kv::AuthResponse::Names(names),
         ];
         responses.into_iter()
     }

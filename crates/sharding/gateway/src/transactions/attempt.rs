@@ -29,7 +29,7 @@ use super::{TxnService, is_unavailable, system_call};
 use crate::query::{Query, ReadSpec};
 use crate::router::Coordinated;
 use crate::topology::{Locator, Part};
-use crate::types::{Answer, ApiError, Header, ReadLevel, TxnEvent};
+use crate::types::{ApiError, ApiResponse, Header, ReadLevel, TxnEvent};
 
 /// Pause before each check of a part that has not voted yet.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
@@ -245,7 +245,7 @@ impl TxnService {
         assert_eq!(votes.len(), plan.parts.len(), "a decision needs the vote of every part");
         let share = plan.home.share.clone();
         let decide = Decide { attempt: plan.attempt, payload: *payload, share, votes };
-        let Answer { header, value } = if defect!(DECIDE_FORWARDED) {
+        let ApiResponse { header, value } = if defect!(DECIDE_FORWARDED) {
             Box::pin(self.decide_anywhere(request, decide)).await?
         } else {
             let command = self.validator.single(call, *session, decide.into())?;
@@ -264,7 +264,7 @@ impl TxnService {
         let operation = kv::Operation::from(decide);
         let decided =
             self.router.execute_operation(call, locator, request.session, operation).await;
-        decided.map(|(header, value)| Answer { header, value })
+        decided.map(|(header, value)| ApiResponse { header, value })
     }
 
     /// Finishes all parts of a decision, and then reports it.

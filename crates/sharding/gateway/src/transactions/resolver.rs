@@ -25,7 +25,7 @@ use holdfast_runtime::{stall_point, timeout};
 use super::{TxnService, system_call};
 use crate::router::Coordinated;
 use crate::topology::Locator;
-use crate::types::{Answer, Call};
+use crate::types::{ApiResponse, Call};
 
 /// Interval between the rounds of a resolver. Finished decisions are batched for this long.
 const ROUND: Duration = Duration::from_millis(100);
@@ -94,7 +94,10 @@ impl TxnService {
         resolve: Resolve,
     ) -> Coordinated {
         if self.running.is_running(resolve.attempt) && !defect!(ABORT_WHILE_RUNNING) {
-            return Ok(Answer { header: self.topology.header_of(home), value: kv::Outcome::Noop });
+            return Ok(ApiResponse {
+                header: self.topology.header_of(home),
+                value: kv::Outcome::Noop,
+            });
         }
         self.router.propose_at(home, call, kv::Command::single(resolve)).await
     }

@@ -16,7 +16,7 @@ use super::coordinator::Request;
 use super::shares::PlacedShare;
 use crate::router::{Coordinated, fan_out};
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError};
+use crate::types::{ApiError, ApiResponse};
 
 /// The outcome of one share.
 struct ShareOutcome {
@@ -75,7 +75,7 @@ impl TxnService {
         if outcome.results_lost {
             outcome.results.clear();
         }
-        Ok(Answer { header, value: kv::Outcome::Txn(outcome) })
+        Ok(ApiResponse { header, value: kv::Outcome::Txn(outcome) })
     }
 
     /// Rebuilds the results of a share from history, in the halves of its range if that has split.

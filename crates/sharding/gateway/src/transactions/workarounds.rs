@@ -15,7 +15,7 @@ use super::{TRANSACTIONS_VERSION, TxnService};
 use crate::auth::{Keys, Verb};
 use crate::permissions::{access_of, keys};
 use crate::topology::Locator;
-use crate::types::{Answer, ApiError, Call, SessionTag};
+use crate::types::{ApiError, ApiResponse, Call, SessionTag};
 
 /// Longest part of a key that an error message shows.
 const QUOTED_BYTES_MAX: usize = 64;
@@ -45,7 +45,7 @@ impl TxnService {
         keyspace: &str,
         txn: &Txn,
         session: Option<SessionTag>,
-    ) -> Result<Answer<kv::Outcome>, ApiError> {
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let mut refused = None;
         // It is resent only with a narrower locator, which bounds the number of attempts.
         let unplaced = loop {
@@ -59,7 +59,7 @@ impl TxnService {
                 return Err(error);
             }
             match self.router.execute_operation(call, locator, session, txn.clone()).await {
-                Ok((header, value)) => return Ok(Answer { header, value }),
+                Ok((header, value)) => return Ok(ApiResponse { header, value }),
                 Err(error) if error.is_split() => refused = Some((locator, error)),
                 Err(error) => return Err(error),
             }
@@ -70,7 +70,7 @@ impl TxnService {
             let operation = txn.clone().into();
             let recalled = Box::pin(self.router.recall(call, locator, session, operation)).await?;
             if let Some((header, value)) = recalled {
-                return Ok(Answer { header, value });
+                return Ok(ApiResponse { header, value });
             }
         }
         Err(unplaced.error)

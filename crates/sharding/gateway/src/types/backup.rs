@@ -5,7 +5,7 @@ use holdfast_kv as kv;
 use holdfast_model::RangeId;
 use holdfast_wire::v1;
 
-use super::AnswerHeld;
+use super::HeldReservation;
 
 /// A page of a backup.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct BackupPage {
     /// The response.
     pub page: v1::BackupReadResponse,
     /// Its share of the node's memory, to be kept until it has been sent.
-    pub held: AnswerHeld,
+    pub held: HeldReservation,
 }
 
 /// A step in filling a range; see the service `Backup`.

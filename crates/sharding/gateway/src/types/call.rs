@@ -95,16 +95,16 @@ impl Usage {
 
 /// A response with its header.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer<T> {
+pub struct ApiResponse<T> {
     /// The range, node and revision that produced the response.
     pub header: Header,
     pub value: T,
 }
 
-impl<T> Answer<T> {
+impl<T> ApiResponse<T> {
     /// Converts the value and keeps the header.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
-        Answer { header: self.header, value: change(self.value) }
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> ApiResponse<U> {
+        ApiResponse { header: self.header, value: change(self.value) }
     }
 }
 

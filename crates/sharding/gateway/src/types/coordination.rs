@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::{ClientId, LeaseId, RangeId, position};
 
-use super::{Answer, AnswerHeld, Call, ReadOptions, Reply, SessionTag};
+use super::{ApiResponse, Call, HeldReservation, ReadOptions, Reply, SessionTag};
 
 /// A session of one range.
 #[derive(Clone, Debug)]
@@ -52,16 +52,16 @@ impl SessionSubject {
 /// Exactly-once sessions of a range.
 pub trait Session: Send + Sync + 'static {
     /// Opens a session; returns how long it may stay idle, milliseconds of range time. Idempotent.
-    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;
+    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
 
     /// Like [`Session::open`]; the header of the response has the range.
-    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, Answer<u64>>;
+    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>>;
 
     /// Keeps an idle session from ending.
-    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;
+    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
 
     /// Ends a session; its id is never opened again in that range.
-    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;
+    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
 }
 
 /// Grants a lease.
@@ -112,7 +112,7 @@ pub struct LeaseState {
     /// Its keys, if they were requested.
     pub keys: Vec<Bytes>,
     /// The memory reservation for many keys, held until they have been sent.
-    pub held: Option<AnswerHeld>,
+    pub held: Option<HeldReservation>,
 }
 
 /// Leases, which keep keys alive as long as clients renew them.
@@ -122,7 +122,7 @@ pub trait Lease: Send + Sync + 'static {
         &'a self,
         call: &'a Call,
         request: LeaseGrant,
-    ) -> Reply<'a, Answer<kv::LeaseOutcome>>;
+    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>>;
 
     /// Renews a lease for its full time to live. Renewals of many leases share a log entry.
     fn renew<'a>(
@@ -130,7 +130,7 @@ pub trait Lease: Send + Sync + 'static {
         call: &'a Call,
         keyspace: &'a str,
         id: LeaseId,
-    ) -> Reply<'a, Answer<LeaseRemaining>>;
+    ) -> Reply<'a, ApiResponse<LeaseRemaining>>;
 
     /// Revokes a lease and deletes its keys in one revision.
     fn revoke<'a>(
@@ -139,7 +139,7 @@ pub trait Lease: Send + Sync + 'static {
         keyspace: &'a str,
         id: LeaseId,
         session: Option<SessionTag>,
-    ) -> Reply<'a, Answer<kv::LeaseOutcome>>;
+    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>>;
 
     /// Returns the state of a lease; `None` if it does not exist.
     fn look<'a>(
@@ -148,7 +148,7 @@ pub trait Lease: Send + Sync + 'static {
         keyspace: &'a str,
         id: LeaseId,
         keys: bool,
-    ) -> Reply<'a, Answer<Option<LeaseState>>>;
+    ) -> Reply<'a, ApiResponse<Option<LeaseState>>>;
 
     /// Lists at most `limit` leases with ids above `after`, by id, in a keyspace of one range.
     fn leases<'a>(
@@ -157,7 +157,7 @@ pub trait Lease: Send + Sync + 'static {
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, Answer<Vec<ListedLease>>>;
+    ) -> Reply<'a, ApiResponse<Vec<ListedLease>>>;
 
     /// Lists at most `limit` leases of any keyspace with ids above `after`, by id, with their
     /// remaining time; also returns whether there may be more.
@@ -167,7 +167,7 @@ pub trait Lease: Send + Sync + 'static {
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, Answer<(Vec<LeaseRemaining>, bool)>>;
+    ) -> Reply<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>>;
 }
 
 /// A lock and the owner that a request acts for.
@@ -260,13 +260,17 @@ pub trait Lock: Send + Sync + 'static {
         &'a self,
         call: &'a Call,
         request: LockAcquire,
-    ) -> Reply<'a, Answer<LockAcquired>>;
+    ) -> Reply<'a, ApiResponse<LockAcquired>>;
 
     /// Renews a held lock for its full time to live; returns the remaining time, milliseconds.
-    fn keep_alive<'a>(&'a self, call: &'a Call, request: LockKeepAlive) -> Reply<'a, Answer<u64>>;
+    fn keep_alive<'a>(
+        &'a self,
+        call: &'a Call,
+        request: LockKeepAlive,
+    ) -> Reply<'a, ApiResponse<u64>>;
 
     /// Releases a lock; returns whether the owner held it or waited for it.
-    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, Answer<bool>>;
+    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, ApiResponse<bool>>;
 
     /// Returns the state of a lock.
     fn inspect<'a>(
@@ -275,8 +279,9 @@ pub trait Lock: Send + Sync + 'static {
         keyspace: &'a str,
         name: Bytes,
         read: ReadOptions,
-    ) -> Reply<'a, Answer<kv::LockState>>;
+    ) -> Reply<'a, ApiResponse<kv::LockState>>;
 
     /// Lists held locks. All nodes that may serve the request must support it.
-    fn list<'a>(&'a self, call: &'a Call, request: LockList) -> Reply<'a, Answer<ListedLocks>>;
+    fn list<'a>(&'a self, call: &'a Call, request: LockList)
+    -> Reply<'a, ApiResponse<ListedLocks>>;
 }

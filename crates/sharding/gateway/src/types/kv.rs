@@ -9,8 +9,8 @@ use holdfast_kv as kv;
 use holdfast_model::{ClientId, KeyspaceKind, RangeId, Revision};
 
 use super::{
-    Answer, AnswerHeld, ApiError, Call, Header, Items, Point, RangeRequest, ReadOptions, Reply,
-    Staleness,
+    ApiError, ApiResponse, Call, Header, HeldReservation, Items, Point, RangeRequest, ReadOptions,
+    Reply, Staleness,
 };
 
 /// The operation number and session of a mutation that happens exactly once.
@@ -46,14 +46,14 @@ pub struct GetResult {
     pub staleness: Option<Staleness>,
     /// The memory reservation for a long value, held until it has been sent. Among the results of a
     /// batch, the first entry has the reservation for all.
-    pub held: Option<AnswerHeld>,
+    pub held: Option<HeldReservation>,
 }
 
 /// The result for one key of a batch of reads.
 pub type ItemFound = Result<GetResult, ApiError>;
 
 /// The result of one write of a batch.
-pub type ItemWritten = Result<Answer<kv::Outcome>, ApiError>;
+pub type ItemWritten = Result<ApiResponse<kv::Outcome>, ApiError>;
 
 /// One put, delete, increment or transaction.
 #[derive(Clone, Debug)]
@@ -275,35 +275,39 @@ pub enum WatchItem {
 /// Keys and values, routed to the ranges that hold them.
 pub trait Kv: Send + Sync + 'static {
     /// Reads one key.
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>>;
+    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>>;
 
     /// Returns the versions of one key; the clock in the header is the present one. All nodes that
     /// may serve the request must support it.
-    fn history<'a>(&'a self, call: &'a Call, request: History) -> Reply<'a, Answer<kv::Versions>>;
+    fn history<'a>(
+        &'a self,
+        call: &'a Call,
+        request: History,
+    ) -> Reply<'a, ApiResponse<kv::Versions>>;
 
     /// Executes one mutation or transaction. A condition that does not hold is not an error.
-    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>>;
+    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, ApiResponse<kv::Outcome>>;
 
     /// Reads with etcd's semantics. The whole response is from one revision, that of the header.
     fn etcd_read<'a>(
         &'a self,
         call: &'a Call,
         request: EtcdRead,
-    ) -> Reply<'a, Answer<kv::EtcdOutcome>>;
+    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>>;
 
     /// Deletes by prefix.
     fn delete_prefix<'a>(
         &'a self,
         call: &'a Call,
         request: DeletePrefix,
-    ) -> Reply<'a, Answer<Deleted>>;
+    ) -> Reply<'a, ApiResponse<Deleted>>;
 
     /// Reads many keys; one result each, in their order.
     fn batch_get<'a>(
         &'a self,
         call: &'a Call,
         request: BatchGet,
-    ) -> Reply<'a, Answer<Vec<ItemFound>>>;
+    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>>;
 
     /// Executes many writes, and returns their results in order. A slow range delays the response
     /// until the deadline at most.
@@ -311,7 +315,7 @@ pub trait Kv: Send + Sync + 'static {
         &'a self,
         call: &'a Call,
         request: BatchWrite,
-    ) -> Reply<'a, Answer<Vec<ItemWritten>>>;
+    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>>;
 
     /// Executes an operation of the cluster itself on a range, at its leader. Only
     /// [`Identity::system`](crate::auth::Identity::system) may call it, and must have checked the
@@ -320,7 +324,7 @@ pub trait Kv: Send + Sync + 'static {
         &'a self,
         call: &'a Call,
         request: RangeRequest,
-    ) -> Reply<'a, Answer<kv::Outcome>>;
+    ) -> Reply<'a, ApiResponse<kv::Outcome>>;
 
     /// Returns the [floor](holdfast_model::revision_floor) for an `Advance` at this time.
     ///

@@ -12,7 +12,7 @@ mod observe;
 
 pub use backup::{BackupPage, Fill, RangeRequest};
 pub use call::{
-    Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
+    ApiResponse, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };
 pub use cluster::{Change, ChangeRequest, ChangeResponse, ClusterAdmin};
 pub use coordination::{
@@ -28,7 +28,7 @@ pub use kv::{
 pub use observe::{Observer, Operation, Silent, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
-pub use crate::memory::{AnswerHeld, AnswerRoom, NoRoom};
+pub use crate::memory::{HeldReservation, PoolExhausted, ResponseReservation};
 pub use crate::users::{Password, note_open_password};
 
 /// The boxed future of a request.

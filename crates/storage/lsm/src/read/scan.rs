@@ -93,7 +93,7 @@ impl ReadProgress {
         self.records += records;
         let is_due = self.records % Scan::RECORDS_UNASKED_MAX < records;
         match &self.is_wanted {
-            Some(is_wanted) if is_due && !is_wanted() => Err(Error::GivenUp),
+            Some(is_wanted) if is_due && !is_wanted() => Err(Error::Canceled),
             _ => Ok(()),
         }
     }
@@ -157,7 +157,7 @@ impl Scan {
         self
     }
 
-    /// Makes the scan fail with [`Error::GivenUp`] soon after `is_wanted` returns false, even if it
+    /// Makes the scan fail with [`Error::Canceled`] soon after `is_wanted` returns false, even if it
     /// finds no live records.
     #[must_use]
     pub fn while_wanted(mut self, is_wanted: Option<IsWanted>) -> Self {

@@ -35,7 +35,7 @@ use crate::table::tombstones::TableTombstones;
 use crate::table::top::Top;
 use crate::table::writer::FileDescriptor;
 use crate::tombstone::{Fragments, RangeTombstone};
-use crate::types::{Family, Record, StandIn};
+use crate::types::{Family, Placeholder, Record};
 
 /// Longest block that a thread reads if it must not wait, bytes.
 const RESIDENT_BYTES_MAX: u32 = 16 << 10;
@@ -46,7 +46,7 @@ pub(crate) enum ReadMode {
     /// It may; blocks that are read go to the cache.
     FromDisk,
     /// It may, but not for values in blob files: it gets a placeholder for each.
-    SkipBlobs(StandIn),
+    SkipBlobs(Placeholder),
     /// It may not: only what is cached can be read.
     CacheOnly,
 }

@@ -114,7 +114,7 @@ fn cached_read_of_a_long_value_asks_for_the_disk_once() {
     assert_eq!(world.engine.get_cached(Family::Data, b"k", at).unwrap(), Cached::NeedsIo);
     let record = world.engine.get(Family::Data, b"k", at).unwrap();
     assert_eq!(record.as_ref().map(|r| r.value.clone()), Some(long(1)));
-    assert_eq!(world.engine.get_cached(Family::Data, b"k", at).unwrap(), Cached::Answer(record));
+    assert_eq!(world.engine.get_cached(Family::Data, b"k", at).unwrap(), Cached::Hit(record));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_value_of_many_megabytes_is_cached_and_takes_no_room_from_blocks() {
     let at = world.model.point;
     let record = engine.get(Family::Data, b"k", at).unwrap();
     assert!(record.clone().map(|record| record.value) == value);
-    assert!(engine.get_cached(Family::Data, b"k", at).unwrap() == Cached::Answer(record));
+    assert!(engine.get_cached(Family::Data, b"k", at).unwrap() == Cached::Hit(record));
     assert!(shared.stats().cache_bytes < 1 << 20, "{:?}", shared.stats());
 }
 

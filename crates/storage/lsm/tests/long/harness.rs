@@ -490,12 +490,12 @@ fn check_family(
     let (front, back) = again.split_at(found.len());
     assert_eq!((front, back), (&found[..], &[&[None, None], &found[..]].concat()[..]));
     for (cached, found) in cached.into_iter().zip(&found) {
-        assert!(cached == Cached::NeedsIo || cached == Cached::Answer(found.clone()));
+        assert!(cached == Cached::NeedsIo || cached == Cached::Hit(found.clone()));
     }
     for (key, found) in keys.into_iter().zip(found) {
         assert_eq!(found, model.get(family, key, at), "{family:?} {key:?} at {at:?}");
         match engine.get_cached(family, key, at)? {
-            Cached::Answer(answer) => assert_eq!(answer, found),
+            Cached::Hit(answer) => assert_eq!(answer, found),
             Cached::NeedsIo => {}
         }
     }

@@ -236,5 +236,5 @@ fn a_count_that_is_no_longer_wanted_stops() {
     let at = world.model.point.at_revision(Revision(1_500));
     assert_eq!(world.engine.count(EVERYTHING, at, None).unwrap(), Some(1_500));
     let stopped = world.engine.count(EVERYTHING, at, Some(Arc::new(|| false)));
-    assert!(matches!(stopped, Err(Error::GivenUp)));
+    assert!(matches!(stopped, Err(Error::Canceled)));
 }

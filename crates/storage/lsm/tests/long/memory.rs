@@ -110,7 +110,7 @@ fn keeps_in_memory(engine: &Engine) -> bool {
         job.run().unwrap();
     }
     let found = engine.get_cached(Family::Data, b"000001", engine.read_point()).unwrap();
-    matches!(found, Cached::Answer(Some(_)))
+    matches!(found, Cached::Hit(Some(_)))
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn neighbouring_keys_are_read_from_the_disk_at_once() {
     });
     // The blocks of a hundred keys of 80 bytes, in one table or on the edge of two.
     assert!((1..=2).contains(&together), "{together} reads");
-    assert!(slices.iter().any(|key| matches!(cached(key), Cached::Answer(Some(_)))));
+    assert!(slices.iter().any(|key| matches!(cached(key), Cached::Hit(Some(_)))));
 
     let world = filled(wide_options());
     let apart = reads(&world, |world| {
@@ -75,7 +75,7 @@ fn blocks_in_the_page_cache_are_read_without_the_disk() {
         let is_answered = |number: &usize| {
             let key = key(*number);
             match world.engine.get_resident(Family::Data, key.as_bytes(), at, |v| v).unwrap() {
-                Cached::Answer(record) => {
+                Cached::Hit(record) => {
                     assert_eq!(record.unwrap().value, format!("{number:060}"))
                 }
                 Cached::NeedsIo => return false,

@@ -205,7 +205,7 @@ fn other_families_stay_in_memory_though_they_are_seldom_read() {
     }
     assert!(engine.stats().compactions > 0);
     let found = engine.get_cached(Family::Expiry, b"due-0", engine.read_point()).unwrap();
-    assert!(matches!(found, Cached::Answer(Some(_))));
+    assert!(matches!(found, Cached::Hit(Some(_))));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn every_value_but_that_of_a_row_is_detached() {
         let check = || {
             let detach = |_| Bytes::from("detached");
             let found = engine.get_cached_with(Family::Data, b"key", engine.read_point(), detach);
-            let Ok(Cached::Answer(Some(record))) = found else { panic!("{found:?}") };
+            let Ok(Cached::Hit(Some(record))) = found else { panic!("{found:?}") };
             assert_eq!(record.value, expected);
         };
         put(&engine, "key", "stored");

@@ -147,7 +147,7 @@ fn check_follower(leader: &World, step: usize) {
     let mut follower = open_tiny(&SimDisk::new());
     for entries in leader.log.chunks(step) {
         follower
-            .apply_prepared(follower.prepare_unanswered(entries).expect("decode"), 0)
+            .apply_prepared(follower.prepare_without_responses(entries).expect("decode"), 0)
             .expect("apply");
         run_jobs(&follower);
         assert!(follower.reader().claims_match_stored_parts().expect("read"));

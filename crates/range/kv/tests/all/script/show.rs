@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_kv::command::{AuthPermission, Vote};
 use holdfast_kv::{
-    AuthAnswer, Entry, Event, EventKind, LeaseInfo, LockStanding, LockState, Outcome, Previous,
+    AuthResponse, Entry, Event, EventKind, LeaseInfo, LockStanding, LockState, Outcome, Previous,
     Refusal, RevisionEvents, TxnOutcome, TxnResult,
 };
 
@@ -117,19 +117,19 @@ fn filled(suspended: bool, cursor: &Bytes, revision: u64, is_empty: bool) -> Str
     format!("{state} at {revision}, cursor \"{}\"{empty}", text(cursor))
 }
 
-fn users(answer: &AuthAnswer) -> String {
+fn users(answer: &AuthResponse) -> String {
     let names = |names: &[String]| format!("[{}]", names.join(" "));
     match answer {
-        AuthAnswer::Done => "done".into(),
-        AuthAnswer::Status { enabled, revision } => {
+        AuthResponse::Done => "done".into(),
+        AuthResponse::Status { enabled, revision } => {
             format!("{} at {revision}", if *enabled { "enabled" } else { "disabled" })
         }
-        AuthAnswer::User { roles } => format!("roles {}", names(roles)),
-        AuthAnswer::Role { permissions } => {
+        AuthResponse::User { roles } => format!("roles {}", names(roles)),
+        AuthResponse::Role { permissions } => {
             let shown: Vec<String> = permissions.iter().map(permission).collect();
             format!("permissions {}", names(&shown))
         }
-        AuthAnswer::Names(all) => names(all),
+        AuthResponse::Names(all) => names(all),
     }
 }
 

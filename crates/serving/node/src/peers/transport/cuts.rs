@@ -1,7 +1,7 @@
 //! Sends the steps of a *cut* to other nodes. A cut briefly holds back writes to find a consistent
 //! read point in every range, for a backup or a snapshot scan.
 
-use holdfast_cluster::Asked;
+use holdfast_cluster::PendingResponse;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 
@@ -17,7 +17,7 @@ impl Transport {
         &self,
         to: NodeId,
         request: CutStepRequest,
-    ) -> Asked<CutStepResponse> {
+    ) -> PendingResponse<CutStepResponse> {
         let node = self.inner.node(to).map_err(|error| error.to_string())?;
         let client = self.forward_client(&node, RangeId(0), CUT_WINDOWS);
         let mut client = client.map_err(|error| error.to_string())?;

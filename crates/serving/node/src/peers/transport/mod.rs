@@ -368,7 +368,7 @@ impl Transport {
     }
 
     /// Sets the sizes of the ranges led here, which other nodes get with their next handshake.
-    pub fn tell_sizes(&self, sizes: Vec<wire::RangeSize>) {
+    pub fn publish_sizes(&self, sizes: Vec<wire::RangeSize>) {
         *self.inner.sizes.lock() = sizes;
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
-use holdfast_replica::{PeerAddress, PeerError, Peers, Session, SnapshotSource, SnapshotTurn};
+use holdfast_replica::{PeerAddress, PeerError, Peers, Session, SnapshotPermit, SnapshotSource};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
@@ -107,13 +107,13 @@ impl Peers for Transport {
         Self::is_connected(self, node)
     }
 
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
+    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
         let slots = self.inner.snapshot_limits.slots.clone();
         Box::pin(async move {
             if slots.available_permits() == 0 {
                 holdfast_env::sometimes!(SNAPSHOT_WAITED);
             }
-            SnapshotTurn::new(slots.acquire_owned().await)
+            SnapshotPermit::new(slots.acquire_owned().await)
         })
     }
 
