@@ -206,7 +206,7 @@ pub struct Scan {
     pages: Option<Pages>,
     buffered: VecDeque<Entry>,
     router: StreamRouter,
-    /// How far this machine's wall clock is ahead of each range's clock, keyed by the start of the
+    /// The lead of this machine's wall clock over each range's clock, keyed by the start of the
     /// range's span. The child of a split that is not listed thus gets the value of its parent.
     ahead_ms: BTreeMap<u64, i64>,
     /// Whether the nodes have reported the current time of all these ranges.

@@ -128,9 +128,9 @@ impl Hosted {
         self.engine.stats().foreign_bytes
     }
 
-    /// Returns how evenly a split would divide the keys ([`smaller_half_milli`]), estimated from a sample
-    /// of the range's keys; `None` if the span cannot be halved, or no key could be read. Reads on
-    /// the pool.
+    /// Returns how evenly a split would divide the keys ([`smaller_half_milli`]), estimated from a
+    /// sample of the range's keys; `None` if the span cannot be halved, or no key could be read.
+    /// Reads on the pool.
     pub fn parted_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
         Box::pin(async move {
             let span = self.range_config()?.span;

@@ -46,7 +46,7 @@ pub struct Plan {
     pub dropped: Vec<String>,
 }
 
-/// How a recovery chooses between the store and the survivors.
+/// The rule by which a recovery chooses between the store and the survivors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preference {
     /// The store fills every range of which it has newer data, and restores forgotten keyspaces.

@@ -4115,7 +4115,7 @@ impl Availability {
         }
     }
 }
-/// Why a range is suspended although its keyspace is in service.
+/// The cause of the suspension of a range whose keyspace is in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SuspensionCause {

@@ -20,7 +20,7 @@ pub struct Coverage {
     met: BTreeMap<String, Hits>,
 }
 
-/// How often one kind of fault or rare state was reached.
+/// The number of times that one kind of fault or rare state was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Hits {
     runs: u64,

@@ -1,7 +1,7 @@
 //! Sends large responses to clients that may have stopped reading.
 //!
-//! A large response has a reservation ([`HeldReservation`]) in the node's memory budget, and stays in
-//! memory until its last frame has been sent. A client that stops reading could keep both for as
+//! A large response has a reservation ([`HeldReservation`]) in the node's memory budget, and stays
+//! in memory until its last frame has been sent. A client that stops reading could keep both for as
 //! long as it keeps its connection. So the response is sent in pieces. HTTP/2 polls for the next
 //! piece when the previous one has been sent, and if it does not poll for a minute, the whole
 //! response is dropped.

@@ -1,8 +1,8 @@
 //! Implements [`OtherNodes`], through which the control loops of `holdfast-cluster` read the state
 //! of the peers and send them administrative requests.
 //!
-//! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise it
-//! returns the future of the response.
+//! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise
+//! it returns the future of the response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -47,7 +47,7 @@ pub(super) struct Coordinator {
     attempt_lock: Mutex<SharedState>,
 }
 
-/// What a cut is used for.
+/// The use of a cut.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The cut contains the causes of each of its writes, and has the current range times.

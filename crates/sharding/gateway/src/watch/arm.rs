@@ -131,7 +131,7 @@ pub(super) struct Arm {
     /// First revision that was not delivered.
     next: Revision,
     source: Source,
-    /// Whose users authorized the watch when it began: the cluster's or the keyspace's. A source
+    /// The users that authorized the watch when it began: the cluster's or the keyspace's. A source
     /// knows this only for the moment at which it was opened.
     began_under: AllowedBy,
     /// Whether the source is not the first one.

@@ -157,8 +157,8 @@ impl Scan {
         self
     }
 
-    /// Makes the scan fail with [`Error::Canceled`] soon after `is_wanted` returns false, even if it
-    /// finds no live records.
+    /// Makes the scan fail with [`Error::Canceled`] soon after `is_wanted` returns false, even if
+    /// it finds no live records.
     #[must_use]
     pub fn while_wanted(mut self, is_wanted: Option<IsWanted>) -> Self {
         self.passed.is_wanted = is_wanted;

@@ -62,7 +62,7 @@ pub(super) struct Source {
     pub timeline: Arc<Timeline>,
 }
 
-/// Where a source is read from.
+/// The location from which a source is read.
 #[derive(Clone)]
 pub(super) enum Origin {
     Backup(StoredRun),

@@ -53,7 +53,7 @@ pub(crate) struct KeyspaceState {
     pub spans: Vec<(Span, Option<u64>)>,
 }
 
-/// What a cluster has recorded about its own recoveries and backups.
+/// A cluster's records of its own recoveries and backups.
 #[derive(Debug)]
 pub(crate) struct ClusterHistory {
     pub recoveries: u64,

@@ -22,7 +22,7 @@ use crate::{Destination, Error, Etcd, KeyspaceRef, Presence, Reception, Result, 
 /// balancer may need some health checks.
 const ARRIVAL_MAX: Duration = Duration::from_secs(30);
 
-/// How etcd's clients will reach the keyspace.
+/// The way in which etcd's clients will reach the keyspace.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// The URLs that the clients dial, if the operator has given them.
