@@ -17,6 +17,10 @@ use tonic::Status;
 
 use crate::reasons;
 
+/// The parts of a message that state the outcome of a request, as opposed to the cause.
+const NOT_PROPOSED: &str = "; nothing was proposed";
+const OUTCOME_UNKNOWN: &str = "outcome unknown: ";
+
 /// The leader of a range, as far as the responding node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderHint {
@@ -179,10 +183,10 @@ pub enum ApiError {
         unit: &'static str,
     },
     /// This node does not lead the range; nothing was proposed.
-    #[error("{range} is not led by this node; nothing was proposed")]
+    #[error("{range} is not led by this node{NOT_PROPOSED}")]
     NotLeader { range: String, leader: LeaderHint },
     /// No quorum or no leader; nothing was proposed.
-    #[error("{0}; nothing was proposed")]
+    #[error("{0}{NOT_PROPOSED}")]
     NoQuorum(String),
     /// This node does not host the range, or the range is moving.
     #[error("{0}")]
@@ -209,10 +213,10 @@ pub enum ApiError {
         revision: u64,
     },
     /// The node is starting or stopping; nothing was proposed.
-    #[error("{0}; nothing was proposed")]
+    #[error("{0}{NOT_PROPOSED}")]
     NotReady(String),
     /// The replica's state changed while its hash was computed; try again.
-    #[error("range {range} applied entries meanwhile; nothing was proposed")]
+    #[error("range {range} applied entries meanwhile{NOT_PROPOSED}")]
     StateChanged { range: u64 },
     /// The range rejects clients on purpose; nothing was executed.
     #[error(
@@ -221,10 +225,10 @@ pub enum ApiError {
     )]
     Suspended,
     /// The deadline passed before anything was proposed.
-    #[error("deadline exceeded: {0}; nothing was proposed")]
+    #[error("deadline exceeded: {0}{NOT_PROPOSED}")]
     Deadline(String),
     /// The mutation may have happened or may still happen.
-    #[error("outcome unknown: {reason}")]
+    #[error("{OUTCOME_UNKNOWN}{reason}")]
     OutcomeUnknown {
         reason: String,
         /// Whether the deadline passed (DEADLINE_EXCEEDED); otherwise something broke (ABORTED).
@@ -266,6 +270,13 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// Returns the message without its statement of the outcome, for use inside another error.
+    pub fn cause_text(&self) -> String {
+        let message = self.to_string();
+        let cause = message.strip_prefix(OUTCOME_UNKNOWN).unwrap_or(&message);
+        cause.strip_suffix(NOT_PROPOSED).unwrap_or(cause).to_owned()
+    }
+
     /// [`ApiError::TooLarge`] from sizes.
     pub fn too_large(what: impl Into<String>, limit: usize, given: usize) -> Self {
         Self::TooLarge { what: what.into(), limit: limit as u64, given: given as u64 }

@@ -114,6 +114,15 @@ mod tests {
         for Reason { released_message, error, .. } in &REASONS {
             assert_eq!(error.info().message, *released_message);
         }
+        // The SDK adds a hint to this message.
+        assert_eq!(ApiError::PermissionDenied.info().message, "permission denied");
+    }
+
+    #[test]
+    fn cause_makes_no_statement_about_the_outcome() {
+        let unknown = ApiError::OutcomeUnknown { reason: "it broke".into(), deadline: false };
+        assert_eq!(unknown.cause_text(), "it broke");
+        assert_eq!(ApiError::NotReady("it stops".into()).cause_text(), "it stops");
     }
 
     #[test]

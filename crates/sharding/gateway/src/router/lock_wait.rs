@@ -157,9 +157,7 @@ fn too_many_waits() -> ApiError {
 
 /// Returns the error for a wait that failed with `error` and may have left its queue entry behind.
 fn left_in_queue(error: &ApiError, ttl_ms: u64, deadline: Deadline) -> ApiError {
-    let text = error.to_string();
-    let cause = text.strip_prefix("outcome unknown: ").unwrap_or(&text);
-    let cause = cause.strip_suffix("; nothing was proposed").unwrap_or(cause);
+    let cause = error.cause_text();
     ApiError::OutcomeUnknown {
         reason: format!(
             "{cause}; the request may remain in the lock's queue until its TTL of {ttl_ms} ms \
