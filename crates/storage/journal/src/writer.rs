@@ -306,9 +306,14 @@ impl Writer {
 
     /// Updates the index, then calls the callbacks.
     fn finish(&mut self, mut work: Work, mark: bool) {
-        assert_eq!(self.claim, self.number, "a callback runs after the sync that covers it");
+        // A seeded bug passes, so that it tests the check for lost writes and not these lines.
+        let is_seeded = holdfast_env::defect!(ACKNOWLEDGE_BEFORE_FSYNC);
+        assert!(
+            self.claim == self.number || is_seeded,
+            "a callback runs after the sync that covers it"
+        );
         let is_witnessed = self.witness.last().newest == self.current.sequence;
-        assert!(is_witnessed, "a callback runs after the witness records its segment");
+        assert!(is_witnessed || is_seeded, "a callback runs after the witness records its segment");
         let mut state = self.journal.lock();
         assert!(self.sequence >= state.durable, "what is durable stays durable");
         assert!(self.sequence <= state.queue.next_sequence, "only queued records are written");

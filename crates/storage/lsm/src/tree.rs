@@ -241,7 +241,10 @@ impl Tree {
         let state = self.state.load_full();
         let version = &state.version;
         let is_current = std::ptr::eq(generation, Arc::as_ptr(&version.generation));
-        assert!(is_current, "a job of a replaced generation changes nothing");
+        assert!(
+            is_current || holdfast_env::defect!(VOID_JOB_COMMITS),
+            "a job of a replaced generation changes nothing"
+        );
         // Tables that were read may be gone before the next write checks them.
         self.unread.notice_reads(&state);
         if let Some(flushed) = &pending.flushed {

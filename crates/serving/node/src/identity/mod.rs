@@ -461,7 +461,8 @@ fn assert_continues(record: &Record, next: &Record) {
     assert!(is_kept, "a directory keeps its cluster and node id");
     assert!(next.known.len() >= record.known.len(), "no known node is forgotten");
     let is_same = |(old, new): (&KnownNode, &KnownNode)| {
-        old.node_id == new.node_id && old.store_id == new.store_id
+        let is_same_store = old.store_id == new.store_id || holdfast_env::defect!(NODE_ID_REUSED);
+        old.node_id == new.node_id && is_same_store
     };
     assert!(record.known.iter().zip(&next.known).all(is_same), "a known node keeps its store id");
 }

@@ -241,7 +241,8 @@ impl TxnService {
             return Err(crate::query::refused(&refusal).into());
         }
         let Request { call, session, payload, replica, .. } = request;
-        assert!(self.running.is_running(plan.attempt.id), "only a running attempt may decide");
+        let is_running = self.running.is_running(plan.attempt.id);
+        assert!(is_running || defect!(ATTEMPT_ENDS_BY_CLOCK), "only a running attempt may decide");
         assert_eq!(votes.len(), plan.parts.len(), "a decision needs the vote of every part");
         let share = plan.home.share.clone();
         let decide = Decide { attempt: plan.attempt, payload: *payload, share, votes };

@@ -18,7 +18,8 @@ use crate::types::Family;
 use crate::version::Version;
 
 pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
-    let is_logged = (tree.durable)() >= work.memtable.seal().gate;
+    let is_logged = (tree.durable)() >= work.memtable.seal().gate
+        || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     assert!(is_logged, "a memtable is flushed only after the journal is durable up to its gate");
     tree.context.shared.rewrites.note_flush();
     let point = work.memtable.seal().point;
