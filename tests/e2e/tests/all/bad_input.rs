@@ -88,6 +88,7 @@ fn sizes_over_their_limits_are_refused_with_the_limit_and_change_nothing() {
         let answer = space.put(put("k", vec![0; 10 * MIB + 1])).await;
         let info = space.refused("10 MiB + 1", answer, too_large).await?;
         ensure!(info.bound == 10 * MIB as u64, "{info:?}");
+        ensure!(info.message.contains("10485760") && info.message.contains("10485761"), "{info:?}");
         let answer = space.put(put(vec![b'k'; 4097], "v")).await;
         let info = space.refused("a key of 4,097 bytes", answer, too_large).await?;
         ensure!(info.bound == 4096, "{info:?}");
@@ -109,7 +110,8 @@ fn sizes_over_their_limits_are_refused_with_the_limit_and_change_nothing() {
         let keys = vec![Bytes::from_static(b"k"); 1001];
         let request = v1::BatchGetRequest { keyspace, keys, ..Default::default() };
         let answer = space.rpc.kv().batch_get(request).await;
-        space.refused("a batch get of 1,001", answer, too_large).await?;
+        let info = space.refused("a batch get of 1,001", answer, too_large).await?;
+        ensure!(info.bound == 1000, "{info:?}");
         let answer = space.put(put("k", vec![0; 17 * MIB])).await;
         space.refused("a message of 17 MiB", answer, too_large).await?;
         Ok(())

@@ -156,3 +156,15 @@ fn index_links_to_every_page_of_the_manual() {
     pages.retain(|path| !linked.contains(path));
     none(pages, "pages that the index does not link to:");
 }
+
+#[test]
+fn paths_of_code_in_pages_exist() {
+    let mut found = Vec::new();
+    for page in sources().iter().filter(|file| is_page(file) && file.path != "CHANGELOG.md") {
+        let is_path = |text: &&str| text.starts_with("crates/") && !text.contains([' ', '*', '{']);
+        let paths = page.text.split('`').filter(is_path);
+        let missing = paths.filter(|path| !root().join(path).exists());
+        found.extend(missing.map(|path| format!("{}: {path}", page.path)));
+    }
+    none(found, "paths that do not exist:");
+}

@@ -114,7 +114,7 @@ impl<'a> VersionCursor<'a> {
         }
     }
 
-    /// Makes the cursor fail with [`Error::Canceled`](crate::Error::GivenUp) soon after `is_wanted`
+    /// Makes the cursor fail with [`Error::Canceled`](crate::Error::Canceled) soon after `is_wanted`
     /// returns false.
     #[must_use]
     pub fn while_wanted(mut self, is_wanted: Option<IsWanted>) -> Self {
@@ -144,7 +144,7 @@ impl<'a> VersionCursor<'a> {
     /// records as it may: see [`VersionCursor::position`]. Waits for the disk.
     ///
     /// # Errors
-    /// Environment and corruption errors; [`Error::Canceled`](crate::Error::GivenUp).
+    /// Environment and corruption errors; [`Error::Canceled`](crate::Error::Canceled).
     pub fn next_version(&mut self) -> Result<Option<Change>> {
         loop {
             if let Some(change) = self.run.pop() {
