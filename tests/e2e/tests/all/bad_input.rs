@@ -174,7 +174,8 @@ fn what_does_not_exist_is_not_found() {
         let unknown = (Code::NotFound, ErrorCode::UnknownKeyspace);
         let keyspace = "no-such-keyspace".to_owned();
         let answer = space.rpc.kv().put(v1::PutRequest { keyspace, ..put("k", "v") }).await;
-        space.refused("an unknown keyspace", answer, unknown).await?;
+        let info = space.refused("an unknown keyspace", answer, unknown).await?;
+        ensure!(info.message.contains("no-such-keyspace") && !info.retryable, "{info:?}");
         let key = Bytes::from_static(b"k");
         let keyspace = "no-such-keyspace".to_owned();
         let answer =
