@@ -2,7 +2,7 @@
 //!
 //! Two cases need another node. If this node's cluster map lacks a keyspace or range, the map may
 //! be lagging, so range 0, which stores it, is consulted. And an etcd keyspace can have its own
-//! users, whom only its replicas know.
+//! users, whom only its replicas know. All other users and roles are the *cluster's rules*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const CALLER_CHECK_MIN: Duration = Duration::from_millis(500);
 /// Time to wait for the leader before any replica may decide who can change a keyspace.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 
-/// Decides whether a caller may enter a keyspace, and whether it has a role there.
+/// Decides whether a caller may use a keyspace, and whether it has a role there.
 pub(crate) struct Admission {
     topology: Arc<Topology>,
     authorizer: Arc<Authorizer>,
@@ -46,7 +46,8 @@ impl Admission {
 
     /// Admits a request to `keyspace`. If this node's copy of the map lacks the keyspace, range 0
     /// is consulted first, so that no request is rejected because the copy lags.
-    pub(crate) async fn enter(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+    pub(crate) async fn check_access(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         // Checked before any message repeats the name.
         at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
@@ -58,7 +59,7 @@ impl Admission {
                     && call.identity.may_be_of_keyspace()
                     && self.authorizer.may_ask_keyspace(&call.identity, keyspace) =>
             {
-                return self.enter_as_own_user(call, keyspace).await;
+                return self.check_own_user(call, keyspace).await;
             }
             judged => judged?,
         }
@@ -68,9 +69,11 @@ impl Admission {
             map.cluster.0 == 0 || keyspace == SYSTEM_KEYSPACE || map.keyspace(keyspace).is_ok()
         };
         // A name that no keyspace can have needs no lookup.
+        // A direct request must not leave this node.
         if is_known || call.direct || keyspace_name(keyspace).is_err() {
             return Ok(());
         }
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         self.cluster.look_for_keyspace(call, keyspace).await.map_err(|error| {
             ApiError::NotReady(format!(
@@ -97,7 +100,8 @@ impl Admission {
             Err(ApiError::NotHere(_)) if !call.direct => {}
             resolved => return resolved,
         }
-        // A range that the copy has in another keyspace may have got this name by a replacement.
+        // If the copy has the range in another keyspace, that keyspace may have been renamed to
+        // `keyspace` since, so the whole copy is refreshed.
         let is_known = self.topology.map.peek().ranges.contains_key(&range);
         let refreshed = match is_known {
             true => self.cluster.catch_up(call),
@@ -115,7 +119,7 @@ impl Admission {
 
     /// Admits a caller that the cluster's rules deny all access to an etcd keyspace, if it is one
     /// of the keyspace's own users. Any later rejection would reveal that the keyspace exists.
-    fn enter_as_own_user<'a>(
+    fn check_own_user<'a>(
         &'a self,
         call: &'a Call,
         keyspace: &'a str,
@@ -131,6 +135,7 @@ impl Admission {
             // are ignored: they could fail this check only for a keyspace that exists, and so
             // reveal it.
             let deadline = call.deadline.max(Deadline::after(CALLER_CHECK_MIN));
+            // `direct: false` allows forwarding to other nodes.
             let call = &Call { identity: who.clone(), deadline, direct: false };
             self.router
                 .read(call, locator, &ReadSpec::default(), &Query::Role(role))
@@ -146,7 +151,7 @@ impl Admission {
         keyspace: &str,
         role: RequiredRole,
     ) -> Result<(), ApiError> {
-        self.enter(call, keyspace).await?;
+        self.check_access(call, keyspace).await?;
         let locator = self.topology.etcd_range(keyspace)?;
         // The state of the node that received the request decides, as in etcd.
         let spec = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
@@ -161,7 +166,7 @@ impl Admission {
         keyspace: &str,
         role: RequiredRole,
     ) -> Result<(), ApiError> {
-        self.enter(call, keyspace).await?;
+        self.check_access(call, keyspace).await?;
         let locator = self.topology.etcd_range(keyspace)?;
         let spec = ReadSpec::default();
         let deadline = call.deadline.min(Deadline::after(LEADER_WAIT));

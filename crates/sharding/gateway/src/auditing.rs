@@ -2,6 +2,7 @@
 //!
 //! A request is described before it runs, because running consumes it. Its records are written when
 //! it completes, or when its caller disconnects. Those of a stream are written with its first item.
+//! The description, `Steps`, has the request's class, its method, and its keys or other target.
 //!
 //! A rejected caller gets its error only after that; see [`Authorizer::refuse`].
 
@@ -29,17 +30,17 @@ pub(crate) struct Auditor {
     clock: Arc<dyn Clock>,
 }
 
-/// A request that is about to run.
-pub(crate) struct Begun<'a> {
+/// The state for auditing a request that is about to run, and for delaying its rejection.
+pub(crate) struct AuditContext<'a> {
     authorizer: &'a Authorizer,
     /// The earliest time at which its caller may learn that it is refused; `None` = any.
     refused_from: Option<Deadline>,
     /// `None` if the request can have no record.
-    noted: Option<Noted<'a>>,
+    noted: Option<PendingRecords<'a>>,
 }
 
 /// A request that may have to be recorded.
-struct Noted<'a> {
+struct PendingRecords<'a> {
     auditor: &'a Auditor,
     audit: &'a Audit,
     call: &'a Call,
@@ -47,9 +48,10 @@ struct Noted<'a> {
     request: RequestId,
     /// The caller, if it was identified before the request, which may change the users.
     who: Option<Who>,
-    /// Bytes that the log keeps free for the records.
-    promised: usize,
-    is_under_way: bool,
+    /// Bytes that are reserved in the audit log for the records.
+    reserved_bytes: usize,
+    /// Whether the request has started and not completed. If so, dropping this writes its records.
+    is_running: bool,
 }
 
 impl Auditor {
@@ -81,7 +83,7 @@ impl Auditor {
         call: &'a Call,
         keyspace: &str,
         describe: impl FnOnce() -> Steps,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         self.begun(call, self.audited(call, Some(keyspace), describe))
     }
 
@@ -91,7 +93,7 @@ impl Auditor {
         call: &'a Call,
         method: &'static str,
         keyspace: &str,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         self.note(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
     }
 
@@ -102,7 +104,7 @@ impl Auditor {
         method: &'static str,
         name: &str,
         with: &str,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         self.note(call, name, || Steps::Whole(Class::Admin, method, format!("with {with}")))
     }
 
@@ -112,7 +114,7 @@ impl Auditor {
         call: &'a Call,
         method: &'static str,
         target: impl Display,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         self.note_change(call, || Steps::Whole(Class::Admin, method, target.to_string()))
     }
 
@@ -121,27 +123,27 @@ impl Auditor {
         &'a self,
         call: &'a Call,
         describe: impl FnOnce() -> Steps,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         self.begun(call, self.audited(call, None, describe))
     }
 
     #[inline]
-    fn begun<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> Begun<'a> {
+    fn begun<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> AuditContext<'a> {
         let refused_from = self.authorizer.refused_from(&call.identity);
         let noted = audited.and_then(|audited| self.noted(call, audited));
-        Begun { authorizer: &self.authorizer, refused_from, noted }
+        AuditContext { authorizer: &self.authorizer, refused_from, noted }
     }
 
-    fn noted<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<Noted<'a>> {
-        Some(Noted {
+    fn noted<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<PendingRecords<'a>> {
+        Some(PendingRecords {
             auditor: self,
             audit: self.audit.as_deref()?,
             call,
             audited,
             request: RequestId::current_or_new(),
             who: None,
-            promised: 0,
-            is_under_way: false,
+            reserved_bytes: 0,
+            is_running: false,
         })
     }
 
@@ -210,7 +212,7 @@ impl Auditor {
     }
 }
 
-impl Noted<'_> {
+impl PendingRecords<'_> {
     /// Prepares the log for the records, if the request is recorded whatever its outcome is.
     ///
     /// # Errors
@@ -218,16 +220,16 @@ impl Noted<'_> {
     /// its records.
     fn begin(&mut self) -> Result<(), ApiError> {
         if self.audited.is_recorded() {
-            self.promised = self.audit.promise(&self.audited)?;
+            self.reserved_bytes = self.audit.promise(&self.audited)?;
             self.who = Some(self.caller());
         }
-        self.is_under_way = true;
+        self.is_running = true;
         Ok(())
     }
 
     /// Records the request, if the settings require that.
     fn end(&mut self, ended: &Ended<'_>) {
-        self.is_under_way = false;
+        self.is_running = false;
         if let (Ended::LoggedIn, Steps::Whole(_, _, name)) = (ended, &self.audited.steps) {
             self.who = Some(Who { name: name.clone(), proven: "password", ..self.caller() });
         }
@@ -241,7 +243,7 @@ impl Noted<'_> {
                 }
             });
         }
-        self.audit.push(records, std::mem::take(&mut self.promised));
+        self.audit.push(records, std::mem::take(&mut self.reserved_bytes));
     }
 
     fn caller(&self) -> Who {
@@ -268,9 +270,9 @@ impl Noted<'_> {
     }
 }
 
-impl Drop for Noted<'_> {
+impl Drop for PendingRecords<'_> {
     fn drop(&mut self) {
-        if self.is_under_way {
+        if self.is_running {
             self.end(&Ended::Left);
         }
     }
@@ -280,7 +282,7 @@ impl Drop for Noted<'_> {
 pub(crate) trait Recorded<'a, T> {
     /// Boxes the request, with its records if it can have any. `outcome_of` derives the outcome
     /// from the response. A rejected caller is delayed afterwards.
-    fn recorded(self, begun: Begun<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
+    fn recorded(self, begun: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
 }
 
 impl<'a, T, F> Recorded<'a, T> for F
@@ -289,8 +291,8 @@ where
     F: Future<Output = Result<T, ApiError>> + Send + 'a,
 {
     #[inline]
-    fn recorded(self, begun: Begun<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
-        let Begun { authorizer, refused_from, noted } = begun;
+    fn recorded(self, begun: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
+        let AuditContext { authorizer, refused_from, noted } = begun;
         match noted {
             None => authorizer.delay_refusal(self, refused_from),
             // Boxed separately, or the enclosing future would store it twice.
@@ -299,7 +301,7 @@ where
     }
 }
 
-impl<'a> Noted<'a> {
+impl<'a> PendingRecords<'a> {
     /// Adds the records to `call`. This is generic only over the response type, so that it is not
     /// compiled for each method.
     fn around<T: Send + 'a>(

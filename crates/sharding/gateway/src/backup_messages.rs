@@ -24,7 +24,7 @@ use crate::wire_form::{WireForm, structs};
 /// The highest revision that can be imported or advanced to. JSON clients read higher numbers
 /// inexactly.
 pub(crate) const REVISION_MAX: u64 = (1 << 53) - 1;
-/// Longest cursor of a page: a key, a revision and the part.
+/// Longest cursor of a page: a key, a revision and the kind of records (`BackupPart`).
 const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
 
 /// A request for a page that has been checked.
@@ -32,7 +32,7 @@ const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
 pub(crate) struct PageQuery {
     /// The request as it is forwarded.
     pub message: v1::BackupReadRequest,
-    /// The request as a replica reads it. It does not use kept marks.
+    /// The request in the form that a replica reads. Access to data retained by marks is still off.
     pub request: kv::BackupRequest,
 }
 
@@ -79,20 +79,20 @@ impl PageQuery {
         Ok(Self { message, request })
     }
 
-    /// The range that responds.
-    pub(crate) fn place(&self) -> Locator<'static> {
+    /// Returns the address of the range to read: the start of the requested span of the hash ring.
+    pub(crate) fn locator(&self) -> Locator<'static> {
         let keyspace = KeyspaceId(self.message.keyspace_id);
         Locator::Span { keyspace, position: self.message.start }
     }
 
-    /// Whether the response has the times of deletions. Such a request selects no version.
+    /// Whether the request selects no versions, and so asks only for the times of deletions.
     pub(crate) fn asks_for_timeline(&self) -> bool {
         let kv::BackupRequest { part, since, upto, with_base, .. } = self.request;
         let has_interval = since.or(upto).is_some() || self.message.since_age_ms != 0;
         part == kv::BackupPart::Versions && !has_interval && !with_base
     }
 
-    /// The node whose replica responds, even without a quorum.
+    /// For a salvage, the node whose replica is read.
     pub(crate) fn salvaged_from(&self) -> Option<NodeId> {
         (self.message.salvage_node_id != 0).then_some(NodeId(self.message.salvage_node_id))
     }
@@ -102,7 +102,8 @@ impl PageQuery {
 pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadResponse {
     let header = Header { revision: page.point.revision, clock_ms: page.point.clock_ms, ..header };
     let mut versions: Vec<v1::KeyVersion> = page.versions.into_wire();
-    // Backups store these messages, and their format has no ordinals.
+    // Backups store these messages, and their format has no ordinals (the order of the changes
+    // within a revision).
     versions.iter_mut().for_each(|version| version.ordinal = 0);
     v1::BackupReadResponse {
         header: Some(convert::header(&header)),

@@ -1,6 +1,7 @@
 //! Conversions between API types and wire messages, in both directions.
 //!
-//! Shared by the public services and by forwarding between nodes. Nothing is decided here.
+//! Shared by the public services and by forwarding between nodes. A function `x` converts to the
+//! message, and `x_from` converts back.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use holdfast_wire::v1;
 
 use crate::types::{ApiError, Header, Point, ReadLevel, Staleness};
 
-/// Converts a guard to the first compare of a transaction.
+/// Converts a *guard*, the condition that a client still holds a lock, to the first compare of a
+/// transaction.
 ///
 /// # Errors
 /// [`ApiError::Invalid`] if a field is missing.
@@ -23,6 +25,7 @@ pub fn guard_from(guard: v1::Guard) -> Result<Compare, ApiError> {
         Some(kind @ (OwnerHash(holder) | LeaseId(holder)))
             if !guard.name.is_empty() && guard.fencing_token != 0 =>
         {
+            // A slot is a key of an election or semaphore, and is held by a lease.
             let is_slot = matches!(kind, LeaseId(_));
             Ok(Compare::guard(guard.name, Grant { token: guard.fencing_token, is_slot, holder }))
         }
@@ -125,13 +128,14 @@ pub fn level_from(level: v1::ReadLevel) -> ReadLevel {
     }
 }
 
-/// Converts a point that was read of `range`.
+/// Converts the revision and time at which `range` was read.
 pub fn point(range: RangeId, point: Point) -> v1::ReadPoint {
     v1::ReadPoint { revision: point.revision.0, clock_ms: point.clock_ms, range_id: range.0 }
 }
 
 /// Converts a change of a key. A previous entry that was not loaded is left out.
 pub fn event(event: kv::Event) -> v1::WatchEvent {
+    // A run is one event that stands for all keys of a bulk deletion.
     debug_assert!(event.run.is_none(), "a run is unpacked first");
     let kind = match event.kind {
         kv::EventKind::Put => v1::watch_event::Kind::Put,
@@ -144,8 +148,8 @@ pub fn event(event: kv::Event) -> v1::WatchEvent {
     v1::WatchEvent { kind: kind.into(), entry: Some(entry(event.entry)), previous }
 }
 
-/// The size of a part of a bulk deletion. Its events are small and many, and other tasks of the
-/// reactor run only between the parts.
+/// The size of the parts in which the many small events of a bulk deletion are converted. Other
+/// tasks of the thread run only between the parts.
 pub const BULK_PART_BYTES: usize = 64 << 10;
 
 /// Lazily converts `events` in parts that have one event or at most `bytes_max`. Also returns

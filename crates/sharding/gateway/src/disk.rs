@@ -55,6 +55,7 @@ pub struct DiskReader {
     walks: Pool,
     everything: Pool,
     backups: Pool,
+    /// Limits each tenant to `walks_per_tenant` concurrent walks.
     tenants: KeyedSemaphore<String>,
     walks_per_tenant: usize,
 }
@@ -63,7 +64,7 @@ impl DiskReader {
     /// Starts the threads for a node with this number of `reactors`.
     ///
     /// # Errors
-    /// The system gives no further thread.
+    /// If the operating system cannot start a thread.
     pub fn start(workers: &Workers, reactors: usize) -> io::Result<Self> {
         let threads = |each: usize| (each * reactors).clamp(THREADS_MIN, THREADS_MAX);
         let low = Priority::Background;
@@ -106,6 +107,7 @@ impl DiskReader {
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
         let permit = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
         let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         // The semaphore is never closed.
         Ok(deadline.limit(permit).await.map_err(late)?.ok())

@@ -22,8 +22,9 @@ pub struct MapCache {
     /// The highest ID of a range in any map of this cluster so far.
     highest_range: AtomicU64,
     changes: watch::Sender<Arc<ClusterMap>>,
+    /// The recent changes, for clients that stream the map.
     log: watch::Sender<Log>,
-    /// The gateway's private copy, which may be ahead by splits.
+    /// The gateway's private copy, which also has the splits that range 0 has not published yet.
     pub(crate) routes: Routes,
 }
 
@@ -59,8 +60,8 @@ impl MapCache {
         Revision(self.revision.load(Ordering::Acquire))
     }
 
-    /// The highest ID of a range in any map so far. A range up to this one that a later map lacks,
-    /// also as a planned child, has been dropped.
+    /// The highest ID of a range in any map so far. If a later map has no range with an ID up to
+    /// this one, not even as the result of a planned split, that range has been dropped.
     pub(crate) fn highest_range(&self) -> RangeId {
         RangeId(self.highest_range.load(Ordering::Acquire))
     }

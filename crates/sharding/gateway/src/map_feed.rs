@@ -12,8 +12,8 @@ use holdfast_model::{ClusterMap, KeyspaceDescriptor, RangeDescriptor, RangeId};
 use holdfast_runtime::Deadline;
 use tokio::sync::watch;
 
-/// Shortest time before a complete map that shows only other leaders or replicas. These change in
-/// bursts, and clients also learn of them from responses.
+/// Minimum pause before a complete map is sent in which only leaders or replicas have changed.
+/// These change in bursts, and clients also learn of them from responses.
 const COMPLETE_PAUSE: Duration = Duration::from_secs(1);
 /// The same for a difference.
 const DIFFERENCE_PAUSE: Duration = Duration::from_millis(100);
@@ -33,9 +33,9 @@ pub struct MapUpdate {
 #[derive(Debug)]
 pub(crate) struct Log {
     map: Arc<ClusterMap>,
-    /// Counts the maps that have shown something new besides their revision, from 1.
+    /// Starts at 1, and increases with each map that differs in more than its revision.
     version: u64,
-    /// The last version that showed more than other leaders or replicas.
+    /// The last version in which more than leaders or replicas changed. It is sent without a pause.
     urgent: u64,
     /// The version after which `changed` has all changes.
     base: u64,
@@ -52,12 +52,12 @@ impl Log {
     pub(crate) fn record(&mut self, new: &Arc<ClusterMap>) -> bool {
         let old = std::mem::replace(&mut self.map, Arc::clone(new));
         let next = self.version + 1;
-        if !has_difference(&old, new) {
+        if !fits_in_difference(&old, new) {
             (self.version, self.urgent, self.base) = (next, next, next);
             self.changed.clear();
             return true;
         }
-        let place = |range: &RangeDescriptor| {
+        let layout = |range: &RangeDescriptor| {
             (range.span, range.epoch, range.child.as_ref().map(|child| child.id))
         };
         for range in new.ranges.values() {
@@ -66,7 +66,7 @@ impl Log {
                 self.version = next;
                 self.changed.push_back((next, range.id));
             }
-            if before.map(place) != Some(place(range)) {
+            if before.map(layout) != Some(layout(range)) {
                 self.urgent = next;
             }
         }
@@ -94,7 +94,7 @@ impl Log {
 }
 
 /// Whether added and changed ranges, with their keyspaces, turn `old` into `new`.
-fn has_difference(old: &ClusterMap, new: &ClusterMap) -> bool {
+fn fits_in_difference(old: &ClusterMap, new: &ClusterMap) -> bool {
     // The number of ranges changes only together with ranges.
     let settings = |one: &KeyspaceDescriptor| KeyspaceDescriptor { ranges: 0, ..one.clone() };
     (old.cluster, old.has_users, old.recoveries) == (new.cluster, new.has_users, new.recoveries)
@@ -113,12 +113,13 @@ pub(crate) struct Feed {
     with_differences: bool,
     /// The version of the last update, or 0.
     sent: u64,
-    rests_until: Deadline,
+    /// The end of the pause after the last update, during which only urgent ones are sent.
+    paused_until: Deadline,
 }
 
 impl Feed {
     pub(crate) fn new(log: watch::Receiver<Log>, with_differences: bool) -> Self {
-        Self { log, with_differences, sent: 0, rests_until: Deadline::after(Duration::ZERO) }
+        Self { log, with_differences, sent: 0, paused_until: Deadline::after(Duration::ZERO) }
     }
 
     /// Makes the next update a complete map, which is due at once.
@@ -133,12 +134,12 @@ impl Feed {
                 let log = self.log.borrow_and_update();
                 (log.version > self.sent, log.urgent > self.sent)
             };
-            if is_urgent || is_new && self.rests_until.has_passed() {
+            if is_urgent || is_new && self.paused_until.has_passed() {
                 return Some(self.take());
             }
             let changed = self.log.changed();
             match is_new {
-                true => self.rests_until.limit(changed).await.unwrap_or(Ok(())).ok()?,
+                true => self.paused_until.limit(changed).await.unwrap_or(Ok(())).ok()?,
                 false => changed.await.ok()?,
             }
         }
@@ -148,7 +149,7 @@ impl Feed {
         let log = self.log.borrow();
         let sent = std::mem::replace(&mut self.sent, log.version);
         let pause = if self.with_differences { DIFFERENCE_PAUSE } else { COMPLETE_PAUSE };
-        self.rests_until = Deadline::after(pause);
+        self.paused_until = Deadline::after(pause);
         let is_difference = self.with_differences && sent >= log.base;
         let map = if is_difference { Arc::new(log.difference(sent)) } else { log.map.clone() };
         MapUpdate { map, is_difference }

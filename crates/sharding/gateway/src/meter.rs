@@ -20,6 +20,7 @@ use crate::{MapCache, WatchBudget};
 
 /// Finds the counters for requests.
 pub(crate) struct Meter {
+    /// The counters of all keyspaces.
     pub activities: Arc<Activities>,
     authorizer: Arc<Authorizer>,
     map: Arc<MapCache>,
@@ -29,6 +30,7 @@ pub(crate) struct Meter {
 
 /// A request in flight. It is counted when this is dropped.
 pub(crate) struct Measurement<'a> {
+    /// The keyspace's counters, and whether the caller is known to have access to it.
     attribution: Attribution,
     clock: &'a dyn Clock,
     started: Duration,
@@ -135,6 +137,7 @@ impl Drop for Measurement<'_> {
         if self.is_write && *is_authorized {
             activity.pending_writes.fetch_sub(1, Relaxed);
         }
+        // Callers without access must not be able to change a keyspace's metrics.
         if !is_authorized && self.outcome != Outcome::Succeeded {
             return;
         }

@@ -32,8 +32,9 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// lookup in memory.
     fn replica(&self, range: RangeId) -> Option<Replica>;
 
-    /// Returns the newest point of the replicas of `range` that have left this node: callers may
-    /// have seen it. It is returned only once. Cost: one atomic load if there is none.
+    /// Returns the newest revision and time that removed replicas of `range` reached on this node.
+    /// Clients may have seen it, so later reads must not be older. It is returned only once. Cost:
+    /// one atomic load if there is none.
     fn take_last_point(&self, _range: RangeId) -> Option<Point> {
         None
     }
@@ -44,12 +45,14 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// [`ApiError::NotReady`] while it starts, is empty, or drains.
     fn admit(&self) -> Result<(), ApiError>;
 
-    /// The version of the cluster, as far as this node knows it; all nodes support it.
+    /// The cluster version, which enables formats and features, as far as this node knows it. All
+    /// nodes support it.
     fn version(&self) -> u32 {
         0
     }
 
-    /// The version that all nodes are known to have reached. It limits what replicas must store.
+    /// The cluster version that all nodes are known to have activated. It may lag
+    /// [`Self::version`], and limits what replicas must store.
     fn common_version(&self) -> u32 {
         0
     }
@@ -89,7 +92,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
-    /// The percentage of their rate that backups may use now; less than 100 while writes suffer.
+    /// The percentage of their rate that backups may use now; less than 100 while writes are slow.
     fn background_percent(&self) -> u64 {
         100
     }

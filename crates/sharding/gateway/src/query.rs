@@ -79,12 +79,12 @@ pub(crate) struct ReadSpec {
     /// user named, at which expired keys are not hidden.
     pub at: Option<Point>,
     /// Bytes that lookups of many keys may still add to their shared response.
-    pub room: ResponseBudget,
+    pub size_budget: ResponseBudget,
     /// Whether this belongs to a request that has passed the keyspace's rate limit. It is charged,
     /// but not rejected: the request would have to restart, and would cost as much each time.
     pub is_admitted: bool,
-    /// Whether this is a part of a read of several ranges, which waits only for the claims that it
-    /// finds first.
+    /// Whether this is one of the reads of a request to several ranges. It waits only for the
+    /// claims that exist when it begins.
     pub is_one_of_many: bool,
 }
 
@@ -96,8 +96,8 @@ impl ReadSpec {
             spec.to_mut().epoch = epoch;
         }
         if self.routed_to.is_some_and(|first| first != range) {
-            // The key has moved to a child, which may never reach the point of its parent. A
-            // linearizable read has everything that the caller has seen.
+            // A split has moved the key to a new range, which may never reach a point of the old
+            // one. A linearizable read has everything that the caller has seen.
             let spec = spec.to_mut();
             (spec.level, spec.max_staleness, spec.min) = (ReadLevel::Linearizable, None, None);
         }
@@ -111,16 +111,16 @@ pub(crate) enum Query {
     Get(Bytes),
     GetMany(Vec<Bytes>),
     Scan(ScanQuery),
-    /// The second round of a snapshot.
+    /// Whether keys are unchanged since a point. It validates a consistent read of several ranges.
     Unchanged(Box<UnchangedQuery>),
     Lease {
         id: LeaseId,
         keys: bool,
     },
-    /// Leases after one, by id.
+    /// The leases after a given ID, in order.
     Leases(LeasesQuery),
     Lock(Bytes),
-    /// Held locks after one, by name.
+    /// The held locks after a given name, in order.
     Locks(LocksQuery),
     /// The versions of a key.
     Versions(VersionsQuery),

@@ -21,9 +21,10 @@ use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_model::{ClusterMap, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_runtime::Deadline;
 
-/// Time after its publication in which clients may not know a child yet.
+/// Time after a child's publication in which clients may not know it yet.
 const CHILD_IS_NEW: Duration = Duration::from_secs(2);
-/// Time after its publication in which a child may get writes with its parent's sequence numbers.
+/// Time after a child's publication in which it may get writes that the client numbered in its
+/// session with the parent. Sessions recognize retries by these sequence numbers.
 const CHILD_IS_RECENT: Duration = REQUEST_DEADLINE_MAX;
 /// Time after its publication in which such writes may still be retried.
 const RETRIES_END: Duration = CHILD_IS_RECENT.saturating_add(REQUEST_DEADLINE_MAX);
@@ -43,7 +44,8 @@ struct State {
     reported: BTreeMap<RangeId, RangeEpoch>,
     /// Published children, with the time until which they count as recent.
     children: BTreeMap<RangeId, Deadline>,
-    /// The end of [`RETRIES_END`] for the latest child, which may be in the first map.
+    /// The end of [`RETRIES_END`] for the latest child. It also runs from startup, since the first
+    /// map may have a new child.
     retries_end: Deadline,
 }
 

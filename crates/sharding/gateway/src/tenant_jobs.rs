@@ -17,6 +17,7 @@ type JobPermit = Result<Option<OwnedSemaphorePermit>, ApiError>;
 /// The jobs in progress on this node, by tenant.
 #[derive(Default)]
 pub(crate) struct TenantJobs {
+    /// At most 2 jobs that read all keys, per tenant.
     scans: KeyedSemaphore<String, 2>,
     map_streams: KeyedSemaphore<String, 256>,
 }

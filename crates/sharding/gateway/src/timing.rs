@@ -28,7 +28,7 @@ use crate::types::{ApiError, Observer, Operation, ReadLevel};
 static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Maximum number of characters of a path in the log.
 const PATH_CHARS_MAX: usize = 100;
-/// A forwarded request that took less reports no stages.
+/// A forwarded request that took less does not report its latency by stage to the sending node.
 const REPORTED_MIN: Duration = Duration::from_millis(1);
 
 /// Measures requests and reports them.
@@ -71,7 +71,7 @@ impl RequestTimer {
         Arrived { name, slow: self.slow, timeline: Timeline::begin(trace_id) }
     }
 
-    /// Times one step of a stream as a request of its own, unless a request is waiting for it.
+    /// Times one step of a stream as a request of its own, unless it runs within a timed request.
     pub(crate) async fn step<F: Future>(
         &self,
         (name, trace_id): (&'static str, Option<NonZeroU128>),

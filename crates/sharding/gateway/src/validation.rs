@@ -46,7 +46,8 @@ impl Validator {
         Ok(command)
     }
 
-    /// Does the same for one operation, without a session or under the number of `session`.
+    /// Does the same for one operation. With a `session`, which recognizes retries, the operation
+    /// gets its sequence number.
     pub(crate) fn single(
         &self,
         call: &Call,
@@ -87,12 +88,12 @@ fn invalid(invalid: kv::Invalid) -> ApiError {
     }
 }
 
-/// Refuses more points than a request may carry.
+/// Rejects a read that specifies minimum revisions for too many ranges.
 pub(crate) fn check_options(read: &ReadOptions) -> Result<(), ApiError> {
     at_most("number of read points", MIN_POINTS_MAX, read.min_points.len())
 }
 
-/// 1 … 255 bytes of `[a-z0-9._-]`, not starting with a dot.
+/// Checks that a name has 1 to 255 bytes of `[a-z0-9._-]`, and does not start with a dot.
 pub(crate) fn keyspace_name(name: &str) -> Result<(), ApiError> {
     at_most("keyspace name size in bytes", limits::NAME_BYTES_MAX, name.len())?;
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);

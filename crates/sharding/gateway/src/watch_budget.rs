@@ -18,7 +18,8 @@ use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Time after which a client may request a refused watch again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Number of watch streams of one keyspace that hold memory for sending a bulk deletion.
+/// Maximum number of watch streams of one keyspace that hold memory for sending the events of a
+/// very large deletion.
 const BULK_SENDERS_MAX: usize = 4;
 
 /// The memory for the watches of all protocols, ranges and threads of a node. Clones share it.
@@ -50,6 +51,7 @@ impl WatchBudget {
     /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        // Simulations sometimes use the small limit, so that they reach it.
         let bytes_max = holdfast_env::squeezed!("watches", bytes_max, 128 << 10);
         Self {
             used_bytes: Arc::default(),
@@ -104,6 +106,7 @@ impl WatchBudget {
         if needed <= self.bytes_max {
             return Ok(charge);
         }
+        // `sometimes!` records for tests that this case was reached.
         holdfast_env::sometimes!(WATCH_REFUSED);
         let what = format!(
             "the node's watches would need {needed} bytes of memory, above the limit of {}; close \
@@ -133,6 +136,7 @@ impl Drop for WatchSlot {
 
 impl Drop for WatchCharge {
     fn drop(&mut self) {
+        // Seeded bug, enabled only by tests: the charge is never returned.
         if !holdfast_env::defect!(WATCH_KEEPS_ITS_PLACE) {
             self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }

@@ -16,6 +16,7 @@ use crate::types::{ApiError, Call, RequiredRole};
 pub(crate) enum Scope<'a> {
     /// The cluster that is being bootstrapped. The node does not accept other requests yet.
     NewCluster,
+    /// The whole cluster, as in the finalization of an upgrade.
     Cluster,
     /// The cluster's preferences for leaders.
     Preferences(&'a holdfast_wire::v1::PreferLeadersRequest),
@@ -31,7 +32,7 @@ pub(crate) enum Scope<'a> {
         is_suspended: bool,
     },
     Keyspace(&'a str),
-    /// A keyspace that loses its owner, which opens it to its etcd users.
+    /// A keyspace whose owner is being cleared, after which its own etcd users decide on access.
     Owner(&'a str),
     /// A keyspace, which need not exist, and the one that takes its name.
     Replacement {
@@ -42,7 +43,8 @@ pub(crate) enum Scope<'a> {
 
 impl AdminService {
     /// Checks that the node accepts a change of `scope` and that the caller may make it. `valid` is
-    /// the verdict on the other fields of the request.
+    /// the result of validating the request's other fields. It is returned only to a permitted
+    /// caller, except for a change of an existing keyspace.
     pub(crate) async fn allow_change(
         &self,
         call: &Call,
@@ -50,6 +52,7 @@ impl AdminService {
         valid: Result<(), ApiError>,
     ) -> Result<(), ApiError> {
         if !matches!(scope, Scope::NewCluster) {
+            // `admit` fails while this node is starting or draining.
             self.topology.local.admit()?;
         }
         self.exclude_tenants(call, scope)?;
@@ -114,8 +117,8 @@ impl AdminService {
         }
     }
 
-    /// Allows a recovery to the administrators of the cluster. Users that range 0 has not confirmed
-    /// in time are not trusted for this either, but waiting would not help the caller.
+    /// Allows only administrators of the cluster to run a recovery. If this node's copy of the
+    /// users is stale, the error is made permanent: without range 0, a retry cannot succeed.
     fn administer_recovery(&self, call: &Call) -> Result<(), ApiError> {
         self.authorizer.administer(call).map_err(|error| match error {
             ApiError::NotReady(doubt) if self.authorizer.roles.is_stale(self.clock.monotonic()) => {
@@ -128,8 +131,8 @@ impl AdminService {
         })
     }
 
-    /// Allows changes to a whole keyspace to its administrators by the rules of the cluster, and to
-    /// those among the users that an etcd keyspace has itself. Without users, every caller is one.
+    /// Checks that the caller may change a whole keyspace: it is an administrator of the keyspace
+    /// by the cluster's roles, or by an etcd keyspace's own users. Without users, every caller may.
     ///
     /// The leader knows the users of a keyspace. If there is no leader, any replica decides, so
     /// that a keyspace without a quorum can still be dropped. The users of a suspended keyspace
@@ -148,7 +151,7 @@ impl AdminService {
             }
             _ => {}
         }
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         let is_permitted = || self.authorizer.permit(&call.identity, access).is_ok();
         if self.topology.is_suspended(keyspace) && is_permitted() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! Counts the keys of a keyspace on demand, over all its ranges and from any node.
 //!
 //! Each range is read in pages, called *parts* here, linearizably and at the revision of its first
-//! part. Nothing is kept between counts, so they add no cost to writes.
+//! part. Nothing is kept between counts, so they add no cost to writes. The imported type [`Part`]
+//! is something else: a range with its span of the hash ring.
 //!
 //! Invariants:
 //! * Callers get only totals. The keys at which parts begin never leave the nodes, so any user who
@@ -48,6 +49,7 @@ type Totals = Result<v1::CountKeysResponse, ApiError>;
 
 /// Serves [`crate::api::Gateway::count_keys`].
 pub(crate) struct KeyCounter {
+    /// Limits the concurrent counts of each tenant (an etcd keyspace with its own CA).
     pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
@@ -66,7 +68,7 @@ struct Count {
     part_timeout: Duration,
 }
 
-/// The key and read point at which the count of a range continues.
+/// The key at which the count of a range continues, and the revision and time that it reads at.
 #[derive(Clone)]
 struct Cursor {
     range: Part,
@@ -87,29 +89,30 @@ impl KeyCounter {
         let count = Arc::new(Count { router, topology, keyspace, part_timeout });
         let counter = self.clone();
         let who = call.identity.clone();
-        let begun = async move {
+        let started = async move {
             at_most("keyspace name size in bytes", NAME_BYTES_MAX, count.keyspace.len())?;
             counter.allow(&who, &count.keyspace)?;
-            counter.admission.enter(&count.call(), &count.keyspace).await?;
+            counter.admission.check_access(&count.call(), &count.keyspace).await?;
             let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
             let tenant =
                 ranges.first().and_then(|part| counter.authorizer.tenant_of(part.range, &who));
-            let of_tenant = counter.jobs.scan(tenant.as_deref())?;
+            let tenant_permit = counter.jobs.scan(tenant.as_deref())?;
             let permit = counter.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| ApiError::Overloaded {
                 what: format!("this node is already serving {COUNTS_MAX} key counts"),
                 retry_after: RETRY_AFTER,
             })?;
             let totals =
-                run_in_task(until_error(count.clone().totals(ranges)), (permit, of_tenant));
+                run_in_task(until_error(count.clone().totals(ranges)), (permit, tenant_permit));
             let allowed =
                 totals.map(move |totals| counter.allow(&who, &count.keyspace).and(totals));
             Ok::<_, ApiError>(until_error(allowed))
         };
-        begun.try_flatten_stream().boxed()
+        started.try_flatten_stream().boxed()
     }
 
-    /// Allows a count to those whose map shows the keyspace.
+    /// Checks that the caller may know that the keyspace exists, which is all that a count
+    /// requires.
     fn allow(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
         self.authorizer.permit(who, Access::Observe)?;
         let is_seen = self.authorizer.sees(who, keyspace) && !who.is_foreign_to(keyspace);
@@ -144,6 +147,7 @@ impl Count {
     /// permission for the keys, and a count must not use up the keyspace's rate limit.
     fn call(&self) -> Call {
         let deadline = Deadline::after(self.part_timeout);
+        // `direct: false` allows forwarding to other nodes.
         Call { identity: Identity::system(), deadline, direct: false }
     }
 
@@ -280,8 +284,8 @@ mod tests {
         let slow = Arc::new(Elsewhere { delay: Duration::from_millis(100), ..elsewhere() });
         let gateway = gateway_beside(slow, 1);
         let mut running: Vec<_> = (0..COUNTS_MAX).map(|_| count(&gateway)).collect();
-        let begun = join_all(running.iter_mut().map(StreamExt::next)).await;
-        assert!(begun.iter().all(|first| matches!(first, Some(Ok(_)))), "{begun:?}");
+        let started = join_all(running.iter_mut().map(StreamExt::next)).await;
+        assert!(started.iter().all(|first| matches!(first, Some(Ok(_)))), "{started:?}");
         let refused = count(&gateway).next().await.unwrap();
         assert!(matches!(refused, Err(ApiError::Overloaded { .. })), "{refused:?}");
         running.pop();

@@ -1,8 +1,9 @@
 //! Validates and authorizes the requests that coordinate backups, and passes them to `cluster`.
 //!
-//! A *cut* is a read point for each range, which together form a consistent state. A *mark* makes a
-//! range retain the data of that revision for a backup. A *schedule* describes recurring backups,
-//! and the process that takes them, its *runner*, *claims* it for a limited time.
+//! A *cut* is a revision for each range, which together form a consistent state. A *mark* makes a
+//! range retain the data of that revision for a backup, and is kept under the name of a *holder*. A
+//! *schedule* describes recurring backups, and the process that takes them, its *runner*, *claims*
+//! it for a limited time.
 
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::millis;
@@ -20,7 +21,7 @@ const KEYSPACES_MAX: usize = 1_024;
 const NAME_BYTES_MAX: usize = 64;
 /// Longest description of a runner, and longest name of a backup, bytes.
 const TEXT_BYTES_MAX: usize = 255;
-/// Longest text in the condition of a schedule, bytes.
+/// Longest text in a runner's status report (its store, a failure, or damage), bytes.
 const REPORT_BYTES_MAX: usize = 1_024;
 /// Length of the ID of a runner, bytes.
 const RUNNER_ID_BYTES: usize = 16;
@@ -64,10 +65,11 @@ impl AdminService {
         call: &Call,
         request: v1::ClaimScheduleRequest,
     ) -> Result<v1::ClaimScheduleResponse, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
         let now_ms = millis(self.clock.wall());
-        claim(&request, now_ms)?;
+        validate_claim(&request, now_ms)?;
         self.topology.require_backups("a backup schedule")?;
         self.cluster.claim_schedule(&self.as_owner(call), request).await
     }
@@ -88,8 +90,8 @@ impl AdminService {
         self.cluster.update_schedule(&self.as_owner(call), request).await
     }
 
-    /// Returns `call` as one of the system if its user may back up all keyspaces. Any other user is
-    /// limited to its own schedules.
+    /// Returns `call` with the cluster's own identity if its user may back up all keyspaces, so
+    /// that it can manage every schedule. Any other user is limited to its own schedules.
     fn as_owner(&self, call: &Call) -> Call {
         let all = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
         let identity = match self.authorizer.permit(&call.identity, all) {
@@ -137,7 +139,8 @@ impl AdminService {
     }
 }
 
-fn claim(request: &v1::ClaimScheduleRequest, now_ms: u64) -> Result<(), ApiError> {
+/// Validates a request to claim a schedule.
+fn validate_claim(request: &v1::ClaimScheduleRequest, now_ms: u64) -> Result<(), ApiError> {
     schedule_name(&request.name)?;
     let id_bytes = request.runner_id.len();
     if id_bytes != RUNNER_ID_BYTES {
@@ -205,7 +208,7 @@ mod tests {
             interval_ms: Some(u64::MAX),
             success: success("b", NOW_MS + CUT_AHEAD_MS_MAX),
         };
-        claim(&valid(), NOW_MS).unwrap();
+        validate_claim(&valid(), NOW_MS).unwrap();
         type Request = v1::ClaimScheduleRequest;
         for (request, complaint) in [
             (Request { name: String::new(), ..valid() }, "schedule name must be"),
@@ -219,7 +222,7 @@ mod tests {
             (Request { success: success("b", 0), ..valid() }, "past cut"),
             (Request { success: success("b", u64::MAX), ..valid() }, "past cut"),
         ] {
-            let error = claim(&request, NOW_MS).unwrap_err().to_string();
+            let error = validate_claim(&request, NOW_MS).unwrap_err().to_string();
             assert!(error.contains(complaint), "{error}");
         }
     }

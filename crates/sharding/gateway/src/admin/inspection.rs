@@ -23,7 +23,7 @@ impl AdminService {
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity, self.topology.map.load())?;
         if map.cluster.0 == 0 {
-            // The node's refusal says what it waits for.
+            // Cluster ID 0 means not bootstrapped. `admit` fails with what the node is waiting for.
             self.topology.local.admit()?;
             return Err(ApiError::NotReady("this node does not belong to a cluster yet".into()));
         }
@@ -38,7 +38,7 @@ impl AdminService {
         self.map(call)
     }
 
-    /// Returns `map` with the keyspaces that a caller may know of.
+    /// Returns `map` with only the keyspaces that a caller may know of. Such a map is *partial*.
     fn map_for(&self, who: &Identity, map: Arc<ClusterMap>) -> Result<Arc<ClusterMap>, ApiError> {
         self.authorizer.permit(who, Access::Observe)?;
         if !map.is_partial && map.keyspaces.keys().all(|name| self.authorizer.sees(who, name)) {
@@ -84,8 +84,8 @@ impl AdminService {
             Ok(MapUpdate { map, is_difference })
         });
         let maps = without_repetitions(maps);
-        // If this node is cut off from range 0, the stream must not continue with an old map
-        // forever.
+        // The stream fails once the local replica of range 0 has lost its leader. Otherwise a node
+        // that is cut off would show an old map forever.
         let Some(replica) = self.topology.voter(RangeId(0)) else {
             return until_error(maps).boxed();
         };

@@ -29,7 +29,9 @@ pub(crate) use users::steps_of;
 
 /// Serves administration and the status of the cluster.
 pub(crate) struct AdminService {
+    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
     pub jobs: Arc<TenantJobs>,
+    /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
@@ -37,7 +39,9 @@ pub(crate) struct AdminService {
     pub disk: Arc<DiskReader>,
     pub hot_keys: Arc<HotKeyCounter>,
     pub cluster: Arc<dyn ClusterAdmin>,
+    /// Supplies the node's metrics.
     pub observer: Arc<dyn Observer>,
+    /// Counts requests by keyspace.
     pub meter: Arc<Meter>,
     pub entropy: Arc<dyn Entropy>,
     pub clock: Arc<dyn Clock>,

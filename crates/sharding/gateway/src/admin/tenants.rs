@@ -18,10 +18,12 @@ impl AdminService {
     pub(super) async fn check_put(&self, call: &Call, put: &PutTenant) -> Result<(), ApiError> {
         let tenant = put.tenant.clone().unwrap_or_default();
         self.check_tenant(&tenant)?;
-        // Credentials can be changed whatever has become of the keyspace.
+        // A revision means that the tenant exists. Its credentials can be changed even if its
+        // keyspace is gone.
         if tenant.revision != 0 {
             return Ok(());
         }
+        // Refreshes this node's copy of the cluster map, which may lack a new keyspace.
         self.cluster.catch_up(call).await?;
         match self.topology.kind_of(&tenant.name) {
             Ok(KeyspaceKind::Etcd) => Ok(()),

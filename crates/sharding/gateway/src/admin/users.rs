@@ -30,6 +30,7 @@ impl AdminService {
         name: &str,
         password: Password,
     ) -> Result<LoginResponse, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         let token =
             self.authorizer.token_of_cluster(call, name, &password).await?.ok_or_else(|| {
@@ -39,13 +40,13 @@ impl AdminService {
         Ok(LoginResponse { token, expires_in_ms })
     }
 
-    /// Returns a new token for an administrator whose recovery has replaced the key of its old
-    /// token.
+    /// Returns a new token for an administrator who has just run a disaster recovery, if that has
+    /// replaced the signing key and so invalidated its old token.
     pub(crate) fn replace_token(&self, call: &Call) -> Option<LoginResponse> {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
         let rules = rules.as_deref().filter(|rules| !rules.is_proven(who))?;
-        // A user that range 0 has forgotten has no roles.
+        // A user that was lost with the data of range 0 has no roles.
         if !matches!(who.proof(), Proof::Token(_)) || rules.roles_of(who.name()).is_empty() {
             return None;
         }
@@ -67,10 +68,10 @@ impl AdminService {
     pub(crate) fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
-        let is_somebody = self.authorizer.permit(who, Access::Observe).is_ok();
+        let is_authenticated = self.authorizer.permit(who, Access::Observe).is_ok();
         let user = match who.client_of_tenant().map_or(who.name(), |client| client.user) {
             NODE_USER => "a node",
-            name if is_somebody => name,
+            name if is_authenticated => name,
             _ => "",
         };
         v1::WhoamiResponse {
@@ -147,6 +148,7 @@ impl AdminService {
                 self.authorizer.hash_password(call, Password::new(password.to_owned())).await?
             }
         };
+        // The random keys and the time that the change needs.
         let drawn = self.draw(call, password_hash);
         let make = |record: &mut AuthRecord| {
             check_administrator(record, &call.identity)?;

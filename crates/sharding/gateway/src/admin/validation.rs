@@ -18,8 +18,8 @@ pub(crate) const LOST_NODES_MAX: usize = 256;
 const BACKED_UP_RANGES_MAX: usize = 65_536;
 /// Maximum number of replicas of a range.
 const REPLICATION_FACTOR_MAX: u32 = 9;
-/// Highest revision above which a keyspace can continue. Revisions must stay below 2^53, so that
-/// they are exact as numbers of JSON.
+/// Maximum of a request's `above`: the highest revision used so far, which the new revisions of a
+/// keyspace must exceed. Revisions must stay below 2^53, so that they are exact as JSON numbers.
 const ABOVE_MAX: u64 = 1 << 52;
 
 /// Checks a request to bootstrap a cluster.
@@ -90,7 +90,8 @@ fn request_limits(given: Option<v1::KeyspaceLimits>) -> Result<(), ApiError> {
     check("deleted keys", given.deleted_keys, limits::RANGE_DELETE_KEYS_MAX, keys_max)
 }
 
-/// Checks a replacement. A keyspace that always exists can be replaced, but not give up its name.
+/// Checks a request in which the keyspace `with` takes over the name of the keyspace `name`. A
+/// built-in keyspace can be replaced, but cannot be the replacement.
 pub(crate) fn replace_keyspace(request: &v1::ReplaceKeyspaceRequest) -> Result<(), ApiError> {
     let v1::ReplaceKeyspaceRequest { name, with, with_id, above, .. } = request;
     let text = if name == with {
@@ -118,7 +119,7 @@ pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), Api
     Ok(())
 }
 
-/// Checks a request for the plan of a recovery.
+/// Checks a request to plan the recovery from a permanent loss of nodes.
 pub(crate) fn plan_recovery(request: &v1::PlanRecoveryRequest) -> Result<(), ApiError> {
     lost_nodes(&request.lost_node_ids)?;
     request.backups.iter().try_for_each(backups)

@@ -1,4 +1,4 @@
-//! The users and roles of an etcd keyspace, exported as one message.
+//! Exports the users and roles of an etcd keyspace as one message, read as a page of a backup.
 
 use holdfast_wire::v1;
 
@@ -14,10 +14,11 @@ impl BackupService {
         call: &Call,
         keyspace: &str,
     ) -> Result<v1::EtcdAuth, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         self.admission.require_now(call, keyspace, RequiredRole::Administrator).await?;
-        // The permission must not be that of another keyspace which has had the name meanwhile.
+        // The permission was checked by name. Fail if another keyspace has taken that name
+        // meanwhile, since `range` would then not be the one that was checked.
         let known = self.topology.map.peek().keyspace_of_range(range).cloned();
         let known = known.filter(|known| known.name == keyspace && !known.suspended);
         let query = PageQuery::of(v1::BackupReadRequest {
@@ -27,6 +28,7 @@ impl BackupService {
         })?;
         let system = Call { identity: Identity::system(), ..call.clone() };
         let page = if self.topology.hosted(range).is_ok() {
+            // Epoch 0 accepts the replica however often its range has split.
             let any = holdfast_model::RangeEpoch(0);
             self.router.page_here(range, any, &system.identity, &query, call.deadline).await?
         } else {

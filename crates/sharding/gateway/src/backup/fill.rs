@@ -33,10 +33,12 @@ impl BackupService {
         range: RangeId,
         fill: Fill,
     ) -> Result<v1::FillResponse, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         self.allow_fill(call, range).await?;
         self.topology.require_backups("suspending or filling a range")?;
-        // The mark goes first, so that a keyspace never serves clients while backups leave it out.
+        // The cluster map is updated first, so that a keyspace never serves clients while backups
+        // leave it out.
         if matches!(fill, Fill::Resume) {
             self.mark_keyspace(call, range, false).await?;
         }
@@ -67,9 +69,10 @@ impl BackupService {
         else {
             return Err(ApiError::unexpected("fill", &outcome));
         };
-        // A part of a transaction may still add keys.
+        // `parts` counts prepared transactions across ranges, which may still add keys.
         let is_empty = is_empty && parts == 0;
-        // The copy of a migration has lost its mark if a resume has failed halfway.
+        // If a resume has failed halfway, the keyspace that a migration fills is no longer marked
+        // in the cluster map, and must be marked again.
         let is_copy = is_suspension && cursor.starts_with(MIGRATION_CURSOR);
         if suspended && (is_empty || is_copy) {
             self.mark_keyspace(call, range, true).await?;
@@ -86,8 +89,9 @@ impl BackupService {
         })
     }
 
-    /// Keeps the import of a keyspace from taking the disk space that those in service need. A
-    /// recovery fills ranges of such a keyspace, and may use all the space that its writes could.
+    /// Rejects an import into a suspended keyspace if a node is short of disk space, which the
+    /// keyspaces in service need. A recovery fills ranges of a keyspace that is in service, and may
+    /// use as much space as its writes could.
     fn check_disk_space(&self, range: RangeId) -> Result<(), ApiError> {
         let map = self.topology.map.peek();
         let is_copy = map.keyspace_of_range(range).is_some_and(|keyspace| keyspace.suspended);
@@ -107,7 +111,8 @@ impl BackupService {
     ) -> Result<Advance, ApiError> {
         let kind = self.topology.map.peek().keyspace_of_range(range).map(|known| known.kind);
         let kind = kind.ok_or_else(|| unknown_range(range))?;
-        // Its floor depends on its own revision too, which the caller need not know.
+        // An etcd keyspace's floor must also exceed its current revision, which the caller may not
+        // know. An empty `Advance` returns it.
         if kind == KeyspaceKind::Etcd {
             let unchanged = kv::Operation::from(Advance::default());
             match self.router.execute_operation(call, Locator::Id(range), None, unchanged).await?.1
@@ -122,7 +127,7 @@ impl BackupService {
     }
 
     /// Sets whether the keyspace of `range` is marked as suspended, if it is an etcd keyspace. Only
-    /// those have always one range, and are filled under their final name.
+    /// those always have one range, and are filled under their final name.
     ///
     /// Without the mark, backups of the cluster would include the partial copy of a migration. A
     /// keyspace with data of its own must not get it, or its users would not prevent a drop.
@@ -193,6 +198,7 @@ fn floor(kind: KeyspaceKind, wall: Option<Duration>, above: u64) -> Result<u64, 
                 .into(),
         )
     })?;
+    // Seeded bug, enabled only by tests: the floor ignores the wall time.
     if defect!(FLOOR_FROM_BACKUP) {
         return Ok(above + 1);
     }

@@ -23,7 +23,8 @@ use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
 use crate::types::{ApiError, BackupPage, Call, ClusterAdmin};
 
-/// Maximum number of pages that a node has requested, and whose memory is not accounted for yet.
+/// Maximum number of pages that a node reads at a time. A page counts until memory is reserved for
+/// its response.
 pub(crate) const PAGES_MAX: usize = 16;
 
 /// Serves the requests of the service `Backup`, and the cluster's own commands for ranges.
@@ -40,21 +41,23 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
-    /// Serves [`crate::api::Gateway::backup_read`]. Only the replica decides which records the
-    /// caller may read, because only it knows the users of an etcd keyspace.
+    /// Serves [`crate::api::Gateway::backup_read`]. The replica decides which records the caller
+    /// may read, because an etcd keyspace can have its own users, which are stored in its replicas.
     pub(crate) async fn read(
         &self,
         call: &Call,
         request: v1::BackupReadRequest,
     ) -> Result<BackupPage, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         let keyspace = self.keyspace(call, KeyspaceId(request.keyspace_id)).await?;
         if keyspace == SYSTEM_KEYSPACE {
             return Err(system_range());
         }
-        self.admission.enter(call, &keyspace).await?;
-        // A read stores nothing, so it needs only nodes that understand it. After a loss of nodes,
-        // one that has restarted cannot learn any more which version all of them had reached.
+        self.admission.check_access(call, &keyspace).await?;
+        // A read stores nothing, so this node's own view of the cluster version is enough. The
+        // stricter check needs the version of all nodes, which a node that restarts after a loss of
+        // nodes can no longer learn.
         if self.topology.local.version() < BACKUPS_VERSION {
             self.topology.require_backups("reading a backup")?;
         }

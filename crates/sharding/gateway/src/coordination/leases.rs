@@ -2,7 +2,7 @@
 //!
 //! The upper 32 bits of a lease ID are a *position* on the hash ring, which determines its range.
 //! They are taken from the key in the request, so that the lease and that key are in the same
-//! range.
+//! range. A request may have a *session*, with which the range recognizes a retry.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -31,13 +31,14 @@ impl CoordinationService {
         call: &Call,
         request: LeaseGrant,
     ) -> Result<ApiResponse<kv::LeaseOutcome>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         limits::lease_ttl(request.ttl_ms)?;
         let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
         self.authorizer.allow(call, Verb::Write, &request.keyspace, keys)?;
         let at = match self.position_of_lease(&request) {
             Ok(at) => at,
-            // In a box, because it is rare.
+            // The request may be the retry of a grant that was valid earlier. Boxed, because this
+            // is rare.
             Err(error) => return Box::pin(self.earlier_grant(call, &request)).await?.ok_or(error),
         };
         let has_owner = self.topology.local.common_version() >= OWNERS_VERSION
@@ -65,8 +66,8 @@ impl CoordinationService {
         Err(ApiError::Internal("no free lease id was found".into()))
     }
 
-    /// Returns the lease that an earlier attempt of a request without a key has granted, at a time
-    /// when the keyspace had one range that could not split.
+    /// Returns the stored result if `request` has no key and is a retry. Such a request was valid
+    /// while the keyspace had one range that could not split.
     async fn earlier_grant(
         &self,
         call: &Call,
@@ -112,6 +113,7 @@ impl CoordinationService {
         LeaseId::new(at, (number as u32).max(1))
     }
 
+    /// Returns the position of a new lease. Keys with the same hash tag (`{tag}`) share a position.
     fn position_of_lease(&self, request: &LeaseGrant) -> Result<u64, ApiError> {
         if !request.key.is_empty() {
             self.validator.limits.key(&request.key)?;
@@ -157,7 +159,7 @@ impl CoordinationService {
         keyspace: &str,
         ids: &[LeaseId],
     ) -> Result<ApiResponse<Vec<LeaseRemaining>>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let positions = || ids.iter().map(|id| id.position());
         let (low, high) = (positions().min().unwrap_or(0), positions().max().unwrap_or(0));
@@ -189,7 +191,7 @@ impl CoordinationService {
         id: LeaseId,
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::LeaseOutcome>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let locator = Locator::Position { keyspace, position: id.position() };
         match self
@@ -209,12 +211,12 @@ impl CoordinationService {
         id: LeaseId,
         keys: bool,
     ) -> Result<ApiResponse<Option<LeaseState>>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let locator = Locator::Position { keyspace, position: id.position() };
         let query = Query::Lease { id, keys };
         let mut spec = ReadSpec::default();
-        let mut room = None::<ResponseReservation>;
+        let mut reservation = None::<ResponseReservation>;
         // Reads at most twice: any number of keys fits into the memory reservation.
         loop {
             let served = self.router.read(call, locator, &spec, &query).await?;
@@ -223,8 +225,8 @@ impl CoordinationService {
                 other => return Err(ApiError::unexpected("lease", &other)),
             };
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
-            let held = match room.take() {
-                Some(room) => Ok(Some(room.keep(bytes))),
+            let held = match reservation.take() {
+                Some(reservation) => Ok(Some(reservation.keep(bytes))),
                 None => self.memory.hold_read(keyspace, bytes),
             };
             if let Ok(held) = held {
@@ -234,7 +236,7 @@ impl CoordinationService {
                 return Ok(ApiResponse { header: served.header, value });
             }
             drop(value);
-            room = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
+            reservation = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
             spec.is_admitted = true;
         }
     }
@@ -246,7 +248,7 @@ impl CoordinationService {
         after: LeaseId,
         limit: usize,
     ) -> Result<ApiResponse<Vec<ListedLease>>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         limits::at_most("number of leases to list", ceiling::LEASES_LISTED_MAX, limit)?;
         let locator = self.topology.only_range(keyspace)?;

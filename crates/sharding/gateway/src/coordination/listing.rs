@@ -34,7 +34,7 @@ impl CoordinationService {
         call: &Call,
         request: LockList,
     ) -> Result<ApiResponse<ListedLocks>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let LockList { keyspace, prefix, after, limit } = request;
         at_most("lock name prefix size in bytes", NAME_BYTES_MAX, prefix.len())?;
         at_most("lock name size in bytes", NAME_BYTES_MAX, after.len())?;
@@ -47,6 +47,7 @@ impl CoordinationService {
             Keys::Interval { start: &start, end: &end },
         )?;
         let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
+        // Each range is asked for twice its even share of the limit.
         let part = (2 * limit / ranges.len().max(1)).clamp(PART_LOCKS_MIN, LOCKS_LISTED_MAX);
 
         let query = Query::Locks(LocksQuery { prefix, after, limit: query_limit(part) });
@@ -59,6 +60,7 @@ impl CoordinationService {
             }
         }
         let mut value = merged(parts, part, limit);
+        // Hides the owners of other users' locks, which are secrets.
         for lock in &mut value.locks {
             lock.state = shown(&lock.name, std::mem::take(&mut lock.state), call.identity.name());
         }
@@ -73,7 +75,7 @@ impl CoordinationService {
         after: LeaseId,
         limit: usize,
     ) -> Result<ApiResponse<(Vec<LeaseRemaining>, bool)>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         at_most("number of leases to list", LEASES_LISTED_MAX, limit)?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let ranges = self.topology.ranges_of_prefix(keyspace, &[])?;

@@ -1,7 +1,8 @@
 //! Acquires, renews, releases and reads locks. A lock is in the range that its name hashes to.
 //!
-//! The *owner* identifies the client that holds a lock. It is stored with a *mark* of the user who
-//! acquired the lock; see [`crate::lock_owners`].
+//! The *owner* is a secret that identifies the client that holds a lock. It is stored with a
+//! *mark*, a hash of the user's name, and `shown` reveals it only to that user; see
+//! [`crate::lock_owners`].
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -42,8 +43,9 @@ impl CoordinationService {
         call: &Call,
         request: LockAcquire,
     ) -> Result<ApiResponse<LockAcquired>, ApiError> {
+        // The wait for the lock may be unlimited, but the access check has a normal deadline.
         let step = Call { deadline: step_of(call.deadline), ..call.clone() };
-        self.admission.enter(&step, &request.lock.keyspace).await?;
+        self.admission.check_access(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
         let locator = self.locator_of_lock(call, &request.lock)?;
         self.topology
@@ -58,6 +60,7 @@ impl CoordinationService {
             value: request.value,
         };
         let (header, lock) = if request.wait {
+            // Keeps the request out of the log of slow requests.
             stages::waits_by_design();
             self.router.acquire_waiting(call, locator, operation).await?
         } else {
@@ -76,7 +79,7 @@ impl CoordinationService {
         call: &Call,
         request: LockKeepAlive,
     ) -> Result<ApiResponse<u64>, ApiError> {
-        self.admission.enter(call, &request.lock.keyspace).await?;
+        self.admission.check_access(call, &request.lock.keyspace).await?;
         let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
         let owner = request.lock.owner.clone();
@@ -95,7 +98,7 @@ impl CoordinationService {
         call: &Call,
         request: LockRelease,
     ) -> Result<ApiResponse<bool>, ApiError> {
-        self.admission.enter(call, &request.lock.keyspace).await?;
+        self.admission.check_access(call, &request.lock.keyspace).await?;
         let locator = self.locator_of_lock(call, &request.lock)?;
         let name = request.lock.name.clone();
         let owner = request.lock.owner.clone();
@@ -117,7 +120,7 @@ impl CoordinationService {
         name: Bytes,
         read: ReadOptions,
     ) -> Result<ApiResponse<kv::LockState>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         lock_name(&name)?;
         self.authorizer.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
         let locator = Locator::Position { keyspace, position: position(&name) };

@@ -18,6 +18,7 @@ use crate::validation::Validator;
 
 /// Serves sessions, leases and locks.
 pub(crate) struct CoordinationService {
+    /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,

@@ -16,10 +16,11 @@ impl CoordinationService {
         SessionOf { keyspace, range, .. }: SessionOf,
         operation: kv::Operation,
     ) -> Result<ApiResponse<u64>, ApiError> {
-        self.admission.enter(call, &keyspace).await?;
+        self.admission.check_access(call, &keyspace).await?;
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
         match self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await {
-            // The keyspace was replaced. This makes a client look up the range of its key again.
+            // Another keyspace has taken this name. `SessionExpired` makes the client look up the
+            // range of its key again.
             Err(ApiError::UnknownRange(_)) if self.topology.is_of_suspended(range) => {
                 return Err(ApiError::SessionExpired);
             }
@@ -40,14 +41,14 @@ impl CoordinationService {
         call: &Call,
         SessionFor { keyspace, subject, client }: SessionFor,
     ) -> Result<ApiResponse<u64>, ApiError> {
-        self.admission.enter(call, &keyspace).await?;
+        self.admission.check_access(call, &keyspace).await?;
         // The session is for all keys of the range, so this one needs no permission of its own.
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
         if let SessionSubject::Key(key) = &subject {
             self.validator.limits.key(key)?;
         }
-        // The command does not contain the subject, so only its epoch proves that the range owns
-        // it.
+        // The command does not contain the key or lease, so the range cannot check that it owns it.
+        // `is_planned` makes the range reject the command if it has split since this lookup.
         let at = subject.position();
         let locator =
             Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };

@@ -1,4 +1,7 @@
-//! Logs in etcd clients, as users of a keyspace or of the cluster.
+//! Logs in etcd clients, as users of an etcd keyspace or of the cluster.
+//!
+//! An etcd keyspace can have its own users, which its replicas store. A *tenant* is an etcd
+//! keyspace with its own CA, and its clients cannot log in as users of the cluster.
 
 use std::time::Duration;
 
@@ -22,16 +25,19 @@ impl EtcdService {
         name: String,
         password: Password,
     ) -> Result<ApiResponse<String>, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         if call.identity.tenant().is_some() {
-            self.admission.enter(call, keyspace).await?;
+            self.admission.check_access(call, keyspace).await?;
         } else if !self.topology.is_etcd(keyspace) {
-            match self.admission.enter(call, keyspace).await {
-                // To unauthorized callers, every name must look like a keyspace without its own
-                // users. Such a keyspace is queried first, so every name gets that latency.
+            match self.admission.check_access(call, keyspace).await {
+                // An unauthorized caller must not learn whether the keyspace exists. A login to an
+                // existing keyspace without users queries its replica first, so a dummy query adds
+                // the same latency here.
                 Err(error) if error.is_about_caller() => {
                     if let Ok(locator) = self.topology.etcd_range(ETCD_KEYSPACE) {
-                        // Without a leader it does not respond, and the login needs the rest.
+                        // Without a leader the query hangs, so half of the time is kept for the
+                        // login.
                         let time = DUMMY_REQUEST_MAX.min(call.deadline.remaining() / 2);
                         let soon = Call { deadline: Deadline::after(time), ..call.clone() };
                         let query = Query::Role(RequiredRole::User);

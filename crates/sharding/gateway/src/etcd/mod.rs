@@ -27,6 +27,7 @@ const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Serves the requests that only etcd keyspaces have.
 pub(crate) struct EtcdService {
+    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
     pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
@@ -43,7 +44,7 @@ impl EtcdService {
         call: &Call,
         request: EtcdRead,
     ) -> Result<ApiResponse<kv::EtcdOutcome>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let EtcdRead { keyspace, txn, read } = request;
         check_options(&read)?;
         self.authorizer.allow_etcd(call, &keyspace, &txn)?;
@@ -61,6 +62,7 @@ impl EtcdService {
     pub(crate) fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
         let map = self.topology.map.peek();
         let ranges = map.ranges_of(keyspace).unwrap_or_default();
+        // An unknown keyspace, or one of several ranges, is assumed to have a leader.
         let [range] = ranges.as_slice() else {
             return KeyspaceStatus { has_leader: true, ..KeyspaceStatus::default() };
         };
@@ -94,7 +96,7 @@ impl EtcdService {
         keyspace: &str,
         revision: Revision,
     ) -> Result<ApiResponse<kv::HistoryHash>, ApiError> {
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Admin, keyspace, Keys::None)?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
@@ -121,6 +123,7 @@ impl EtcdService {
                 DefragmentState::Done => return Ok(()),
                 DefragmentState::Running => {
                     // A node that is shutting down must not wait for this request.
+                    // `admit` fails while this node is starting or draining.
                     self.topology.local.admit()?;
                     holdfast_runtime::sleep(DEFRAGMENT_POLL).await;
                     continue;

@@ -1,4 +1,8 @@
 //! The methods of [`Gateway`] that inspect and change the cluster and its users.
+//!
+//! The *map* lists all nodes, keyspaces and ranges, and is stored in range 0. `auditor.note…`
+//! describes a request for the audit log, and `recorded` writes the records when it completes. A
+//! [`Scope`] is the subject of a change.
 
 use std::sync::Arc;
 
@@ -14,8 +18,8 @@ use crate::types::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items,
 
 impl Gateway {
     /// Records a [`Change`] in the audit log, checks the caller's permission and the request's
-    /// fields, and executes it. If a recovery revokes the caller's token, the response has a new
-    /// one, with which the caller can fill the lost ranges.
+    /// fields, and executes it. If a disaster recovery revokes the caller's token, the response has
+    /// a new one, with which the caller can restore the data of the lost ranges.
     pub fn change<'a, R: ChangeRequest>(
         &'a self,
         call: &'a Call,
@@ -91,7 +95,8 @@ impl Gateway {
         self.services.admin.status_of(call, node).await
     }
 
-    /// The state of this node, for adapters that build their responses from it.
+    /// Returns the unfiltered status of this node, for protocol adapters that build responses from
+    /// it.
     pub fn known_status(&self) -> v1::StatusResponse {
         self.services.admin.known_status()
     }

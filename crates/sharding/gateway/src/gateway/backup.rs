@@ -1,5 +1,8 @@
 //! The methods of [`Gateway`] for backup and restore: reading a range in pages, and *filling* a
 //! range, which suspends it, imports data and resumes it.
+//!
+//! `auditor.note` describes a request for the audit log, as `Steps`. `recorded` writes the records
+//! when it completes, with a function that summarizes the response.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};
@@ -7,11 +10,12 @@ use holdfast_wire::v1;
 
 use super::Gateway;
 use crate::audit::{Class, Ended, Steps};
-use crate::auditing::{Begun, Recorded};
+use crate::auditing::{AuditContext, Recorded};
 use crate::types::{BackupPage, Call, Fill, Reply};
 
 impl Gateway {
-    /// Returns a page of the versions, leases or users of one span, as `Backup.Read` does.
+    /// Returns a page of the versions, leases or users in one span of the hash ring, as
+    /// `Backup.Read` does.
     pub fn backup_read<'a>(
         &'a self,
         call: &'a Call,
@@ -63,7 +67,7 @@ impl Gateway {
         call: &'a Call,
         keyspace: Option<String>,
         describe: impl FnOnce() -> Steps,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         match keyspace {
             Some(keyspace) => self.shared.auditor.note(call, &keyspace, describe),
             None => self.shared.auditor.note_change(call, describe),
@@ -71,8 +75,8 @@ impl Gateway {
     }
 }
 
-/// Describes a read. Every page counts as administrative: a caller can make up a cursor, and so
-/// skip the first one.
+/// Describes a read for the audit log. Every page is recorded as administrative, not only the first
+/// one, which a caller could skip by making up a cursor.
 fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
     let part = match request.part() {
         v1::BackupPart::Unspecified | v1::BackupPart::Versions => "versions",

@@ -1,6 +1,7 @@
 //! The methods of [`Gateway`] for sessions (which deduplicate retried writes), leases and locks.
 //!
-//! Most of them describe the request for the audit log, and pass it to [`crate::coordination`].
+//! Most of them describe the request for the audit log (`note…`), pass it to
+//! [`crate::coordination`], and write the audit records when it completes (`recorded`).
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -13,7 +14,7 @@ use holdfast_runtime::Deadline;
 
 use super::Gateway;
 use crate::audit::{Class, Ended, Steps};
-use crate::auditing::{Begun, Recorded, done_at, done_if};
+use crate::auditing::{AuditContext, Recorded, done_at, done_if};
 use crate::timing::Outcome;
 use crate::topology::Locator;
 use crate::types::{
@@ -22,8 +23,8 @@ use crate::types::{
     ReadOptions, Reply, SessionFor, SessionOf, SessionTag,
 };
 
-/// Concurrent renewals of a batch that was refused because of its caller. Anyone can cause that,
-/// so they must take little memory.
+/// Maximum number of concurrent single renewals after a batch of renewals was denied to its caller.
+/// Any caller can cause that, so they must take little memory.
 const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
 impl types::Session for Gateway {
@@ -39,8 +40,8 @@ impl types::Session for Gateway {
     fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
         let noted = self.shared.auditor.note(call, keyspace, || {
-            let place = Locator::Position { keyspace, position: session.subject.position() };
-            let target = self.shared.topology.resolve(place);
+            let locator = Locator::Position { keyspace, position: session.subject.position() };
+            let target = self.shared.topology.resolve(locator);
             let target = target.map(|target| format!("range {}", target.range.0));
             Steps::Whole(Class::Read, "open_session", target.unwrap_or_default())
         });
@@ -272,7 +273,7 @@ impl Gateway {
         call: &'a Call,
         method: &'static str,
         session: &SessionOf,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         let range = session.range.0;
         let steps = || Steps::Whole(Class::Read, method, format!("range {range}"));
         self.shared.auditor.note(call, &session.keyspace, steps)
@@ -284,7 +285,7 @@ impl Gateway {
         (class, method): (Class, &'static str),
         keyspace: &str,
         id: LeaseId,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         // Id 0 stands for no lease, or for one whose id is still to be chosen.
         let target = || if id.0 == 0 { String::new() } else { format!("lease {id}") };
         let steps = || Steps::Whole(class, method, target());
@@ -296,7 +297,7 @@ impl Gateway {
         call: &'a Call,
         (class, method): (Class, &'static str),
         lock: &LockName,
-    ) -> Begun<'a> {
+    ) -> AuditContext<'a> {
         let steps = || Steps::Keys(class, method, vec![lock.name.clone()]);
         self.shared.auditor.note(call, &lock.keyspace, steps)
     }

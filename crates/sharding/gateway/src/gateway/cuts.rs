@@ -1,7 +1,10 @@
 //! The methods of [`Gateway`] that coordinate backups.
 //!
-//! A *cut* is a read point for each range, which together form a consistent state. A *mark* makes a
-//! range retain the data of that revision. A *schedule* describes recurring backups.
+//! A *cut* is a revision for each range, which together form a consistent state. A *mark* makes a
+//! range retain the data of that revision, under the name of a *holder*. A *schedule* describes
+//! recurring backups. One process, its *runner*, takes them, while *standbys* wait to take over.
+//!
+//! `auditor.note…` describes a request for the audit log, and `recorded` writes the records.
 
 use holdfast_wire::v1;
 
@@ -11,7 +14,7 @@ use crate::auditing::{Recorded, done};
 use crate::types::{Call, Reply};
 
 impl Gateway {
-    /// Returns one read point for each span of the keyspaces, as of one instant.
+    /// Returns a revision and time for each range of the keyspaces, all as of one instant.
     ///
     /// # Errors
     /// [`crate::api::ApiError::NoQuorum`] with the range that has no quorum.
@@ -49,7 +52,7 @@ impl Gateway {
         self.services.admin.claim_schedule(call, request).recorded(noted, done)
     }
 
-    /// Records the condition of a backup schedule, or a request to its runner.
+    /// Records the status of a backup schedule, such as a failure, or a request to its runner.
     pub fn update_schedule<'a>(
         &'a self,
         call: &'a Call,

@@ -1,5 +1,8 @@
 //! The methods of [`Gateway`] for *etcd keyspaces*, which have one range, follow etcd's semantics,
 //! and can have their own users.
+//!
+//! `auditor.note` describes a request for the audit log, and `recorded` writes the records when it
+//! completes. `measured` counts it in the keyspace's metrics.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -33,7 +36,7 @@ impl Gateway {
         self.services.etcd.keyspace_status(keyspace)
     }
 
-    /// Runs a short step of a long computation, with the CPU time that reactors leave.
+    /// Runs a short step of a long computation on a thread with low priority.
     ///
     /// # Errors
     /// [`ApiError::NotReady`] if too many wait, [`ApiError::Defect`] if `job` panicked.
@@ -140,7 +143,7 @@ impl Gateway {
         self.shared.authorizer.check_password_hash(hash)
     }
 
-    /// Draws a key to make tokens with.
+    /// Generates a random key for signing tokens.
     pub fn draw_token_key(&self) -> Bytes {
         self.shared.authorizer.draw_token_key()
     }

@@ -1,6 +1,7 @@
 //! The methods of [`Gateway`] for keys and values: reads, writes, scans and watches.
 //!
-//! Most of them describe the request for the audit log, and pass it to a service.
+//! Most of them pass the request to a service, and wrap it twice. `measured` counts it in the
+//! keyspace's metrics. `recorded` writes the audit records that `auditor.note` has prepared.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +53,7 @@ impl Gateway {
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
+        // If a key and its lease may be in different ranges, "lease not found" gets a better error.
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write(call, request).boxed();
             return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);
@@ -79,7 +81,8 @@ impl Gateway {
     }
 
     /// Does the same as [`Gateway::write`], or with a `range` as [`Gateway::write_in_range`], for a
-    /// put, delete or increment that requires `guard`. The session is that of the guard's range.
+    /// put, delete or increment that requires `guard`, the condition that the client still holds a
+    /// lock. The request's session must be open in the lock's range.
     pub fn write_guarded<'a>(
         &'a self,
         call: &'a Call,
@@ -175,11 +178,11 @@ impl Gateway {
         key: &[u8],
     ) -> Result<RangeId, ApiError> {
         let refused_from = self.shared.authorizer.refused_from(&call.identity);
-        if let Err(error) = self.services.admission.enter(call, keyspace).await {
+        if let Err(error) = self.services.admission.check_access(call, keyspace).await {
             return Err(self.shared.authorizer.refuse(error, refused_from).await);
         }
-        let place = Locator::Position { keyspace, position: position(key) };
-        self.services.router.current_range(call, place).await
+        let locator = Locator::Position { keyspace, position: position(key) };
+        self.services.router.current_range(call, locator).await
     }
 
     /// Whether the revisions of `range` continue those that `earlier` had for the same keys: it is

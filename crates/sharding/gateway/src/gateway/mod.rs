@@ -73,6 +73,7 @@ pub struct Gateway {
 
 /// The components that exist once per node.
 pub(crate) struct Shared {
+    /// The dependencies that the node has injected.
     pub parts: GatewayParts,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
@@ -83,15 +84,21 @@ pub(crate) struct Shared {
     timer: Arc<RequestTimer>,
     meter: Arc<Meter>,
     pub hot_keys: Arc<HotKeyCounter>,
+    /// The memory budget for requests that are still being received.
     arrivals: Arrivals,
+    /// The runs of two-phase commit that this node coordinates.
     attempts: Arc<RunningAttempts>,
+    /// Orders the transactions that conflict on the same keys.
     conflicts: Arc<ConflictQueue>,
+    /// Prepared transactions whose outcome this node cannot learn.
     blocked: BlockedParts,
+    /// The event streams that equal watches share.
     sharing: Arc<Sharing>,
     /// One permit for each count of keys in progress.
     counts: Arc<Semaphore>,
     /// One permit for each backup page that is being read.
     pages: Arc<Semaphore>,
+    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
     jobs: Arc<TenantJobs>,
 }
 
@@ -126,13 +133,14 @@ impl Gateway {
         Self { shared: self.shared.clone(), services: Arc::new(services) }
     }
 
-    /// Starts to complete the transactions that `replica` stores, if it leads. One task of the node
-    /// calls this for every replica several times per second. It never wakes an idle range.
+    /// Starts to complete the unfinished two-phase commits that `replica` stores, if it leads. One
+    /// task of the node calls this for every replica several times per second. It never wakes an
+    /// idle range.
     pub fn tend_transactions(&self, replica: &Replica) {
         self.services.kv.transactions.tend(replica);
     }
 
-    /// Returns the parts of transactions that the leaders on this node cannot resolve.
+    /// Returns the prepared transactions whose outcome the leaders on this node cannot learn.
     pub fn blocked_parts(&self) -> BlockedParts {
         self.shared.blocked.clone()
     }
@@ -142,7 +150,7 @@ impl Gateway {
         &self.shared.parts.limits
     }
 
-    /// The rules of the cluster.
+    /// The users and roles of the cluster.
     pub fn roles(&self) -> &Arc<Roles> {
         &self.shared.parts.roles
     }
@@ -257,7 +265,7 @@ impl Gateway {
         };
         let refused_from = authorizer.refused_from(&call.identity);
         if let Some(keyspace) = keyspace {
-            match Box::pin(self.services.admission.enter(call, keyspace)).await {
+            match Box::pin(self.services.admission.check_access(call, keyspace)).await {
                 Ok(()) => return Ok(()),
                 Err(refusal) => error = refusal,
             }

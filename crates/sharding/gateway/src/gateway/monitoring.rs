@@ -1,4 +1,8 @@
 //! The methods of [`Gateway`] that supply metrics and health probes, and check who may read them.
+//!
+//! A *tenant* is an etcd keyspace with its own CA, whose metrics are private. The cluster map
+//! records the tenant as the *owner* of its keyspace. A keyspace that has lost its tenant is an
+//! *orphan*.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +16,9 @@ use crate::router::ShownRevisions;
 use crate::types::Call;
 
 impl Gateway {
-    /// Returns a view of the requests that the ranges with the given spans have served here in the
-    /// last minute: their number in a sample, and their [`holdfast_model::smaller_half_milli`].
+    /// Returns a function that reports the last minute's load of the ranges with the given spans of
+    /// the hash ring: the number of sampled requests, and how evenly a split would divide them
+    /// ([`holdfast_model::smaller_half_milli`]).
     pub fn range_requests(
         &self,
     ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
@@ -21,13 +26,13 @@ impl Gateway {
         move |spans| counter.requests(spans)
     }
 
-    /// Returns a view of each range's requests per second at this node in the last minute.
+    /// Returns a function that reports each range's requests per second here in the last minute.
     pub fn range_rates(&self) -> impl Fn() -> BTreeMap<RangeId, u32> + use<> {
         let counter = self.shared.hot_keys.clone();
         move || counter.rates()
     }
 
-    /// Returns a view of the revisions that clients were shown, for the plan of a recovery.
+    /// Returns the newest revisions that clients have seen, which a disaster recovery plans with.
     pub fn shown_revisions(&self) -> ShownRevisions {
         self.services.router.shown_revisions()
     }
@@ -105,7 +110,7 @@ impl Gateway {
         }
         !self.has_private_metrics(keyspace)
             || self.may_monitor_all(&call.identity)
-            || self.services.admission.enter(call, &keyspace.name).await.is_ok()
+            || self.services.admission.check_access(call, &keyspace.name).await.is_ok()
     }
 
     /// Whether this node has read the tenants, which are stored with the users.

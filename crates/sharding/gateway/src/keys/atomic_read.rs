@@ -5,7 +5,7 @@
 //!
 //! A transaction that meets repeated changes, or the limit on the size of results, falls back to
 //! two-phase commit. So only the state machine applies that limit. The *home* is the range of the
-//! first key.
+//! first key. A [`Part`] is a range with its span of the hash ring.
 
 use std::collections::BTreeMap;
 
@@ -31,15 +31,16 @@ const ATTEMPTS_MAX: usize = 3;
 struct Reads<'a> {
     keyspace: &'a str,
     keys: kv::KeySet,
-    /// The position of the first key.
+    /// The position of the first key on the hash ring.
     home: u64,
+    /// Whether an interval without a hash tag (`{tag}`) is read in all ranges, or only in the home.
     reads_all_ranges: bool,
 }
 
-/// The result of both rounds.
+/// The result of both rounds: entries that all existed at the same moment.
 #[derive(Default)]
-struct Moment {
-    /// Each range with the header of its read point.
+struct ConsistentView {
+    /// Each range, with the header that has the revision and time at which it was read.
     ranges: Vec<(Part, Header)>,
     /// The single keys that exist.
     entries: BTreeMap<Bytes, kv::Entry>,
@@ -56,7 +57,7 @@ impl KvService {
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
         let Some(reads) = Reads::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
-        // As for the coordinator of a transaction, the other ranges may be on any node.
+        // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
         let call = &Call { direct: false, ..call.clone() };
         for attempt in 0..ATTEMPTS_MAX {
             let result = match self.read_moment(call, &reads, attempt > 0).await {
@@ -73,19 +74,21 @@ impl KvService {
         Ok(None)
     }
 
-    /// Runs both rounds. Returns `None` if the second one finds a change.
+    /// Runs both rounds. Returns `None` if the second one finds a change. With `is_admitted`, the
+    /// request has already passed the keyspace's rate limit.
     async fn read_moment(
         &self,
         call: &Call,
         reads: &Reads<'_>,
         is_admitted: bool,
-    ) -> Result<Option<Moment>, ApiError> {
+    ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
-        // All ranges share its budget of bytes.
+        // The reads of all ranges share the size budget in `spec`.
         let spec = &ReadSpec { is_one_of_many: true, ..ReadSpec::default() };
         let read = |(part, keys): (Part, kv::KeySet)| async move {
+            // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
-            // Only the home refuses a transaction for the keyspace's rate.
+            // Only the read of the home can be rejected by the rate limit.
             let is_admitted = is_admitted || !part.span.contains(reads.home);
             let spec = ReadSpec { is_admitted, ..spec.clone() };
             let query = Query::GetMany(keys.keys.clone());
@@ -93,7 +96,7 @@ impl KvService {
             (part, keys, served.await)
         };
         let requests: Vec<_> = self.shares(reads)?.into_iter().map(read).collect();
-        let (mut moment, mut checks) = (Moment::default(), Vec::new());
+        let (mut moment, mut checks) = (ConsistentView::default(), Vec::new());
         for (part, keys, served) in fan_out(requests).await {
             let served = served?;
             checks.push((part, UnchangedQuery { since: served.point(), keys }));
@@ -129,7 +132,7 @@ impl KvService {
         call: &Call,
         reads: &Reads<'_>,
         txn: &Txn,
-        moment: &Moment,
+        moment: &ConsistentView,
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         let home = moment.ranges.iter().find(|(part, _)| part.span.contains(reads.home));
         let Some(&(home, header)) = home else { return Ok(None) };
@@ -200,7 +203,7 @@ impl<'a> Reads<'a> {
     }
 }
 
-impl Moment {
+impl ConsistentView {
     /// Returns the point of the range at `position`, or of all ranges.
     fn points_at(&self, position: Option<u64>) -> Vec<(Span, Point)> {
         let points = self.ranges.iter().map(|&(part, Header { revision, clock_ms, .. })| {

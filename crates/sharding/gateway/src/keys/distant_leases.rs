@@ -24,7 +24,7 @@ use crate::types::{ApiError, ApiResponse, BatchWrite, Call, ItemWritten};
 /// Time limit of the lookup. Without a result, the refusal stays as it is.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 
-/// The leases of an operation that attaches a key to a lease of another `{tag}`.
+/// The leases of an operation that attaches a key to a lease at another position of the ring.
 pub(crate) struct DistantLease {
     keyspace: String,
     /// The key that is farthest from its lease. If any is too far, this one is.
@@ -35,7 +35,8 @@ pub(crate) struct DistantLease {
 }
 
 impl DistantLease {
-    /// Cost: no hash and no allocation for an operation without a lease.
+    /// Returns `None` unless `operation` has such a key. Cost: no hash and no allocation for an
+    /// operation without a lease.
     pub(crate) fn of(keyspace: &str, operation: &kv::Operation) -> Option<Self> {
         let puts: Vec<&Put> = match operation {
             kv::Operation::Put(put) if put.lease != 0 => vec![put],
@@ -49,6 +50,7 @@ impl DistantLease {
             }
             _ => return None,
         };
+        // The highest differing bit of the two positions determines the distance.
         let distance = |put: &Put| LeaseId(put.lease ^ position(&put.key)).position();
         let farthest = puts.iter().max_by_key(|put| distance(put))?;
         (distance(farthest) != 0).then(|| Self {
@@ -61,7 +63,8 @@ impl DistantLease {
 }
 
 impl KvService {
-    /// Runs `write`, and explains its refusal for a live lease.
+    /// Runs `write`. If it fails with `LeaseNotFound` although the lease is live, replaces the
+    /// error.
     pub(crate) async fn write_explained(
         &self,
         call: &Call,
@@ -101,8 +104,10 @@ impl KvService {
     ) {
         distant.retain(|(index, _)| matches!(results[*index], Err(ApiError::LeaseNotFound)));
         let Some((_, DistantLease { keyspace, .. })) = distant.first() else { return };
-        // The caller may lack the permission to read, and must get the refusal in time.
+        // The lookup runs as the cluster itself, since the caller may lack the permission to read.
+        // It leaves time to return the error.
         let deadline = Deadline::after(LOOKUP_MAX.min(call.deadline.remaining() / 2));
+        // `direct: false` allows forwarding to other nodes.
         let own = &Call { identity: Identity::system(), deadline, direct: false };
         let if_live = |id: LeaseId| async move {
             let locator = Locator::Position { keyspace, position: id.position() };

@@ -24,21 +24,23 @@ impl KvService {
         let key = key_of(&operation)?.clone();
         let returns_previous = matches!(&operation, kv::Operation::Put(put) if put.return_previous);
         let operation = transaction(guard.clone(), &key, operation).into();
+        // With a `range`, the write's condition fails if the key belongs to another range.
         if let Some(range) = range {
-            self.admission.enter(call, &keyspace).await?;
+            self.admission.check_access(call, &keyspace).await?;
             self.authorizer.allow_operation(call, &keyspace, &operation)?;
             if let Some(failed) = self.fails_outside(call, &keyspace, &key, range).await? {
-                // A lost grant is reported before a failed condition.
+                // If the lock is lost too, that is reported instead. This transaction checks only
+                // the guard.
                 let operation = Txn { compares: vec![guard], ..Txn::default() }.into();
                 self.write(call, Write { keyspace, operation, session: None }).await?;
                 return Ok(failed);
             }
         }
-        let answer = self.write(call, Write { keyspace, operation, session }).await?;
-        let kv::Outcome::Txn(ran) = answer.value else {
-            return Err(ApiError::unexpected("guarded write", &answer.value));
+        let response = self.write(call, Write { keyspace, operation, session }).await?;
+        let kv::Outcome::Txn(ran) = response.value else {
+            return Err(ApiError::unexpected("guarded write", &response.value));
         };
-        let header = header_at(position(&key), answer.header, &ran);
+        let header = header_at(position(&key), response.header, &ran);
         Ok(ApiResponse { header, value: outcome(ran, header.revision, returns_previous)? })
     }
 }
@@ -77,7 +79,8 @@ fn target_of(condition: Condition) -> CompareTarget {
     }
 }
 
-/// Returns the header of the range at `position`, given that of the transaction's `home`.
+/// Returns the header of the range at `position` of the hash ring. `home` is the header of the
+/// range that coordinated the transaction.
 fn header_at(position: u64, home: Header, ran: &kv::TxnOutcome) -> Header {
     let Some(point) = ran.points().iter().find(|point| point.span().contains(position)) else {
         return Header { revision: ran.revision, ..home };

@@ -28,6 +28,7 @@ pub(crate) use distant_leases::DistantLease;
 
 /// Serves reads, writes and scans of keys.
 pub(crate) struct KvService {
+    /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
     pub transactions: Arc<TxnService>,

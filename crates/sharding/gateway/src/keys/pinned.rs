@@ -1,4 +1,4 @@
-//! Conditional writes whose revision is valid only in one particular range.
+//! Conditional writes that are *pinned* to a range: their expected revision is valid only there.
 //!
 //! Revisions start again when a keyspace is dropped and recreated, so an old revision could match
 //! by accident. Range IDs are never reused, so the client also sends the range. A range that a
@@ -23,7 +23,7 @@ impl KvService {
         range: RangeId,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let keyspace = keyspace.as_str();
-        self.admission.enter(call, keyspace).await?;
+        self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
         self.topology.fits_kind(keyspace, &operation)?;
         let key = key_of(&operation)?;

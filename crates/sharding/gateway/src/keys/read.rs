@@ -29,7 +29,7 @@ impl KvService {
         call: &Call,
         request: Get,
     ) -> Result<ApiResponse<GetResult>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         self.validator.limits.key(&request.key)?;
         check_options(&request.read)?;
         self.authorizer.allow(call, Verb::Read, &request.keyspace, Keys::One(&request.key))?;
@@ -37,9 +37,11 @@ impl KvService {
         let locator = Locator::Position { keyspace: &request.keyspace, position };
         let mut spec = self.topology.spec(locator, &request.read, at_revision(request.revision));
         let query = Query::Get(request.key);
+        // As on an etcd member, such a read returns nothing older than this node has returned
+        // before.
         let is_monotonic =
             spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
-        let mut room = None::<ResponseReservation>;
+        let mut reservation = None::<ResponseReservation>;
         // Reads at most twice: any value fits into the reservation.
         loop {
             let served = if is_monotonic {
@@ -55,8 +57,8 @@ impl KvService {
                 other => return Err(ApiError::unexpected("get", &other)),
             };
             let bytes = entry.as_ref().map_or(0, kv::Entry::weight);
-            let held = match room.take() {
-                Some(room) => Ok(Some(room.keep(bytes))),
+            let held = match reservation.take() {
+                Some(reservation) => Ok(Some(reservation.keep(bytes))),
                 // The cluster's own work does not wait for clients.
                 None if call.identity.is_system() => Ok(None),
                 None => self.memory.hold_read(&request.keyspace, bytes),
@@ -69,8 +71,9 @@ impl KvService {
             }
             drop(entry);
             // In a box, because this is rare.
-            room =
+            reservation =
                 Some(Box::pin(self.memory.reserve_read(&request.keyspace, call.deadline)).await?);
+            // The second read must not be rejected by the keyspace's rate limit.
             spec.is_admitted = true;
         }
     }
@@ -81,7 +84,7 @@ impl KvService {
         call: &Call,
         mut request: BatchGet,
     ) -> Result<ApiResponse<Vec<ItemFound>>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let keyspace = &request.keyspace;
         let keys = &request.keys;
         at_most(
@@ -103,16 +106,16 @@ impl KvService {
         let mut reserved = None::<ResponseReservation>;
         // Reads at most twice: the reservation is large enough for any response.
         loop {
-            let room = if reserved.is_some() || call.identity.is_system() {
+            let size_budget = if reserved.is_some() || call.identity.is_system() {
                 ResponseBudget::default()
             } else {
                 self.memory.batch_budget(&request.keyspace)
             };
-            let mut value = self.read_ranges(call, &request, &positions, &room).await;
-            if !room.is_refused() {
+            let mut value = self.read_ranges(call, &request, &positions, &size_budget).await;
+            if !size_budget.is_refused() {
                 let held = match reserved {
-                    Some(reserved) => Some(reserved.keep(room.used())),
-                    None => room.held(),
+                    Some(reserved) => Some(reserved.keep(size_budget.used())),
+                    None => size_budget.held(),
                 };
                 if let Some(first) = value.iter_mut().flatten().next() {
                     first.held = held;
@@ -132,7 +135,7 @@ impl KvService {
         call: &Call,
         request: &BatchGet,
         positions: &[u64],
-        room: &ResponseBudget,
+        size_budget: &ResponseBudget,
     ) -> Vec<ItemFound> {
         let BatchGet { keyspace, keys, read } = request;
         let level = self.topology.level_of(Locator::Position { keyspace, position: 0 }, read);
@@ -142,13 +145,14 @@ impl KvService {
             let locator = Locator::Together { keyspace, low, high, is_planned: false };
             let spec = self.topology.spec_at_level(locator, read, level, None);
             let is_one_of_many = members.len() < keys.len();
-            let spec = ReadSpec { room: room.clone(), is_one_of_many, ..spec };
+            let spec = ReadSpec { size_budget: size_budget.clone(), is_one_of_many, ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
                 let result = self.router.read(call, locator, &spec, &query).await;
-                let is_parted = result.as_ref().is_err_and(ApiError::is_split)
+                // Whether a split has left these keys in different ranges.
+                let is_divided = result.as_ref().is_err_and(ApiError::is_split)
                     && self.topology.resolve(locator).is_err_and(|error| error.is_split());
-                (members, result, is_parted)
+                (members, result, is_divided)
             }
         };
         let mut results: Vec<_> = (0..keys.len()).map(|_| None).collect();
@@ -156,8 +160,8 @@ impl KvService {
         // Only groups that a split has divided are read again, so each round has narrower groups.
         while !open.is_empty() {
             let groups = self.topology.group(keyspace, positions, &std::mem::take(&mut open));
-            for (members, result, is_parted) in join_all(groups.into_values().map(one)).await {
-                if is_parted {
+            for (members, result, is_divided) in join_all(groups.into_values().map(one)).await {
+                if is_divided {
                     open.extend(members);
                     continue;
                 }
@@ -176,7 +180,7 @@ impl KvService {
         call: &Call,
         request: History,
     ) -> Result<ApiResponse<kv::Versions>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let History { keyspace, key, limit, read } = request;
         self.validator.limits.key(&key)?;
         at_most("number of versions to list", VERSIONS_LISTED_MAX, limit)?;

@@ -72,7 +72,7 @@ impl KvService {
                     return Some((Err(error), Stage::End));
                 }
             },
-            Stage::Going(scan) => *scan,
+            Stage::Running(scan) => *scan,
             Stage::End => return None,
         };
         let level = Some(scan.request.read.level);
@@ -80,7 +80,7 @@ impl KvService {
         self.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
         match page {
             Ok(page) if scan.merge.is_over() => Some((Ok(page), Stage::End)),
-            Ok(page) => Some((Ok(page), Stage::Going(Box::new(scan)))),
+            Ok(page) => Some((Ok(page), Stage::Running(Box::new(scan)))),
             Err(error) => Some((Err(error), Stage::End)),
         }
     }
@@ -90,9 +90,10 @@ impl KvService {
     }
 }
 
+/// The state of a scan's stream between two pages.
 enum Stage {
     Begin(Box<Scan>),
-    Going(Box<Paging>),
+    Running(Box<Paging>),
     End,
 }
 
@@ -101,7 +102,7 @@ impl Stage {
     fn keyspace(&self) -> Option<&str> {
         match self {
             Self::Begin(request) => Some(&request.keyspace),
-            Self::Going(scan) => Some(&scan.request.keyspace),
+            Self::Running(scan) => Some(&scan.request.keyspace),
             Self::End => None,
         }
     }
@@ -112,15 +113,18 @@ struct Paging {
     request: Scan,
     interval: Interval,
     merge: Merge,
+    /// A hash of the request, which ties resume tokens to it.
     fingerprint: u64,
+    /// Whether tokens use the shorter encoding of version 2.
     has_compact_tokens: bool,
+    /// Whether no page has been returned yet.
     is_first: bool,
     last_key: Option<Bytes>,
 }
 
 impl Paging {
     async fn begin(service: &KvService, call: &Call, mut request: Scan) -> Result<Self, ApiError> {
-        service.admission.enter(call, &request.keyspace).await?;
+        service.admission.check_access(call, &request.keyspace).await?;
         check_options(&request.read)?;
         check_level(&request)?;
         let interval = interval_of(service, &request)?;
@@ -138,6 +142,7 @@ impl Paging {
         let (fingerprint, token) = token_of(service, &request, &interval)?;
         let (keyspace, at) = (&request.keyspace, position_of_prefix(&request.prefix));
         let ranges = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
+        // With a delimiter, keys with a common prefix are listed as one entry, like a directory.
         let folding = Folding::new(&request.prefix, request.delimiter.clone());
         let (cursors, last_key) = match token {
             None => (ranges.iter().map(|part| Cursor::new(*part, None, &interval)).collect(), None),

@@ -38,7 +38,8 @@ pub(super) fn check_level(request: &Scan) -> Result<(), ApiError> {
 }
 
 impl KvService {
-    /// Pins the ranges of `merge`, which has read nothing yet, at one moment. Returns a page.
+    /// Fixes the read points of all ranges of `merge`, a scan that has read nothing yet, at one
+    /// moment. Returns the first page.
     pub(super) async fn begin_snapshot(
         &self,
         call: &Call,
@@ -48,7 +49,7 @@ impl KvService {
     ) -> Result<Filling, ApiError> {
         let mut attempts = 0;
         loop {
-            // A single range takes no cut, and may split before it is read.
+            // Cursors that are pinned in advance come from a cut, and need no second round.
             let is_cut = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
                 // The replicas check permissions and rates here, before the scan can cause a cut.
@@ -86,7 +87,7 @@ impl KvService {
         if merge.cursors.len() == 1 {
             return Ok(true);
         }
-        // Once this node has the version, all nodes run a release that serves the second round.
+        // Once this node has reached the cluster version, all nodes can serve the second round.
         if self.topology.local.version() < TRANSACTIONS_VERSION {
             let what = "a snapshot scan of several ranges";
             self.topology.require_version(TRANSACTIONS_VERSION, what)?;
@@ -107,11 +108,13 @@ impl KvService {
         keyspace: &str,
         mut reads: Vec<(Part, UnchangedQuery)>,
     ) -> Result<bool, ApiError> {
+        // Seeded bug, enabled only by tests: the second round checks only one range.
         if defect!(READ_CHECKS_ONE_RANGE) {
             reads.truncate(1);
         }
         let spec = &ReadSpec { is_admitted: true, is_one_of_many: true, ..ReadSpec::default() };
         let ask = |(part, query)| async move {
+            // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
             let query = Query::Unchanged(Box::new(query));
             self.router.read_for_scan(call, Locator::Part { keyspace, part }, spec, &query).await
@@ -126,6 +129,7 @@ impl KvService {
             };
         }
         if is_confirmed {
+            // `sometimes!` records for tests that this case was reached.
             sometimes!(SNAPSHOT_READ_CONFIRMED);
         } else {
             self.observer.transaction(TxnEvent::SnapshotRetried);

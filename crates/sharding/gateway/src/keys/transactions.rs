@@ -20,15 +20,18 @@ impl KvService {
         txn: &Txn,
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
+        // Whether the transaction reads an interval of keys in all ranges.
         let covers_all = txn.covers_all();
         if covers_all {
             let what = "reading an interval of all ranges in a transaction";
             self.topology.require_version(TRANSACTIONS_VERSION, what)?;
         }
         // The other paths are boxed, so that the state of a transaction in one range stays small.
+        // Older cluster versions require all keys to lie in one eighth of the hash ring.
         if self.topology.local.version() < TRANSACTIONS_VERSION {
             return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
         }
+        // The section of the hash ring that holds all keys. It is first tried as a single range.
         let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
         let locator = extent.together(keyspace);
         let is_apart = || self.topology.resolve(locator).is_err_and(|error| error.is_split());
@@ -50,15 +53,16 @@ impl KvService {
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         check_flat(txn)?;
-        // A retry in a session must return the same results, which requires a decision.
+        // A retry in a session must return the same results, and only two-phase commit stores them.
         if session.is_none() {
+            // A direct request must not be forwarded, so this node has to lead the range of `home`.
             if call.direct {
                 let target =
                     self.topology.resolve(Locator::Position { keyspace, position: home })?;
                 self.transactions.term_of(&self.topology.hosted(target.range)?)?;
             }
-            if let Some(answer) = Box::pin(self.read_atomically(call, keyspace, txn)).await? {
-                return Ok(answer);
+            if let Some(response) = Box::pin(self.read_atomically(call, keyspace, txn)).await? {
+                return Ok(response);
             }
         }
         self.transactions.submit(call, keyspace, txn, home, session).await

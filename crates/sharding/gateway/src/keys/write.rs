@@ -30,11 +30,11 @@ use crate::types::{
 /// Maximum number of rounds of a batch, besides those in which a split has rejected only some
 /// items.
 const BATCH_ROUNDS_MAX: usize = 3;
-/// Maximum number of ranges that a batch writes concurrently if they may return entries. Each of
-/// them may return enough to fill the whole response.
+/// Maximum number of ranges that a batch writes concurrently if its writes may return entries, such
+/// as previous values. Each range may return enough to fill the whole response.
 const RETURNING_RANGES_MAX: usize = 8;
-/// If the first and the last range hold fewer keys with a prefix than this, all others delete
-/// concurrently.
+/// A deletion by prefix runs in all ranges concurrently if the first and the last range each hold
+/// fewer matching keys than this. Otherwise it runs in one range after another.
 const FEW_KEYS: usize = 1_000;
 /// Maximum number of bytes of these keys that are read to find that out.
 const FEW_KEYS_BYTES: u64 = 1 << 20;
@@ -48,7 +48,7 @@ impl KvService {
         call: &Call,
         request: Write,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let Write { keyspace, operation, session } = request;
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
         self.topology.fits_kind(&keyspace, &operation)?;
@@ -74,7 +74,7 @@ impl KvService {
         call: &Call,
         request: DeletePrefix,
     ) -> Result<ApiResponse<Deleted>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let DeletePrefix { keyspace, prefix, session } = request;
         self.validator.limits.prefix(&prefix)?;
         let interval = Interval::prefix(&prefix);
@@ -104,7 +104,7 @@ impl KvService {
         let mut next = 0;
         if removed(&responses) < FEW_KEYS as u64 {
             // Earlier requests have emptied the ranges in this order, and the last one is not
-            // empty.
+            // empty. A binary search finds the first range that still has many keys.
             let mut end = rest.len().saturating_sub(1);
             while next < end {
                 let middle = next.midpoint(end);
@@ -148,7 +148,7 @@ impl KvService {
             keys_only: true,
             reverse: false,
         });
-        // A deletion is never refused for a rate.
+        // A deletion is exempt from the keyspace's rate limit, and so is this read.
         let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
         let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
         let soon = Call { deadline, ..call.clone() };
@@ -204,7 +204,7 @@ impl KvService {
         call: &Call,
         request: BatchWrite,
     ) -> Result<ApiResponse<Vec<ItemWritten>>, ApiError> {
-        self.admission.enter(call, &request.keyspace).await?;
+        self.admission.check_access(call, &request.keyspace).await?;
         let BatchWrite { keyspace, items, session } = request;
         let most = self.validator.rules(&call.identity).batch_operations_max;
         at_most("number of operations in the batch", most, items.len())?;
@@ -242,15 +242,15 @@ impl KvService {
     ) -> Vec<ItemWritten> {
         let lost = || Err(ApiError::Internal("an item in the batch has no result".into()));
         let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
-        let room = ResponseBudget::default();
+        let size_budget = ResponseBudget::default();
         let may_return = whole.items.iter().any(may_return_entry);
         let mut open: Vec<usize> = (0..positions.len()).collect();
         let mut rounds = 0;
         while rounds < BATCH_ROUNDS_MAX {
             let groups = self.topology.group(keyspace, positions, &open);
-            let sent = groups
-                .into_values()
-                .map(|members| self.write_group(call, keyspace, &whole, positions, members, &room));
+            let sent = groups.into_values().map(|members| {
+                self.write_group(call, keyspace, &whole, positions, members, &size_budget)
+            });
             let responses = match may_return {
                 // Many ranges may have no leader, and the others must be reached in time.
                 true => {
@@ -283,7 +283,7 @@ impl KvService {
         whole: &kv::Command,
         positions: &[u64],
         members: Vec<usize>,
-        room: &ResponseBudget,
+        size_budget: &ResponseBudget,
     ) -> (Vec<usize>, Vec<ItemWritten>) {
         let items = members.iter().filter_map(|index| whole.items.get(*index)).cloned().collect();
         let session = whole.session.clone();
@@ -299,7 +299,7 @@ impl KvService {
                     header: with_revision(header, &value),
                     value,
                 };
-                let returned = proposed.items.into_iter().map(|item| fitting(room, item));
+                let returned = proposed.items.into_iter().map(|item| fitting(size_budget, item));
                 returned.map(|item| item.map(response)).collect()
             }
             Ok(proposed) => {
@@ -325,14 +325,14 @@ fn may_return_entry(item: &kv::Item) -> bool {
 
 /// Omits an entry that no longer fits into the response of a batch. Each range does the same for
 /// its own items, but a short batch may return long values from all of them.
-fn fitting(room: &ResponseBudget, item: ItemResult) -> ItemResult {
+fn fitting(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
     let returned = match &item {
         Ok(kv::Outcome::Applied(mutation)) => mutation.previous.as_ref(),
         Ok(kv::Outcome::ConditionFailed { current }) => current.as_ref(),
         _ => None,
     };
     let Some(bytes) = returned.map(kv::Entry::weight) else { return item };
-    let taken = room.begin();
+    let taken = size_budget.begin();
     if taken.add(bytes) {
         taken.keep();
         return item;
@@ -463,13 +463,13 @@ mod tests {
         let replaced = |previous| {
             Ok(kv::Outcome::Applied(kv::Mutation { previous, count: 1, ..<_>::default() }))
         };
-        let room = ResponseBudget::default();
-        assert_eq!(fitting(&room, replaced(entry())), replaced(entry()));
-        assert_eq!(fitting(&room, replaced(entry())), replaced(None));
+        let size_budget = ResponseBudget::default();
+        assert_eq!(fitting(&size_budget, replaced(entry())), replaced(entry()));
+        assert_eq!(fitting(&size_budget, replaced(entry())), replaced(None));
         let kept = Ok(kv::Outcome::ConditionFailed { current: entry() });
-        assert!(matches!(fitting(&room, kept), Err(ApiError::TooLarge { .. })));
+        assert!(matches!(fitting(&size_budget, kept), Err(ApiError::TooLarge { .. })));
         let missing = Ok(kv::Outcome::ConditionFailed { current: None });
-        assert_eq!(fitting(&room, missing.clone()), missing);
+        assert_eq!(fitting(&size_budget, missing.clone()), missing);
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,8 +24,8 @@ use crate::types::{ApiError, Header, ReadLevel};
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 impl Executor {
-    /// Reads the page that `who` has requested from `replica`, at the epoch `planned` unless that
-    /// is 0.
+    /// Reads the page that `who` has requested from `replica`. Fails unless the range's epoch
+    /// (split counter) is `planned`; 0 accepts any.
     pub(crate) async fn page(
         &self,
         replica: &Replica,
@@ -35,15 +35,18 @@ impl Executor {
         deadline: Deadline,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         let (reader, range) = (replica.reader(), replica.options().range);
+        // A salvage is a backup without a quorum, so it cannot catch up with a leader.
         if query.salvaged_from().is_none() && !has_applied(reader, &query.request) {
             self.catch_up(replica, deadline).await?;
         }
         await_epoch(replica, planned, deadline).await;
         let epoch = check_epoch(replica, planned)?;
         let access = self.authorizer.allow_page(replica, who, query)?;
-        // A reader of history is a client like any other.
+        // A caller without the backup permission reads only history, under the keyspace's rate
+        // limit.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
         let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
+        // Backups get a smaller share of their rate while the node's writes are slow.
         let percent = self.topology.local.background_percent();
         let request = kv::BackupRequest {
             since: since(replica, query, || self.timeline(replica, access))?,
@@ -70,6 +73,8 @@ impl Executor {
         Ok(v1::BackupReadResponse { timeline, ..backup_messages::page(header, page) })
     }
 
+    /// Returns the known wall times of revisions, from which clients can tell when keys were
+    /// deleted.
     fn timeline(&self, replica: &Replica, access: PageAccess) -> v1::DeletionTimeline {
         let wall = self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall());
         let wall_ms = millis(wall);

@@ -23,6 +23,7 @@ use crate::types::ApiError;
 pub(super) struct BulkQueue {
     /// Acquired first, so that ranges alternate.
     ranges: KeyedSemaphore<RangeId, 1>,
+    /// One permit for each bulk thread of the node.
     node: KeyedSemaphore<(), BULK_THREADS>,
 }
 

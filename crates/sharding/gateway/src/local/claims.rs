@@ -2,7 +2,7 @@
 //!
 //! A claim is the lock that a transaction across ranges holds between its vote and its completion.
 //! The transaction may already have committed in another range, so a read of the newest state must
-//! wait for it. Follower reads and reads at a fixed point do not wait.
+//! wait for it. Follower reads and reads at a fixed *point* (a revision and a time) do not wait.
 
 use std::slice;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::query::{Query, ReadSpec, VersionsQuery};
 use crate::types::{ApiError, ReadLevel, TxnEvent};
 
 impl Executor {
-    /// Waits for the claims on the keys of a confirmed query, and returns the point to read at.
+    /// Waits for the claims on the keys of a query, and returns the point to read at. The replica
+    /// has already confirmed that it is up to date.
     pub(super) async fn await_claims(
         &self,
         replica: &Replica,
@@ -33,10 +34,12 @@ impl Executor {
             Query::GetMany(keys) => Claims::reading(keys, &[]),
             Query::Scan(scan) => Claims::reading(&[], &[(scan.start.clone(), scan.end.clone())]),
             Query::Unchanged(check) => Claims::reading(&check.keys.keys, &check.keys.intervals),
-            // A lease that loses a key has only a shared claim.
+            // The claims of a revocation, which also conflict with a transaction that only detaches
+            // a key from the lease.
             Query::Lease { id, .. } => Claims::of(&LeaseRevoke { id: id.0 }.into()),
             _ => Claims::reading(&[], &[]),
         };
+        // These reads wait only for the claims that exist when they begin, not for later ones.
         let is_weak =
             spec.is_one_of_many || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
         let mode = if is_weak { ClaimWait::FoundFirst } else { ClaimWait::All };

@@ -21,6 +21,8 @@ const SPLIT_WAIT: Duration = Duration::from_millis(200);
 
 /// Waits a moment for `replica` to reach `planned`. [`check_epoch`] finds out whether it has.
 pub(super) async fn await_epoch(replica: &Replica, planned: RangeEpoch, deadline: Deadline) {
+    // `defect!` is true only if a test enables that seeded bug, here and below: serving at the
+    // wrong epoch.
     if epoch_of(replica) < planned && !defect!(OLDER_EPOCH_SERVED) {
         let until = Deadline::after(SPLIT_WAIT.min(deadline.remaining() / 2));
         let _ = replica.await_epoch(planned, until).await;
@@ -60,7 +62,8 @@ pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<Ran
     epoch_for_log(replica.options().range, applied, planned)
 }
 
-/// Does the same for a replica that has `applied` an epoch and an apply behaviour.
+/// Does the same from the replica's `applied` epoch and apply version, which selects the behavior
+/// of the state machine.
 ///
 /// Earlier nodes would apply a command without comparing its epoch, so it gets none unless the
 /// range shows that no such node is left. This node may learn of the cluster version after that.

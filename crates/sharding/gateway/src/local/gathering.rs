@@ -154,7 +154,7 @@ impl<T> Drop for Gathering<T> {
 
 impl Executor {
     /// Waits until `replica` has confirmed a read, in a batch if this executor gathers reads.
-    pub(super) async fn permission(
+    pub(super) async fn await_confirmation(
         &self,
         replica: &Replica,
         request: &ReadRequest,

@@ -137,7 +137,7 @@ struct Touched<'a> {
     keys: BTreeMap<&'a [u8], Touch>,
     /// Accesses to intervals of keys.
     intervals: Vec<Touch>,
-    /// The positions of locks and leases.
+    /// The positions of locks and leases on the hash ring.
     positions: Vec<u64>,
 }
 

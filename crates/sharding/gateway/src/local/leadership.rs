@@ -16,6 +16,7 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(1);
 
 /// Tracks whether a range has a leader, as far as its replica on this node knows.
 pub(crate) struct Leadership {
+    /// Whether the range has a leader that the replica can reach.
     is_led: Receiver<bool>,
     /// The time at which the range will have been without a leader for too long.
     ends: Option<Deadline>,

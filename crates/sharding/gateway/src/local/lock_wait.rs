@@ -61,6 +61,8 @@ impl Executor {
         let mut roles = self.authorizer.roles.changes();
         loop {
             let name = acquire.name.clone();
+            // The owner is a secret followed by a hash of the user's name. Only the secret is
+            // compared.
             let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
             let grant = replica.wait_for_grant(name, secret).map_err(|error| match error {
                 WatchError::TooMany { .. } => ApiError::Overloaded {
@@ -87,7 +89,8 @@ impl Executor {
             entry.kept = true;
             *is_queued = true;
             match ended? {
-                // The leader knows whether the lock was really granted.
+                // This replica's data differs from the others', so the lock is requested again to
+                // find out whether it was really granted.
                 Ended::Granted(_) if replica.is_distrusted() => {}
                 Ended::Granted(grant) => {
                     let clock_ms = replica.reader().point().clock_ms;

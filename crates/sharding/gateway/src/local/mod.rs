@@ -7,6 +7,7 @@
 mod backup;
 mod bulk;
 mod claims;
+mod cutover;
 mod epochs;
 mod gathering;
 mod hot_keys;
@@ -15,7 +16,6 @@ mod lock_wait;
 mod pace;
 mod rates;
 mod read;
-mod switch;
 mod write;
 
 use std::sync::Arc;
@@ -48,12 +48,15 @@ pub(crate) struct Executor {
     authorizer: Arc<Authorizer>,
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
+    /// Throttles the reads of backups.
     pace: Arc<Pace>,
+    /// Queues the transactions that delete very many keys.
     bulk: Arc<BulkQueue>,
     clock: Arc<dyn Clock>,
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
-    /// The batches of reads that are about to be confirmed; `None` if reads are not batched.
+    /// The batches of reads that share one check that their replica is up to date; `None` if reads
+    /// are not batched.
     gatherings: Option<Arc<Gatherings<BatchResult>>>,
 }
 
@@ -92,6 +95,7 @@ fn no_leader(range: RangeId) -> ApiError {
     ApiError::NoQuorum(format!("range {} has no leader that can reach a quorum", range.0))
 }
 
+/// Returns the error for a request that timed out on the key locks of a transaction.
 fn claimed(range: RangeId) -> ApiError {
     ApiError::Deadline(format!(
         "waiting for a transaction that uses the same keys in range {} (`holdfast cluster status` \

@@ -67,6 +67,7 @@ impl Pace {
             ),
             retry_after,
         };
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         let permit = deadline.limit(self.permits.acquire()).await.ok().and_then(Result::ok);
         let permit = permit.ok_or_else(|| limited(RETRY_AFTER))?;

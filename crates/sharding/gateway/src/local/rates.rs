@@ -6,8 +6,8 @@
 //! Invariants:
 //! * Deletions, releases, renewals and session operations are never rejected. They are charged, but
 //!   never more than what is left.
-//! * Keys and values in a response are always charged in full, and an operation that has only read
-//!   them gets them only within the rate.
+//! * Keys and values in a response are always charged in full. An exempt operation that turns out
+//!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
 use std::sync::Arc;
@@ -32,7 +32,8 @@ use crate::rates::{Admitted, Budget, Exceeded, Rates};
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 
-/// Highest limit of an etcd range that is admitted like reads of single keys.
+/// An etcd range read with at most this `limit` is admitted like reads of single keys, not as a
+/// list.
 const FEW_KEYS_MAX: i64 = 8;
 
 /// Applies the rates of keyspaces to the operations that this node serves.
@@ -58,7 +59,8 @@ impl RateLimiter {
         self.budgets.of(&self.topology.map.peek(), range)
     }
 
-    /// Admits an operation of at least these amounts, unless its keyspace has used up its rate.
+    /// Admits an operation of at least `amounts` (operations, bytes), unless its keyspace has used
+    /// up its rate.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
@@ -102,8 +104,8 @@ impl RateLimiter {
         budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
     }
 
-    /// Waits until the earlier lists of a keyspace are charged, and admits this one again. Keep the
-    /// result until it is charged too.
+    /// Waits until the keyspace's earlier lists (reads of many keys) are charged, and admits this
+    /// one again. Keep the result until it is charged too.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`], [`ApiError::Deadline`].
@@ -114,6 +116,7 @@ impl RateLimiter {
         deadline: Deadline,
     ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
         let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         let permit = deadline.limit(budget.list_turn()).await.map_err(late)?;
         if !spec.is_admitted {
@@ -130,7 +133,8 @@ impl RateLimiter {
         command: &kv::Command,
         results: &mut [ItemResult],
     ) {
-        // A share that only deletes or reads may belong to a transaction that writes elsewhere.
+        // One range's share of a transaction is limited even if it only deletes or reads, since the
+        // transaction may write elsewhere.
         let is_share = first_operation(command).and_then(kv::Operation::share).is_some();
         let is_refusable = is_share || is_refusable(command);
         let has_read = |result: &ItemResult| result.as_ref().is_ok_and(was_read);
@@ -148,7 +152,8 @@ impl RateLimiter {
         if let (Some(kv::Operation::Decide(decide)), [Ok(kv::Outcome::Txn(ran))]) =
             (first_operation(command), &*results)
         {
-            // The parts return their results to the system, which has no budget.
+            // The other ranges of a transaction return their results to the cluster itself, which
+            // has no budget, so they are charged here.
             let steps = decide.votes.iter().flat_map(|vote| &vote.trial(ran.succeeded).steps);
             returned += steps.map(|step| step.bytes).sum::<u64>();
         }

@@ -4,6 +4,9 @@
 //! authorized, and waits for the *claims* (locks of transactions across ranges) on its keys. It
 //! runs at one *point*, a revision and a time. Cached keys are returned at once, and everything
 //! else is read on a thread that may block on the disk.
+//!
+//! A read may require an *epoch*, the split counter of its range. During the *cut-over* of a
+//! migration from etcd, it waits for the suspended range to be resumed.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ use holdfast_runtime::stages;
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
 use super::rates::is_list;
-use super::{AUTHORIZATIONS_MAX, Executor, claimed, no_leader, stopped, switch};
+use super::{AUTHORIZATIONS_MAX, Executor, claimed, cutover, no_leader, stopped};
 use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
 use crate::memory::too_large;
@@ -40,15 +43,16 @@ const RESTARTS_MAX: usize = 64;
 
 /// The state that a query reads.
 #[derive(Clone, Copy)]
-enum Moment {
+enum ReadAt {
     Newest,
-    /// The newest state if it has no claims, or else this one, whose claims have been checked.
+    /// The newest state if it has no claims, or else this point, whose claims have been checked.
     Unclaimed(kv::ReadPoint),
+    /// The point that the request specifies.
     Requested(Point),
 }
 
 impl Executor {
-    /// Serves `query` of `who` from `replica`. If `gives_up` completes while the read waits for the
+    /// Serves `query` of `who` from `replica`. If `abort` completes while the read waits for the
     /// leader or for entries, the read fails with that error.
     pub(crate) async fn query(
         &self,
@@ -57,11 +61,11 @@ impl Executor {
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
-        gives_up: impl Future<Output = ApiError>,
+        abort: impl Future<Output = ApiError>,
     ) -> Result<ReadResponse, ApiError> {
         let _attempt = stages::attempt(replica.options().range.0, 0);
-        if switch::refuses(replica, query) {
-            Box::pin(switch::wait(replica, deadline, || false)).await;
+        if cutover::refuses(replica, query) {
+            Box::pin(cutover::wait(replica, deadline, || false)).await;
         }
         let request = ReadRequest {
             level: spec.level,
@@ -76,13 +80,13 @@ impl Executor {
             await_epoch(replica, spec.epoch, deadline).await;
         }
         await_revision(replica, spec, query, deadline).await;
-        let permitted = tokio::select! {
+        let confirmed = tokio::select! {
             biased;
-            permitted = self.permission(replica, &request) => permitted,
-            error = gives_up => return Err(error),
+            confirmed = self.await_confirmation(replica, &request) => confirmed,
+            error = abort => return Err(error),
         };
         let range = replica.options().range;
-        let view = permitted.map_err(|error| self.read_error(range, error, spec))?;
+        let view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
         let epoch = check_epoch(replica, spec.epoch)?;
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
@@ -198,19 +202,19 @@ impl Executor {
     ) -> Result<(kv::ReadPoint, Reply), ApiError> {
         let reader = replica.reader();
         for _ in 0..RESTARTS_MAX {
-            let mut at = spec.at.map_or(Moment::Newest, Moment::Requested);
+            let mut at = spec.at.map_or(ReadAt::Newest, ReadAt::Requested);
             if respects_claims(spec, query) {
                 let (mut point, parts) = reader.point_with_parts().map_err(engine_error)?;
                 if parts.is_some() {
                     point = Box::pin(self.await_claims(replica, spec, query, deadline)).await?;
                 }
-                at = Moment::Unclaimed(point);
+                at = ReadAt::Unclaimed(point);
             }
             match self.serve_at(reader, at, spec, query, deadline).await {
                 Err(ApiError::Compacted { .. })
                     if matches!(
                         (at, query),
-                        (Moment::Unclaimed(_), _) | (Moment::Newest, Query::GetMany(_))
+                        (ReadAt::Unclaimed(_), _) | (ReadAt::Newest, Query::GetMany(_))
                     ) => {}
                 answer => return answer,
             }
@@ -223,7 +227,7 @@ impl Executor {
     async fn serve_at(
         &self,
         reader: &kv::Reader,
-        at: Moment,
+        at: ReadAt,
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
@@ -249,7 +253,7 @@ impl Executor {
     async fn get_many(
         &self,
         reader: &kv::Reader,
-        at: Moment,
+        at: ReadAt,
         spec: &ReadSpec,
         keys: &[Bytes],
         deadline: Deadline,
@@ -257,7 +261,7 @@ impl Executor {
         let read_cache = |at| {
             // Each attempt has its own charge, so that one that a compaction interrupts does not
             // count.
-            let taken = spec.room.begin();
+            let taken = spec.size_budget.begin();
             let cached = reader.multi_get_cached_within(keys, at, &|bytes| taken.add(bytes))?;
             Ok((at, taken, cached))
         };
@@ -298,7 +302,7 @@ impl Executor {
 
 /// Refuses a query of a client while the range is suspended.
 fn check_served(replica: &Replica, query: &Query) -> Result<(), ApiError> {
-    if switch::refuses(replica, query) { Err(ApiError::Suspended) } else { Ok(()) }
+    if cutover::refuses(replica, query) { Err(ApiError::Suspended) } else { Ok(()) }
 }
 
 /// Adjusts the expiry times of leases and locks; see [`adjusted_expiry`].
@@ -354,24 +358,24 @@ fn named_revision(spec: &ReadSpec, query: &Query) -> Revision {
 /// was read, `read` runs again at a newer one.
 fn pinned<T>(
     reader: &kv::Reader,
-    at: Moment,
+    at: ReadAt,
     read: impl Fn(kv::At) -> kv::Result<T>,
 ) -> kv::Result<(kv::ReadPoint, T)> {
     let mut restarts = 0;
     loop {
         let (newest, may_restart) = match at {
-            Moment::Unclaimed(unclaimed) => match reader.point_with_parts()? {
+            ReadAt::Unclaimed(unclaimed) => match reader.point_with_parts()? {
                 (newest, None) => (newest, true),
                 (_, Some(_)) => (unclaimed, false),
             },
-            _ => (reader.point(), matches!(at, Moment::Newest)),
+            _ => (reader.point(), matches!(at, ReadAt::Newest)),
         };
         let (point, at_point) = match at {
-            Moment::Newest | Moment::Unclaimed(_) => (newest, kv::At::Point(newest)),
-            Moment::Requested(Point { revision, clock_ms: 0 }) => {
+            ReadAt::Newest | ReadAt::Unclaimed(_) => (newest, kv::At::Point(newest)),
+            ReadAt::Requested(Point { revision, clock_ms: 0 }) => {
                 (newest, kv::At::Revision(revision))
             }
-            Moment::Requested(Point { revision, clock_ms }) => {
+            ReadAt::Requested(Point { revision, clock_ms }) => {
                 let point = kv::ReadPoint { revision, clock_ms, ..newest };
                 (point, kv::At::Point(point))
             }

@@ -33,7 +33,9 @@ impl Executor {
         command: &mut kv::Command,
         deadline: Deadline,
     ) -> Result<Proposed, ApiError> {
+        // Records the range for the log of slow requests.
         let _attempt = stages::attempt(replica.options().range.0, 0);
+        // The commands of backups and restores have their own authorization, and no rate limit.
         if is_fill(command) {
             // In a box, because it is rare.
             return Box::pin(self.fill(replica, who, command, deadline)).await;
@@ -48,6 +50,8 @@ impl Executor {
         {
             return Ok(renewed);
         }
+        // Nodes before this version cannot check a command's epoch (split counter) when they apply
+        // it.
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
             command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
         }
@@ -58,6 +62,7 @@ impl Executor {
             let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
             authorizations += 1;
             let mut proposed = self.propose_or_renew(replica, who, command, deadline).await?;
+            // A command is outdated if the keyspace's users changed after it was authorized.
             if authorizations >= AUTHORIZATIONS_MAX || !proposed.is_outdated() {
                 self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
                 if let Some(budget) = &budget {
@@ -68,6 +73,7 @@ impl Executor {
         }
     }
 
+    /// Proposes an authorized command. Lease renewals are batched with others instead.
     pub(super) async fn propose_or_renew(
         &self,
         replica: &Replica,
@@ -78,7 +84,8 @@ impl Executor {
         if let Some(leases) = renewals_of(command) {
             return self.renew(replica, leases, deadline).await;
         }
-        // The transaction for which a command waits may attach keys to its lease.
+        // A command that waits for a transaction's key locks is authorized again afterwards, since
+        // that transaction may attach keys to its lease.
         let recheck: &Recheck<'_> = &move |rest| {
             let mut rest = rest.clone();
             Box::pin(async move {
@@ -91,6 +98,7 @@ impl Executor {
             })
         };
         let range = replica.options().range;
+        // A bulk transaction deletes more keys than the default limit, and needs a permit.
         let acquire_permit = || Box::pin(self.bulk.acquire(range, deadline));
         let permit = if is_bulk(command) { Some(acquire_permit().await?) } else { None };
         let mut waited = Waited::default();
@@ -148,7 +156,8 @@ impl Executor {
                     epoch: renewed.epoch,
                     ..self.topology.header_of(replica)
                 };
-                // Only the child knows whether a lease of the upper half is alive.
+                // After a split, only the new range knows whether a lease of the upper half is
+                // alive.
                 let item = match renewed.renewals.iter().any(|renewal| renewal.is_foreign) {
                     true => Err(ApiError::Split { epoch: epoch_of(replica).max(renewed.epoch) }),
                     false => Ok(kv::Outcome::Renewed(renewed.renewals)),
@@ -237,6 +246,7 @@ impl Executor {
 
 /// Whether a command belongs to a transaction across ranges that began before a suspension.
 fn passes_suspension(command: &kv::Command) -> bool {
+    // Seeded bug, enabled only by tests: a suspended range rejects these commands too.
     ends_transactions(command) && !defect!(SUSPENDED_REFUSES)
 }
 

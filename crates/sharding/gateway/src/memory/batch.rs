@@ -26,6 +26,7 @@ pub(crate) struct ResponseBudget {
 /// The memory that one response has reserved from the node's pool.
 #[derive(Debug)]
 struct NodeShare {
+    /// The pool, with one permit for each byte.
     all: Arc<Semaphore>,
     /// Locked because several threads read for one response.
     taken: Mutex<Option<OwnedSemaphorePermit>>,
@@ -51,7 +52,7 @@ impl ResponseBudget {
     pub fn begin(&self) -> BudgetCharge {
         let bytes = AtomicUsize::new(0);
         let is_kept = AtomicBool::new(false);
-        BudgetCharge(Arc::new(Attempt { room: self.clone(), bytes, is_kept }))
+        BudgetCharge(Arc::new(Attempt { size_budget: self.clone(), bytes, is_kept }))
     }
 
     /// Bytes of the response so far.
@@ -100,7 +101,7 @@ pub(crate) struct BudgetCharge(Arc<Attempt>);
 
 #[derive(Debug)]
 struct Attempt {
-    room: ResponseBudget,
+    size_budget: ResponseBudget,
     bytes: AtomicUsize,
     is_kept: AtomicBool,
 }
@@ -108,13 +109,13 @@ struct Attempt {
 impl BudgetCharge {
     /// Charges `bytes`. Returns false if fewer are left, or if the node's pool is exhausted.
     pub fn add(&self, bytes: usize) -> bool {
-        let Attempt { room, bytes: taken, .. } = &*self.0;
+        let Attempt { size_budget, bytes: taken, .. } = &*self.0;
         let take = |left: usize| left.checked_sub(bytes);
-        if room.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+        if size_budget.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
             return false;
         }
         taken.fetch_add(bytes, Ordering::Relaxed);
-        room.share.as_ref().is_none_or(|share| share.grow(room.used()))
+        size_budget.share.as_ref().is_none_or(|share| share.grow(size_budget.used()))
     }
 
     /// Keeps the charge, since the attempt has become part of the response.
@@ -126,7 +127,7 @@ impl BudgetCharge {
 impl Drop for Attempt {
     fn drop(&mut self) {
         if !*self.is_kept.get_mut() {
-            self.room.left.fetch_add(*self.bytes.get_mut(), Ordering::Relaxed);
+            self.size_budget.left.fetch_add(*self.bytes.get_mut(), Ordering::Relaxed);
         }
     }
 }
@@ -143,15 +144,15 @@ mod tests {
 
     #[test]
     fn an_attempt_that_failed_leaves_its_room_to_the_next_one() {
-        let room = ResponseBudget::default();
-        let failed = room.begin();
+        let size_budget = ResponseBudget::default();
+        let failed = size_budget.begin();
         assert!(failed.add(REQUEST_BYTES_MAX) && !failed.add(1));
         drop(failed);
-        let answered = room.begin();
+        let answered = size_budget.begin();
         assert!(answered.add(REQUEST_BYTES_MAX - 5));
         answered.keep();
         drop(answered);
-        let other = room.clone().begin();
+        let other = size_budget.clone().begin();
         assert!(!other.add(6) && other.add(5));
     }
 

@@ -33,15 +33,16 @@ pub(crate) use batch::{ResponseBudget, too_large};
 /// Size in bytes of the largest response that needs no reservation.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
-/// The reservation of a response that is being read: in the node's pool, and in its tenant's share.
+/// The reservation of a response that is being read: in the node's pool, and for a *tenant* (an
+/// etcd keyspace with its own CA) also in its share of the pool.
 #[derive(Debug)]
 pub struct ResponseReservation(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
-/// The reservation of a response that was read. In the extensions of a response on a client port,
-/// it is held until the response has been sent.
+/// The reservation of a response that was read. It is attached to the HTTP response as an
+/// extension, and so is held until the response has been sent.
 #[derive(Clone, Debug)]
 pub struct HeldReservation {
-    _room: Arc<ResponseReservation>,
+    _reservation: Arc<ResponseReservation>,
 }
 
 /// Reservations do not affect the equality of responses.
@@ -68,25 +69,26 @@ impl ResponseReservation {
 
     /// Releases the memory that a response of `bytes` does not need.
     pub fn keep(mut self, bytes: usize) -> HeldReservation {
-        for room in std::iter::once(&mut self.0).chain(&mut self.1) {
-            drop(room.split(room.num_permits().saturating_sub(bytes)));
+        for reservation in std::iter::once(&mut self.0).chain(&mut self.1) {
+            drop(reservation.split(reservation.num_permits().saturating_sub(bytes)));
         }
-        HeldReservation { _room: Arc::new(self) }
+        HeldReservation { _reservation: Arc::new(self) }
     }
 }
 
-/// The memory that the large responses of a node share. Each of its two pools is as large as that
-/// for arriving requests. A response that is not charged to a keyspace passes an empty name.
+/// The memory that the large responses of a node share. Each of its two pools is as large as the
+/// node's budget for incoming requests. A response that is not charged to a keyspace passes an
+/// empty name.
 pub(crate) struct ResponseMemory {
     /// For responses that are assembled from several reads.
-    answers: Pool,
+    assembled: Pool,
     /// For the other large responses.
     reads: Pool,
 }
 
 impl ResponseMemory {
     pub(crate) fn new(bytes_max: usize, tenants: &Arc<Tenants>) -> Self {
-        Self { answers: Pool::new(bytes_max, tenants), reads: Pool::new(bytes_max, tenants) }
+        Self { assembled: Pool::new(bytes_max, tenants), reads: Pool::new(bytes_max, tenants) }
     }
 
     /// Returns the budget for the response of a batch, which reserves from `reads` as it grows.
@@ -94,34 +96,36 @@ impl ResponseMemory {
         ResponseBudget::within(self.reads.unshared(keyspace))
     }
 
-    /// Serves [`crate::api::Gateway::answer_room`].
+    /// Waits to reserve the maximum size of a response that takes several reads.
     pub(crate) async fn answer_room(
         &self,
         keyspace: &str,
         deadline: Deadline,
     ) -> Result<ResponseReservation, ApiError> {
-        self.answers.take(keyspace, ANSWER_BYTES_MAX, deadline).await
+        self.assembled.take(keyspace, ANSWER_BYTES_MAX, deadline).await
     }
 
-    /// Serves [`crate::api::Gateway::hold_answer`].
+    /// Waits to reserve exactly `bytes` from the same pool.
     pub(crate) async fn hold_answer(
         &self,
         keyspace: &str,
         bytes: usize,
         deadline: Deadline,
     ) -> Result<HeldReservation, ApiError> {
-        Ok(self.answers.take(keyspace, bytes, deadline).await?.keep(bytes))
+        Ok(self.assembled.take(keyspace, bytes, deadline).await?.keep(bytes))
     }
 
-    /// Serves [`crate::api::Gateway::hold_spare`].
+    /// Reserves `bytes` without waiting, but only if half of the pool stays free.
     pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
-        if self.answers.all.available_permits().checked_sub(bytes)? < self.answers.bytes_max / 2 {
+        if self.assembled.all.available_permits().checked_sub(bytes)? < self.assembled.bytes_max / 2
+        {
             return None;
         }
-        let room = self.answers.try_take(keyspace, bytes)?;
+        let reservation = self.assembled.try_take(keyspace, bytes)?;
         // Half of a tenant's share stays free too.
-        let left = room.1.as_ref().map(|share| share.semaphore().available_permits());
-        left.is_none_or(|left| left >= self.answers.bytes_max / 4).then(|| room.keep(bytes))
+        let left = reservation.1.as_ref().map(|share| share.semaphore().available_permits());
+        left.is_none_or(|left| left >= self.assembled.bytes_max / 4)
+            .then(|| reservation.keep(bytes))
     }
 
     /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
@@ -134,10 +138,13 @@ impl ResponseMemory {
         if bytes <= SMALL_BYTES_MAX {
             return Ok(None);
         }
-        self.reads.try_take(keyspace, bytes).map(|room| Some(room.keep(bytes))).ok_or(PoolExhausted)
+        self.reads
+            .try_take(keyspace, bytes)
+            .map(|reservation| Some(reservation.keep(bytes)))
+            .ok_or(PoolExhausted)
     }
 
-    /// Serves [`crate::api::Gateway::hold_written`].
+    /// Reserves memory for the large response to a write, if the pool has it.
     pub(crate) fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         if bytes <= SMALL_BYTES_MAX {
             return None;
@@ -184,17 +191,19 @@ mod tests {
     #[tokio::test]
     async fn an_answer_keeps_what_it_needs_until_it_has_left() {
         let all = Arc::new(tokio::sync::Semaphore::new(100));
-        let room = ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
-        assert_eq!((room.bytes(), all.available_permits()), (80, 20));
-        let held = room.keep(30);
+        let reservation =
+            ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
+        assert_eq!((reservation.bytes(), all.available_permits()), (80, 20));
+        let held = reservation.keep(30);
         assert_eq!(all.available_permits(), 70);
         let other = held.clone();
         drop(held);
         assert_eq!(all.available_permits(), 70);
         drop(other);
         assert_eq!(all.available_permits(), 100);
-        let room = ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
-        let _held = room.keep(90);
+        let reservation =
+            ResponseReservation::of(all.clone().acquire_many_owned(80).await.unwrap());
+        let _held = reservation.keep(90);
         assert_eq!(all.available_permits(), 20, "it is not larger than its room");
     }
 }

@@ -60,6 +60,7 @@ impl Pool {
         };
         let late = |_| ApiError::Deadline("other large responses are still being sent".into());
         let closed = || ApiError::NotReady("the node is stopping".into());
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         deadline.limit(taken).await.map_err(late)?.ok_or_else(closed)
     }

@@ -50,7 +50,7 @@ const READ_AHEAD_FACTOR: usize = 16;
 const READ_AHEAD_KEYS_MAX: usize = 65_536;
 /// Minimum number of bytes of a chunk.
 pub(crate) const CHUNK_BYTES_MIN: usize = 64 * 1024;
-/// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
+/// Limit on that minimum times the number of ranges. With very many ranges, chunks are smaller.
 const CHUNKS_BYTES_MAX: usize = 256 * CHUNK_BYTES_MIN;
 /// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
 /// header, its staleness, and the heads of its two tokens.
@@ -62,8 +62,9 @@ const PAGE_RANGE_BYTES: usize = 114;
 /// lengths.
 const ENTRY_HEAD_BYTES: usize = 72;
 
-/// Reads an interval for a transaction, in the spans of `points` and at those points. Returns the
-/// entries that fit into the limit of `read` and into `bytes_max`, and whether there are more.
+/// Reads an interval for a transaction. `points` has the point for each span of the hash ring.
+/// Returns the entries that fit into the limit of `read` and into `bytes_max`, and whether there
+/// are more.
 ///
 /// # Errors
 /// [`ApiError::Compacted`] if a point is no longer readable.
@@ -117,6 +118,7 @@ pub(crate) struct Source<'a> {
 /// One range of a scan.
 #[derive(Clone)]
 pub(crate) struct Cursor {
+    /// The range, with its span of the hash ring.
     pub part: Part,
     /// Set by the first chunk, or by the resume token.
     pub pinned: Option<Point>,

@@ -58,13 +58,13 @@ pub struct Activity {
     methods: Box<[OnceLock<Box<MethodCounts>>]>,
 }
 
-/// The counters that a request may move.
+/// The counters to which a request is attributed.
 #[derive(Clone, Debug)]
 pub struct Attribution {
     /// Those of its keyspace.
     pub activity: Arc<Activity>,
-    /// Whether the caller is known to have access. If not, the request counts only if it succeeds:
-    /// a node without a replica does not know the users of a keyspace.
+    /// Whether the caller is known to have access. If not, the request counts only if it succeeds.
+    /// An etcd keyspace can have its own users, which a node without a replica of it does not know.
     pub is_authorized: bool,
 }
 

@@ -35,7 +35,7 @@ pub struct MemberFigures {
 /// The measurements that all keyspaces of a node share.
 #[derive(Clone, Debug, Default)]
 pub struct HostFigures {
-    /// The latency of the journal's syncs.
+    /// The fsync latency of the node's write-ahead log.
     pub syncs: Distribution,
     /// The connections to the other nodes.
     pub links: BTreeMap<NodeId, LinkFigures>,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The buckets of `NodeFigures`: the first ends at 50 µs, and each bound is 1.5 times the last.
+/// The buckets for request latency: the first ends at 50 µs, and each bound is 1.5 times the last.
 pub static REQUEST_BOUNDS: [Duration; 33] = {
     let mut bounds = [Duration::ZERO; 33];
     let mut bound_ns = 50_000;

@@ -1,7 +1,7 @@
-//! The measurements of each keyspace, from which the adapters and the node render metrics.
+//! The measurements of each keyspace, from which the client APIs and the node render metrics.
 //!
 //! Invariants:
-//! * Only keyspaces of the map have counters, and only after a client has used them here.
+//! * Only keyspaces in the cluster map have counters, and only after a client has used them here.
 //! * A request counts only if its caller is known to have access to the keyspace, or it succeeds.
 //! * Reading a measurement sends no message, so it never wakes an idle range.
 

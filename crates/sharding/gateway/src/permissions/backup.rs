@@ -63,8 +63,10 @@ impl Authorizer {
         who: &Identity,
         command: &kv::Command,
     ) -> Result<(), ApiError> {
+        // An empty import stores nothing, and only returns the cursor of the import in progress.
         let asks_for_cursor = |item: &kv::Item| match &item.operation {
-            // No import can follow a cursor while there is none.
+            // With `after` set, it also cannot start an import, since a range without one has no
+            // cursor to match.
             Some(kv::Operation::Import(import)) => !import.after.is_empty() && import.is_blank(),
             _ => false,
         };
@@ -79,6 +81,7 @@ impl Authorizer {
         if who.is_system() {
             return Ok(());
         }
+        // The clients of a tenant (an etcd keyspace with its own CA) cannot back up or restore.
         if who.tenant().is_some() {
             return Err(ApiError::PermissionDenied);
         }

@@ -1,8 +1,9 @@
 //! Protects the user who granted a lease from keys that other users attach to it.
 //!
-//! A lease is renewed and revoked only by users who may write all of its keys. A key that its owner
-//! may not write would therefore lock the owner out. Users who may write the whole keyspace are not
-//! checked here, nor are those that an etcd keyspace has itself, which follow etcd's rules.
+//! A lease is renewed and revoked only by users who may write all of its keys. A key that the
+//! lease's *owner*, the user who granted it, may not write would therefore lock the owner out.
+//! Callers who may write the whole keyspace are not checked here, nor are an etcd keyspace's own
+//! users, who follow etcd's rules.
 
 use std::collections::BTreeMap;
 
@@ -54,8 +55,8 @@ impl Authorizer {
     }
 }
 
-/// Whether a lease belongs to another range. It needs no permission here, since this range refuses
-/// every use of it, and reading it would be mistaken for a split.
+/// Whether a lease belongs to another range. It needs no permission here, since this range rejects
+/// every use of it. Reading it would fail as if the range had split.
 pub(super) fn is_foreign(reader: &kv::Reader, lease: LeaseId) -> bool {
     reader.range_config().is_some_and(|config| !config.span.contains(lease.position()))
 }

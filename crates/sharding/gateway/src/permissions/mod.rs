@@ -74,8 +74,9 @@ impl Authorizer {
         self.roles.identify(caller, self.clock.wall())
     }
 
-    /// Identifies the caller of a forwarded watch or lock wait. The other node vouches for it, but
-    /// deleting its API key must later cancel the request here, so this node has to know the key.
+    /// Identifies the caller of a forwarded watch or lock wait. The other node has authenticated
+    /// it, but deleting its API key must later cancel the request here. So this node's users must
+    /// be at least as recent as the other node's, which are at `users_revision`.
     pub(crate) fn caller_for_long(
         &self,
         caller: Identity,
@@ -89,8 +90,8 @@ impl Authorizer {
         Ok(self.identify(caller))
     }
 
-    /// Returns the name for which this node vouches to others. For a stream, it does so only as
-    /// long as the proof is valid.
+    /// Returns the user name to forward to other nodes as authenticated. It is empty if the
+    /// caller's credential has been revoked, which can happen during a stream.
     pub(crate) fn vouched<'a>(&self, who: &'a Identity) -> &'a str {
         if who.name().is_empty() {
             return "";
@@ -100,7 +101,7 @@ impl Authorizer {
         if is_proven { who.name() } else { "" }
     }
 
-    /// Returns the name of a caller and the proof of it.
+    /// Returns the name of a caller and its kind of credential, for the audit log.
     pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> Who {
         let proven = identity.proof().kind();
         let tenant = identity.tenant().map(ToOwned::to_owned);
@@ -150,8 +151,8 @@ impl Authorizer {
     /// Returns the rules by which to judge `who`. There are none before the cluster has users.
     ///
     /// # Errors
-    /// [`ApiError::NotReady`]: this node does not know them. Those whom a certificate makes
-    /// administrators get in anyway.
+    /// [`ApiError::NotReady`]: this node does not know them. A caller with an administrator's
+    /// certificate is accepted anyway.
     pub(crate) fn known_rules(
         &self,
         who: &Identity,
@@ -202,6 +203,8 @@ impl Authorizer {
             }
             self.roles.rules().as_deref().is_some_and(|all| all.is_owner(&keyspace.name, owner))
         };
+        // `defect!` is true only if a test enables that seeded bug: the keyspace's owner is
+        // ignored.
         map.has_users
             && map.owner(keyspace.id).is_some_and(|owner| !is_present(owner))
             && !defect!(COPY_LOSES_OWNER)

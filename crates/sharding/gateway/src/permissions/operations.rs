@@ -1,6 +1,7 @@
 //! Checks the permissions for each key of an operation, on the node that received the request.
 //!
-//! The replica that serves the request checks again, and also what only it can know.
+//! The replica that serves the request checks again. It also checks what only it stores: an etcd
+//! keyspace's own users, and the keys of leases.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -24,7 +25,8 @@ impl Authorizer {
             kv::Operation::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::List => {
                 self.allow(call, Verb::Any, keyspace, Keys::None)
             }
-            // An alarm fails the backups and the health of the whole cluster.
+            // A raised alarm makes backups and health checks of the whole cluster fail, so the
+            // clients of a tenant (an etcd keyspace with its own CA) may not raise one.
             kv::Operation::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::Raise => {
                 self.exclude_tenants(&call.identity, keyspace)?;
                 self.allow(call, Verb::Admin, keyspace, Keys::None)

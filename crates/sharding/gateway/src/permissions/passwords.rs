@@ -1,4 +1,7 @@
-//! Passwords: hashing them, and exchanging them for tokens.
+//! Hashes passwords, and exchanges them for tokens.
+//!
+//! The users are either those of the cluster, which range 0 stores, or those of one etcd keyspace,
+//! in its `AuthStore`.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -30,7 +33,7 @@ impl Authorizer {
         self.users.check_hash(hash)
     }
 
-    /// Draws a key to make tokens with.
+    /// Generates a random key for signing tokens.
     pub(crate) fn draw_token_key(&self) -> Bytes {
         let mut key = [0; AUTH_TOKEN_KEY_BYTES];
         self.entropy.fill(&mut key);
@@ -53,6 +56,7 @@ impl Authorizer {
         let pool = &self.password_pool;
         let clock = &*self.clock;
         let entropy = &*self.entropy;
+        // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
         if !self.users.is_right(auth, caller, password, pool, entropy, deadline).await? {
             return Ok(None);
@@ -82,7 +86,8 @@ impl Authorizer {
         if !checked.await? {
             return Ok(None);
         }
-        // Of the users as of then: if the password was changed meanwhile, the token is not valid.
+        // The token is based on the users from before the check. So it is invalid if the password
+        // has changed meanwhile.
         let token = rules.token_for(name, self.clock.wall(), entropy);
         token.ok_or_else(without_users).map(Some)
     }

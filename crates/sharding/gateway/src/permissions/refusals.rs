@@ -35,8 +35,8 @@ impl Authorizer {
     /// rejected; `None` if there is no such limit.
     #[inline]
     pub(crate) fn refused_from(&self, who: &Identity) -> Option<Deadline> {
-        let is_asked_for = !self.is_open() && who.may_be_of_keyspace();
-        is_asked_for.then(|| Deadline::after(REPLICA_LATENCY))
+        let may_query_replicas = !self.is_open() && who.may_be_of_keyspace();
+        may_query_replicas.then(|| Deadline::after(REPLICA_LATENCY))
     }
 
     /// Returns the error of a finished request. If it is an authentication or authorization error,

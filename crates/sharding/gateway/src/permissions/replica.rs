@@ -44,7 +44,7 @@ enum Caller<'a> {
     /// In a keyspace with users of its own.
     OfKeyspace {
         auth: &'a AuthStore,
-        /// Empty if the caller has shown neither a token nor a certificate.
+        /// Empty if the caller has presented neither a token nor a certificate.
         name: String,
     },
     /// In any other keyspace of a cluster with users.
@@ -131,7 +131,8 @@ impl Authorizer {
             // Clients present their expired token even when they ask for another one.
             return Ok(());
         }
-        // The users of an unfinished import cannot log in yet, and must not lock out its author.
+        // Users from an unfinished import of the keyspace cannot log in yet, and must not lock out
+        // the client that runs the import.
         let caller = match matches!(query, Query::Role(_)) && reader.has_imported_users() {
             true if !who.is_system() => self.caller_of_cluster(range, who)?,
             _ => self.checked_caller(range, auth, who)?,

@@ -19,12 +19,12 @@ use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, Call};
 
 /// The response of a coordinator.
-pub(crate) type Coordinated = Result<ApiResponse<kv::Outcome>, ApiError>;
+pub(crate) type CoordinatorResult = Result<ApiResponse<kv::Outcome>, ApiError>;
 
-/// Serves a command of one item as the coordinator at a replica of this node. An error that names
-/// a leader or an epoch must be about the range of that replica.
+/// The function that runs a command as the coordinator, at a replica of this node. If its error
+/// names a leader or a split, that must be about the range of this replica.
 pub(crate) type Coordinate<'a> =
-    &'a (dyn Fn(Replica, Call, kv::Command) -> BoxFuture<'static, Coordinated> + Sync);
+    &'a (dyn Fn(Replica, Call, kv::Command) -> BoxFuture<'static, CoordinatorResult> + Sync);
 
 impl Router {
     /// Sends `command` to the coordinator at the leader of `locator`, or passes it to `here` if
@@ -35,7 +35,8 @@ impl Router {
         locator: Locator<'_>,
         command: &kv::Command,
         here: Coordinate<'_>,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
+        // `hint` is the leader that the last rejection named. `again` backs off, or gives up.
         let (mut retries, mut hint) = (Retries::new(call.deadline), None);
         loop {
             let attempt = async {
@@ -52,6 +53,8 @@ impl Router {
                     }
                 };
                 match served {
+                    // A range that a split has just created may lack the session. Reporting the
+                    // split makes the client refresh its map and retry.
                     Err(ApiError::SessionExpired) if self.defers_expiry(target.range) => {
                         Ok(Err(ApiError::Split { epoch: target.epoch }))
                     }
@@ -71,6 +74,7 @@ impl Router {
         request: ForwardRequest,
         here: Coordinate<'_>,
     ) -> Result<ForwardResponse, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         let home = self.topology.hosted(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
@@ -80,6 +84,7 @@ impl Router {
             return Err(ApiError::Malformed("a forwarded request has no command".into()));
         };
         let command = self.forwarded_command(&identity, bytes)?;
+        // `direct: false` allows forwarding to other nodes.
         let call = Call { identity, deadline, direct: false };
         let ApiResponse { header, value } = here(home, call, command).await?;
         Ok(messages::proposed_message(Proposed { header, items: vec![Ok(value)] }))
@@ -91,14 +96,14 @@ impl Router {
         replica: &Replica,
         call: &Call,
         mut command: kv::Command,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
         let proposing = self.executor.propose(replica, &call.identity, &mut command, call.deadline);
         let ran = Box::pin(proposing).await.and_then(Proposed::single);
         let (header, value) = ran.map_err(|e| self.note_refusal(replica.options().range, e))?;
         Ok(ApiResponse { header, value })
     }
 
-    fn coordinated(&self, response: ForwardResponse) -> Coordinated {
+    fn coordinated(&self, response: ForwardResponse) -> CoordinatorResult {
         let proposed = messages::proposed(response)?;
         // The revision of the outcome may be that of another range.
         let header = proposed.header;

@@ -25,12 +25,15 @@ impl Router {
         &self,
         request: ForwardRequest,
     ) -> Result<ForwardResponse, ApiError> {
+        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
+        // A page of a backup is sent as a read, but has its own path.
         if let Some(page) = page_of(&request) {
             return Box::pin(self.serve_page(&request, page)).await;
         }
         let replica = self.topology.hosted(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
+        // Slightly before the sender's deadline, so that the response arrives in time.
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let who = &Identity::of_peer(&request.user, request.token.as_deref());
         match request.work {
@@ -40,6 +43,7 @@ impl Router {
                 proposed.map(proposed_message)
             }
             Some(Work::LockWait(bytes)) => {
+                // Keeps the request out of the log of slow requests.
                 stages::waits_by_design();
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;

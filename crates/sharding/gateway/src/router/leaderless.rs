@@ -22,7 +22,7 @@ const LEADERLESS_MIN: Duration = Duration::from_secs(2);
 /// Time after which such a report expires. The next request then tries the voter again.
 const REPORT_TTL: Duration = Duration::from_secs(5);
 
-/// The voters of other nodes that find no leader of their range.
+/// The voters on other nodes that have reported that their range has no leader.
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
     ranges: Mutex<BTreeMap<RangeId, BTreeMap<NodeId, NoLeaderReport>>>,
@@ -32,9 +32,9 @@ pub(super) struct Leaderless {
 #[derive(Clone, Copy, Debug)]
 struct NoLeaderReport {
     /// The time from which one more such report shows that this is not just an election.
-    lasts_from: Deadline,
+    persistent_from: Deadline,
     /// Whether that report has arrived.
-    lasts: bool,
+    is_persistent: bool,
     /// The expiry of its last report.
     until: Deadline,
 }
@@ -61,13 +61,16 @@ impl Leaderless {
             ranges.retain(|_, voters| voters.values().any(|report| !report.until.has_passed()));
         }
         let until = Deadline::after(REPORT_TTL);
-        let first =
-            NoLeaderReport { lasts_from: Deadline::after(LEADERLESS_MIN), lasts: false, until };
+        let first = NoLeaderReport {
+            persistent_from: Deadline::after(LEADERLESS_MIN),
+            is_persistent: false,
+            until,
+        };
         let report = ranges.entry(range).or_default().entry(node).or_insert(first);
         *report = if report.until.has_passed() {
             first
         } else {
-            NoLeaderReport { lasts: report.lasts_from.has_passed(), until, ..*report }
+            NoLeaderReport { is_persistent: report.persistent_from.has_passed(), until, ..*report }
         };
     }
 
@@ -75,12 +78,12 @@ impl Leaderless {
     fn finds_none(&self, range: RangeId, node: NodeId) -> bool {
         let ranges = self.ranges.lock();
         let report = ranges.get(&range).and_then(|voters| voters.get(&node));
-        report.is_some_and(|report| report.lasts && !report.until.has_passed())
+        report.is_some_and(|report| report.is_persistent && !report.until.has_passed())
     }
 }
 
 impl Router {
-    /// Serves [`crate::api::Gateway::is_cut_off`].
+    /// Whether this node reaches fewer than half of the cluster's nodes, including itself.
     pub(crate) fn is_cut_off(&self) -> bool {
         let (here, map) = (self.topology.local.node(), self.topology.routes());
         let reached = map.nodes.keys().filter(|to| **to == here || self.forward.reaches(**to));

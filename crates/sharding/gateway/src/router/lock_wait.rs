@@ -27,8 +27,8 @@ pub(super) const FORWARDED_WAITS_MAX: usize = 2_048;
 const FULL_RETRY: Duration = Duration::from_millis(250);
 /// An attempt that lasts this long has waited in the queue.
 const WAITED_MIN: Duration = Duration::from_secs(1);
-/// A wait that returns with more time left was cut short. The leader reserves less for its
-/// response.
+/// A wait that returns without the lock and with more time left than this has ended early, and is
+/// repeated. The leader reserves less time than this for its response.
 const REST_MIN: Duration = Duration::from_secs(1);
 
 impl Router {
@@ -64,7 +64,9 @@ impl Router {
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
         let items = vec![kv::Item { seq: 0, operation: Some(acquire.into()) }];
         let mut command = self.validator.command(call, None, items)?;
+        // `step_of` caps a deadline at that of a normal request.
         let mut retries = Retries::new(step_of(call.deadline));
+        // `hint` is the leader that the last rejection named.
         let (mut hint, mut leadership) = (None, None);
         loop {
             let waited = Deadline::after(WAITED_MIN);
@@ -90,6 +92,7 @@ impl Router {
                 }
                 Err(error) => error,
             };
+            // Another replica may be able to serve it, unless this node has lost the leader.
             if error.is_elsewhere() {
                 self.still_led(locator, &mut leadership)?;
             }

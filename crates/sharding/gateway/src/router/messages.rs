@@ -1,5 +1,8 @@
 //! Converts the reads and commands that one node forwards to another, and their responses, to and
 //! from the protobuf messages of the peer protocol.
+//!
+//! A [`Query`] is the read itself, and a [`ReadSpec`] its requirements. A *point* is a revision
+//! with a time: `min` is the one that the replica must have reached, and `at` the one to read at.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@
 //! Invariants:
 //! * A mutation is resent only after a response that proves that it was not appended.
 //! * A direct request never leaves this node. Only the authentication of its caller may, and the
-//!   shares of a transaction that this node coordinates.
+//!   messages of a two-phase commit that this node coordinates.
 //! * The map only selects where to send a request. The range itself checks that it owns the key.
 
 mod coordinators;
@@ -74,7 +74,7 @@ pub use seen_revisions::ShownRevisions;
 use sessions::lacks_session;
 use suspension::{MapRefresher, SUSPENDED_WAIT};
 
-pub(crate) use coordinators::Coordinated;
+pub(crate) use coordinators::CoordinatorResult;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
 pub(crate) use retries::Retries;
@@ -96,8 +96,11 @@ pub(crate) struct Router {
     executor: Executor,
     forward: Arc<dyn ForwardSender>,
     entropy: Arc<dyn Entropy>,
+    /// The newest revisions that clients have seen through this node, for monotonic reads.
     seen: Arc<SeenRevisions>,
+    /// The voters that have reported that their range has no leader.
     leaderless: Arc<Leaderless>,
+    /// The ranges for which forwarding has failed recently.
     failures: Arc<Failures>,
     refresher: Arc<MapRefresher>,
     /// One permit for each wait for a lock that is forwarded to another node.
@@ -348,7 +351,7 @@ impl Router {
                 let served = messages::served(answer, query)?;
                 self.note_epoch(target, served.header.epoch);
                 self.note_seen(&served.header);
-                charge_response(&spec.room, &served.reply)?;
+                charge_response(&spec.size_budget, &served.reply)?;
                 Ok(served)
             }
         }
@@ -584,10 +587,10 @@ fn unsent(error: ForwardError, call: &Call) -> ApiError {
 ///
 /// # Errors
 /// [`ApiError::TooLarge`].
-fn charge_response(room: &ResponseBudget, reply: &Reply) -> Result<(), ApiError> {
+fn charge_response(size_budget: &ResponseBudget, reply: &Reply) -> Result<(), ApiError> {
     let Reply::GetMany(found) = reply else { return Ok(()) };
     let bytes = found.iter().flatten().map(|entry| entry.key.len() + entry.value.len()).sum();
-    let taken = room.begin();
+    let taken = size_budget.begin();
     if !taken.add(bytes) {
         return Err(too_large());
     }
@@ -605,8 +608,9 @@ mod tests {
     fn answers_of_other_nodes_take_room_until_there_is_none() {
         let value = Bytes::from(vec![0; REQUEST_BYTES_MAX / 2]);
         let entry = kv::Entry { key: "k".into(), value, ..kv::Entry::default() };
-        let (room, reply) = (ResponseBudget::default(), Reply::GetMany(vec![None, Some(entry)]));
-        assert_eq!(charge_response(&room, &reply), Ok(()));
-        assert!(matches!(charge_response(&room, &reply), Err(ApiError::TooLarge { .. })));
+        let (size_budget, reply) =
+            (ResponseBudget::default(), Reply::GetMany(vec![None, Some(entry)]));
+        assert_eq!(charge_response(&size_budget, &reply), Ok(()));
+        assert!(matches!(charge_response(&size_budget, &reply), Err(ApiError::TooLarge { .. })));
     }
 }

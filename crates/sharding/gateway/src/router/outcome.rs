@@ -1,7 +1,8 @@
 //! The messages in which the outcomes of commands are sent between nodes.
 //!
-//! `kv` has no encoding for outcomes: for a retry, it stores less and reads the values from
-//! history. The lists below pair each type with its message; see [`crate::wire_form`].
+//! The `kv` crate has no encoding for outcomes, since it never stores a complete one. Most variants
+//! are converted field by field: the lists below pair each type with its message, and `a as b`
+//! pairs the message's field `a` with the type's field `b`. See [`crate::wire_form`].
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -31,6 +32,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         O::Applied(mutation) => Kind::Applied(mutation.into_wire()),
         O::ConditionFailed { current } => Kind::ConditionFailed(current.into_wire()),
         O::Txn(txn) => Kind::Txn(txn.into_wire()),
+        // This and the next are steps of two-phase commit: a range's vote, and the decision.
         O::Voted(vote) => Kind::Vote(vote.into_wire()),
         O::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
         O::Noop => Kind::Noop(true),
@@ -43,6 +45,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         O::Alarms(all) => Kind::Alarms(peer::ForwardAlarms { alarms: all.into_wire() }),
         O::EtcdAuth(result) => Kind::Auth(result.into_wire()),
         O::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
+        // The range now retains a revision for a backup.
         O::Marked { revision, clock_ms, span, parts, decisions, has_overdue_part } => {
             Kind::Marked(peer::ForwardMarked {
                 revision: revision.0,
@@ -54,6 +57,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
                 has_overdue_part,
             })
         }
+        // The state of the range after a step of a restore.
         O::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted, parts } => {
             Kind::Filled(peer::ForwardFilled {
                 suspended,

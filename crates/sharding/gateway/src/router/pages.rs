@@ -1,7 +1,8 @@
 //! Routes the read of one page of a backup to a replica, on this node or another.
 //!
 //! A normal backup may read any voter. A *salvage*, which is a backup taken without a quorum, reads
-//! the replica on the node that its request specifies.
+//! the replica on the node that its request specifies. A range's *epoch* counts its splits, and a
+//! replica serves a page only at the `planned` one, unless that is 0.
 
 use std::time::Duration;
 
@@ -32,14 +33,15 @@ impl Router {
             return self.salvage(call, node, query).await;
         }
         let mut retries = Retries::new(call.deadline);
-        let mut is_elsewhere = false;
+        let mut prefers_remote = false;
         loop {
-            let error = match self.page_once(call, query, is_elsewhere).await {
+            let error = match self.page_once(call, query, prefers_remote).await {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };
             self.again(call, &mut retries, error).await?;
-            is_elsewhere = !is_elsewhere;
+            // Attempts alternate between the preferred replica and one on another node.
+            prefers_remote = !prefers_remote;
         }
     }
 
@@ -50,7 +52,7 @@ impl Router {
         node: NodeId,
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
-        let (any, mut range) = (RangeEpoch(0), self.topology.resolve(query.place())?.range);
+        let (any, mut range) = (RangeEpoch(0), self.topology.resolve(query.locator())?.range);
         loop {
             let page = match node == self.topology.local.node() {
                 true => self.page_here(range, any, &call.identity, query, call.deadline).await,
@@ -58,7 +60,7 @@ impl Router {
             };
             let Err(error @ ApiError::Split { .. }) = page else { return page };
             let error = self.note_refusal(range, error);
-            let next = self.topology.resolve(query.place())?.range;
+            let next = self.topology.resolve(query.locator())?.range;
             if std::mem::replace(&mut range, next) == next {
                 return Err(error);
             }
@@ -69,12 +71,12 @@ impl Router {
         &self,
         call: &Call,
         query: &PageQuery,
-        is_elsewhere: bool,
+        prefers_remote: bool,
     ) -> Result<v1::BackupReadResponse, ApiError> {
-        let Target { range, planned, .. } = self.topology.resolve(query.place())?;
+        let Target { range, planned, .. } = self.topology.resolve(query.locator())?;
         // The leader is not preferred, since it is busy with writes.
         let anyone = Target::anywhere(range);
-        let destination = match is_elsewhere.then(|| self.any_host(&anyone)) {
+        let destination = match prefers_remote.then(|| self.any_host(&anyone)) {
             Some(Ok(node)) => Destination::Remote(node),
             _ => self.route_read(call, &anyone, None, false)?,
         };

@@ -52,7 +52,8 @@ impl SeenRevisions {
     }
 }
 
-/// Adds a point; `is_range` returns whether a range still exists.
+/// Adds a point. If the table has outgrown the number of `ranges`, it first drops those for which
+/// `is_range` is false, because they no longer exist.
 fn add(
     points: &mut BTreeMap<RangeId, Point>,
     range: RangeId,
@@ -99,13 +100,14 @@ impl Router {
 
     /// The newest point of a range that clients were shown and this node has not reached.
     fn seen_ahead(&self, range: RangeId) -> Option<Point> {
-        // In this order: once a replica has left, what it has shown is among the points seen.
+        // The replica is looked up first: if it has left the node by then, `seen` includes its last
+        // point.
         let replica = self.topology.local.replica(range);
         let seen = self.seen(range);
         let Some(replica) = replica else { return seen };
         if !self.topology.votes(range, &replica) {
-            // It may have voted until now, and the replica that serves the next read may lag behind
-            // it.
+            // The local replica no longer votes, but may have served reads until now. The replica
+            // that serves the next read may lag behind it.
             let here = replica.reader().point();
             let here = Point { revision: here.revision, clock_ms: here.clock_ms };
             return Some(here.later(seen.unwrap_or_default()));
@@ -143,8 +145,8 @@ impl Router {
         };
         let min = Some(spec.min.map_or(seen, |min| min.later(seen)));
         let here = ReadSpec { min, ..spec.clone() };
-        let leading = ReadSpec { level: ReadLevel::Lease, max_staleness: None, ..spec.clone() };
-        for spec in [here, leading] {
+        let at_leader = ReadSpec { level: ReadLevel::Lease, max_staleness: None, ..spec.clone() };
+        for spec in [here, at_leader] {
             let deadline = call.deadline.min(Deadline::after(SEEN_WAIT));
             let served = self.read(&Call { deadline, ..call.clone() }, locator, &spec, query).await;
             match served {

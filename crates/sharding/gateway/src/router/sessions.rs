@@ -26,13 +26,15 @@ use crate::query::{ItemResult, Proposed};
 use crate::topology::Locator;
 use crate::types::{ApiError, Call, Header};
 
-/// Longest time that a write waits for the ancestors of its range, which may have no leader.
+/// Longest time that a write waits to get its session from the ranges that its range was split
+/// from, which may have no leader.
 const INHERIT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time that such a write keeps for its response. A late refusal would leave the outcome unknown.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// Opens a session in `range`, or takes over the one that it has inherited.
+    /// Opens a session in `range`, or takes over the one that it has inherited. A takeover requires
+    /// that the session has been unused for `SessionOpen::QUIET`.
     pub(crate) async fn open_session(
         &self,
         call: &Call,
@@ -51,11 +53,14 @@ impl Router {
         else {
             return attempt(epoch.0 > 1).await;
         };
-        // So far, the session may have been quiet only because the child had no leader.
-        let drained = Deadline::after(wait);
+        // In a new child, the session may have been unused only because there was no leader yet. So
+        // the takeover waits until the child is old enough.
+        let takeover_at = Deadline::after(wait);
         match attempt(false).await {
-            Err(ApiError::SessionExpired) if drained.remaining() < call.deadline.remaining() => {
-                sleep(drained.remaining()).await;
+            Err(ApiError::SessionExpired)
+                if takeover_at.remaining() < call.deadline.remaining() =>
+            {
+                sleep(takeover_at.remaining()).await;
                 attempt(true).await
             }
             opened => opened,
@@ -102,8 +107,9 @@ impl Router {
         })
     }
 
-    /// Reports a session that a new child does not know as a split. A client with an older map has
-    /// opened it at the parent, and would do so with every further ID unless it refreshes its map.
+    /// Replaces `SessionExpired` from a new child with `Split`, which makes the client refresh its
+    /// map. With an older map, it has opened the session at the parent, and would do so with every
+    /// new session ID.
     pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
         if proposed.items.iter().any(is_expired) && self.defers_expiry(range) {
             for item in proposed.items.iter_mut().filter(|item| is_expired(item)) {
@@ -114,10 +120,11 @@ impl Router {
 
     /// Whether [`Self::defer_expiry`] applies to `range`.
     pub(super) fn defers_expiry(&self, range: RangeId) -> bool {
+        // Seeded bug, enabled only by tests: the expiry is reported at once.
         self.topology.map.routes.is_new_child(range) && !defect!(EXPIRED_AT_ONCE)
     }
 
-    /// Marks the items of a batch as retryable that are refused for their session after a split.
+    /// Marks the items of a batch as retryable if they failed with `SessionExpired` after a split.
     /// SDKs before 0.1.0 would blame the items, and their `holdfast load` would skip them. Later
     /// SDKs go by the error code, which stays the same.
     pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {

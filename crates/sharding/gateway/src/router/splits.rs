@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
-//! * The position in a token is never applied to a span that is wider than its own, unless the
-//!   range confirms that it has not split.
+//! * A scan's or watch's resume token has a position for each span. That position is never applied
+//!   to a wider span, unless the range confirms that it has not split.
 
 use futures_util::future::join_all;
 use holdfast_env::defect;
@@ -83,8 +83,9 @@ impl Router {
         }
     }
 
-    /// Returns the parts of a scan or watch of the range `named`, or else of `position`, or else of
-    /// all ranges. With a token, a named range stands for the spans in the token.
+    /// Returns the parts of a scan or watch: those of the range `named` unless that is 0, or else
+    /// of the ring `position`, or else of all ranges. With a token, a named range stands for the
+    /// spans in the token.
     pub(crate) async fn plan(
         &self,
         call: &Call,
@@ -100,6 +101,8 @@ impl Router {
             spans.push(self.topology.span_of(keyspace, named)?);
             subject = Subject::Range(named);
         }
+        // The token may be from after a split that this node's map lacks. Only a seeded bug, which
+        // tests enable, skips the wait.
         if self.topology.range_across(keyspace, &spans).is_some() && !defect!(TOKEN_FITTED_TO_MAP) {
             // In a box, because it is rare.
             Box::pin(self.await_borders(call, keyspace, &spans)).await?;
@@ -117,7 +120,7 @@ impl Router {
         Ok(parts)
     }
 
-    /// Waits until the routes have all borders of `spans`, or a range confirms that it has not
+    /// Waits until this node's map has all borders of `spans`, or a range confirms that it has not
     /// split there. The latter holds for the token of a keyspace that was replaced or restored.
     async fn await_borders(
         &self,

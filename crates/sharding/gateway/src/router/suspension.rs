@@ -41,7 +41,7 @@ impl MapRefresher {
         }
         let deadline = due.min(Deadline::after(call.deadline.remaining() / 4));
         let call = Call { deadline, ..call.clone() };
-        // If range 0 is unavailable, the request continues with the map that this node has.
+        // If range 0, which stores the map, is unavailable, the request continues with the old map.
         let _ = self.cluster.catch_up(&call).await;
     }
 }

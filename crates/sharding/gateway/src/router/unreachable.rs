@@ -20,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SCAN_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// Returns once `replica` cannot get what a read waits for; never if it waits for nothing.
+    /// Returns an error once `replica` is too disconnected to serve the read. It never returns
+    /// while the read can still succeed.
     pub(super) async fn stranded(&self, replica: &Replica, spec: &ReadSpec) -> ApiError {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -92,7 +93,7 @@ impl Router {
     }
 }
 
-/// Whether `replica` has not reached the oldest point that a read accepts.
+/// Whether `replica` has not reached the minimum revision and time that a read requires.
 fn lacks_point(replica: &Replica, spec: &ReadSpec) -> bool {
     let point = replica.reader().point();
     spec.min.is_some_and(|min| point.revision < min.revision || point.clock_ms < min.clock_ms)

@@ -1,7 +1,8 @@
 //! Finds the ranges that can hold the keys with a prefix.
 //!
 //! A key's range follows from its *position*, the hash of the key or of its hash tag (`{tag}`). So
-//! a prefix with a whole tag needs one range, and any other prefix needs all of them.
+//! a prefix with a whole tag needs one range, and any other prefix needs all of them. A [`Part`] is
+//! a range with its span of the hash ring.
 
 use holdfast_model::{ClusterMap, hashed_part, position};
 

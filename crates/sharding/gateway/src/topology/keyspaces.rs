@@ -13,7 +13,8 @@ use super::{Locator, Part, Subject, Topology, keyspace_of, no_range};
 use crate::token::{Kind, Token, bound_to};
 use crate::types::ApiError;
 
-/// The first cluster version with guards, and with puts that keep the expiry.
+/// The first cluster version with guards (writes that require a held lock), and with puts that keep
+/// the expiry.
 const GUARDS_VERSION: u32 = 6;
 /// The first cluster version whose resume tokens are bound to the cluster.
 const BOUND_TOKENS_VERSION: u32 = 6;
@@ -68,8 +69,8 @@ impl Topology {
         matches!(self.kind_of(keyspace), Ok(KeyspaceKind::Etcd))
     }
 
-    /// Whether the tokens of a keyspace have the compact layout. Such a keyspace exists only where
-    /// all nodes can read it.
+    /// Whether the resume tokens of a keyspace's scans and watches have the compact layout. Such a
+    /// keyspace exists only in clusters where all nodes can read that layout.
     pub(crate) fn has_compact_tokens(&self, keyspace: &str) -> bool {
         let map = self.routes();
         map.keyspace(keyspace)
@@ -105,8 +106,9 @@ impl Topology {
         suspended.map(|known| known.id).chain(built_in).collect()
     }
 
-    /// Decodes the resume token of a request in `keyspace`, whose fingerprint is `of` a keyspace's
-    /// ID. Also returns the fingerprint for the tokens of the response.
+    /// Decodes the resume token of a scan or watch in `keyspace`. A *fingerprint* is a hash that
+    /// ties a token to its request, and `of` computes it for a keyspace ID. Also returns the
+    /// fingerprint for the tokens of the response.
     pub(crate) fn resumed(
         &self,
         keyspace: &str,

@@ -64,7 +64,8 @@ pub(crate) enum Locator<'a> {
         low: u64,
         /// The highest position.
         high: u64,
-        /// Whether the operation needs the epoch, because it covers intervals and not just keys.
+        /// Whether the range must reject the operation if it has split since the lookup. Intervals
+        /// need that, since a range can only check that it owns single keys.
         is_planned: bool,
     },
     /// A range with the span that a request was planned for.
@@ -73,7 +74,7 @@ pub(crate) enum Locator<'a> {
         keyspace: &'a str,
         part: Part,
     },
-    /// The same, whatever the name of its keyspace is.
+    /// Like `Part`, but by keyspace ID, for one range's share of a transaction.
     Share(Part),
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
@@ -118,7 +119,8 @@ impl Topology {
             let kind = map.keyspace_with_id(range.keyspace).map(|keyspace| keyspace.kind);
             range.id != RangeId(0) && kind != Some(KeyspaceKind::Etcd)
         };
-        // The setting of the keyspace does not count, since this map may not know its last change.
+        // The keyspace's split setting is ignored, since this copy of the map may lack its last
+        // change.
         let planned = if is_planned && can_split() { range.epoch } else { RangeEpoch(0) };
         Ok(Target { range: range.id, leader: range.leader, epoch: range.epoch, planned })
     }
@@ -182,7 +184,7 @@ impl Topology {
             min = routed_to.and_then(|range| read.min_point(range));
         }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
-        let (room, is_admitted, epoch) =
+        let (size_budget, is_admitted, epoch) =
             (ResponseBudget::default(), read.is_admitted, RangeEpoch(0));
         ReadSpec {
             level,
@@ -191,7 +193,7 @@ impl Topology {
             routed_to,
             at,
             epoch,
-            room,
+            size_budget,
             is_admitted,
             is_one_of_many: false,
         }
@@ -213,6 +215,8 @@ impl Topology {
         match replica.replication_state() {
             ReplicationState::Current | ReplicationState::Stalled => true,
             ReplicationState::CutOff => !self.was_left_out(range, replica),
+            // Seeded bug, enabled only by tests: a replica that was removed from its range still
+            // serves.
             ReplicationState::Outside => defect!(REMOVED_REPLICA_READ),
         }
     }
@@ -324,6 +328,7 @@ fn has_unknown_point(map: &ClusterMap, highest: RangeId, read: &ReadOptions) -> 
     let unknown: BTreeSet<RangeId> = given.filter(|id| !map.ranges.contains_key(id)).collect();
     let Some(last) = unknown.last().filter(|last| last.0 != 0) else { return false };
     let mut planned = map.ranges.values().filter_map(|range| range.child.as_deref());
+    // Seeded bug, enabled only by tests: such a point is ignored.
     (*last > highest || planned.any(|child| unknown.contains(&child.id)))
         && !defect!(UNKNOWN_POINT_IGNORED)
 }

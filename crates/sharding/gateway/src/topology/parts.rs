@@ -24,9 +24,9 @@ pub(crate) struct Part {
 pub(crate) enum Subject {
     /// All positions of the span.
     Span,
-    /// The position of one key or `{tag}`.
+    /// The position of one key, or of all keys with one hash tag (`{tag}`).
     Position(u64),
-    /// The span that a named range has when it first responds.
+    /// The span that a range, which the client has named, has when it first responds.
     Range(RangeId),
 }
 
@@ -63,7 +63,7 @@ impl Part {
 
 impl Topology {
     /// Returns the parts that replace `part`, in ring order, if its request has failed with `error`
-    /// because of a split that the routes have.
+    /// because of a split that this node's routes (its map plus the splits it has seen) know.
     pub(crate) fn divide(&self, keyspace: &str, part: Part, error: &ApiError) -> Option<Vec<Part>> {
         if !error.is_split() {
             return None;

@@ -27,7 +27,7 @@ use super::running::Registration;
 use super::shares::PlacedShare;
 use super::{TxnService, is_unavailable, system_call};
 use crate::query::{Query, ReadSpec};
-use crate::router::Coordinated;
+use crate::router::CoordinatorResult;
 use crate::topology::{Locator, Part};
 use crate::types::{ApiError, ApiResponse, Header, ReadLevel, TxnEvent};
 
@@ -47,7 +47,7 @@ const PREPARING_BYTES_MAX: usize = 32 << 20;
 /// An attempt with its shares.
 pub(super) struct Plan {
     pub attempt: Attempt,
-    /// The epoch of the home for which the shares were divided.
+    /// The home's epoch (split counter) when the shares were divided.
     pub epoch: RangeEpoch,
     pub home: PlacedShare,
     pub parts: Vec<PlacedShare>,
@@ -107,6 +107,8 @@ impl TxnService {
                 Err(failure)
             }
         };
+        // From here on the attempt cannot commit, so a part that asks for the outcome may be
+        // aborted.
         registration.stop_running();
         let result = match result {
             Ok(decided) if !decided.home.across.as_ref().is_some_and(|of| of.is_duplicate) => {
@@ -115,14 +117,18 @@ impl TxnService {
             result => result,
         };
         if matches!(result, Err(Failure::GaveWay(_))) {
+            // `sometimes!` records for tests that this case was reached.
             sometimes!(TXN_GAVE_WAY);
             self.observer.transaction(TxnEvent::Conflict);
         } else {
             self.observer.transaction(TxnEvent::Aborted);
         }
         let is_unknown = matches!(&result, Err(Failure::Final(error)) if error.is_unknown());
-        // A duplicate need not wait: its votes prove that the first attempt's writes are finished.
+        // A duplicate, which retries a committed request, is reported at once: its votes prove that
+        // the first attempt's writes are finished.
         let _ = report.send(result);
+        // After an unknown outcome, the decision may still be applied, so the parts must stay.
+        // `defect!` is true only if a test enables the seeded bug of that name.
         if !is_unknown || defect!(ABORT_AFTER_UNKNOWN) {
             self.abort(&request, plan.attempt.id, &contacted).await;
         }
@@ -137,6 +143,7 @@ impl TxnService {
     ) -> Option<kv::TxnOutcome> {
         let locator = Locator::Span { keyspace, position: finish.position };
         loop {
+            // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("home sends a finish").await;
             match self.execute(&system_call(FINISH_WAIT), locator, finish.into()).await {
                 Ok((_, kv::Outcome::Txn(results))) => return Some(results),
@@ -259,7 +266,7 @@ impl TxnService {
     }
 
     /// The seeded defect that sends a decision to the current leader of the home.
-    async fn decide_anywhere(&self, request: &Request, mut decide: Decide) -> Coordinated {
+    async fn decide_anywhere(&self, request: &Request, mut decide: Decide) -> CoordinatorResult {
         let (call, locator) = (&request.call, request.at(request.home));
         decide.attempt.term = self.probe(locator, call.deadline).await?.header.term.0;
         let operation = kv::Operation::from(decide);

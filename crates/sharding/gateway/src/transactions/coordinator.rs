@@ -23,7 +23,7 @@ use super::attempt::{Decided, Failure, Plan};
 use super::shares::{PlacedShare, divide};
 use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::local::compare_epochs;
-use crate::router::{Coordinated, Retries, answer_by};
+use crate::router::{CoordinatorResult, Retries, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
 use crate::types::{ApiError, Call, SessionTag};
 
@@ -42,17 +42,19 @@ pub(super) struct Request {
     pub call: Call,
     pub session: Option<SessionTag>,
     pub txn: Txn,
-    /// The hash by which the session recognizes the transaction.
+    /// The hash by which the client's session recognizes a retry of the transaction.
     pub payload: u64,
     /// An ID, since the name can pass to another keyspace meanwhile.
     pub keyspace: KeyspaceId,
-    /// Whether a read of an interval without a `{tag}` covers all ranges, or only the home.
+    /// Whether a read of an interval without a hash tag (`{tag}`) covers all ranges, or only the
+    /// home.
     pub reads_all_ranges: bool,
     /// This node's replica of the home.
     pub replica: Replica,
-    /// The position of the first key.
+    /// The position of the first key on the hash ring.
     pub home: u64,
-    /// Wall time of the first attempt. Later ones keep it, so that the request cannot starve.
+    /// Wall time of the first attempt. The older request wins a conflict, and later attempts keep
+    /// this time, so that the request cannot starve.
     pub age_ms: u64,
 }
 
@@ -71,14 +73,17 @@ impl TxnService {
         call: Call,
         txn: Txn,
         session: Option<SessionTag>,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
         check_flat(&txn)?;
         let range = replica.options().range;
         let keyspace = self.topology.routes().keyspace_of_range(range).cloned();
         let known = keyspace.zip(replica.reader().range_config());
         let (keyspace, config) = known.ok_or_else(|| not_hosted(range))?;
+        // The range still applies commands as the previous cluster version did, which requires all
+        // keys in one range.
         if config.apply_version < TRANSACTIONS_APPLY_VERSION {
             if self.runs_as_before(&keyspace.name, &txn) {
+                // `direct: true` forbids forwarding to other nodes.
                 let call = Call { direct: true, ..call };
                 return Box::pin(self.run_in_eighth(&call, &keyspace.name, &txn, session)).await;
             }
@@ -90,11 +95,13 @@ impl TxnService {
         }
         let reads_all_ranges = keyspace.splits.may_split() || txn.covers_all();
         let mut home = Extent::of(&txn, || reads_all_ranges)?.home;
+        // Seeded bug, enabled only by tests: the home is whichever range has the session.
         if defect!(HOME_FOLLOWS_SESSION) && !config.span.contains(home) {
             home = sessions::written(&txn).next().unwrap_or(home);
         }
         let due = call.deadline;
         let request = Arc::new(Request {
+            // `direct: false` allows forwarding to other nodes.
             call: Call { deadline: answer_by(due.remaining()), direct: false, ..call },
             session,
             payload: kv::Operation::Txn(txn.clone()).payload_hash(),
@@ -107,7 +114,8 @@ impl TxnService {
         });
         let decided = self.decide_eventually(&request, due).await;
         if matches!(decided, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
-            // A leader that is cut off would otherwise claim the parts' keys again at once.
+            // Waits for a quorum: a leader that is cut off would otherwise claim the parts' keys
+            // again at once.
             let _ = self.probe(request.at(home), request.call.deadline).await;
         }
         self.respond(&request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
@@ -131,7 +139,7 @@ impl TxnService {
         let deadline = request.call.deadline;
         let mut probe_wait = PROBE_WAIT;
         let mut retries = Retries::new(deadline);
-        let mut may_provide = true;
+        let mut may_open_session = true;
         let (mut conflicts, mut contested) = (0_u32, None);
         let mut ticket = self.queue.ticket(request);
         while ticket.wait_for_older().await {
@@ -147,8 +155,8 @@ impl TxnService {
                     ticket.finish();
                     return Ok(decided);
                 }
-                Err(Failure::Final(ApiError::SessionExpired)) if may_provide => {
-                    may_provide = false;
+                Err(Failure::Final(ApiError::SessionExpired)) if may_open_session => {
+                    may_open_session = false;
                     Box::pin(self.provide_session(request)).await?;
                     continue;
                 }

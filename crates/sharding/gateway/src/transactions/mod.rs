@@ -56,7 +56,7 @@ use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
 use crate::auth::Identity;
 use crate::query::{Query, ReadResponse, ReadSpec};
-use crate::router::{Coordinated, Router};
+use crate::router::{CoordinatorResult, Router};
 use crate::topology::{Locator, Topology};
 use crate::types::{ApiError, Call, Header, Observer, SessionTag};
 use crate::validation::Validator;
@@ -76,6 +76,7 @@ pub(crate) struct TxnService {
     pub validator: Arc<Validator>,
     pub running: Arc<RunningAttempts>,
     pub queue: Arc<ConflictQueue>,
+    /// The parts whose decision this node's leaders cannot learn.
     pub blocked: BlockedParts,
     pub tasks: Tasks,
     pub observer: Arc<dyn Observer>,
@@ -84,7 +85,7 @@ pub(crate) struct TxnService {
 }
 
 impl TxnService {
-    /// Runs `txn` at the leader of the position `home`.
+    /// Runs `txn` at the leader of the home, whose first key is at the ring position `home`.
     pub(crate) async fn submit(
         self: &Arc<Self>,
         call: &Call,
@@ -92,12 +93,15 @@ impl TxnService {
         txn: &Txn,
         home: u64,
         session: Option<SessionTag>,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
         let command = self.validator.single(call, session, txn.clone().into())?;
-        let ask = |position| self.ask(call, Locator::Position { keyspace, position }, &command);
-        match ask(home).await {
+        let send = |position| {
+            self.send_to_coordinator(call, Locator::Position { keyspace, position }, &command)
+        };
+        match send(home).await {
+            // Seeded bug, enabled only by tests: the home is whichever range has the session.
             Err(ApiError::SessionExpired) if defect!(HOME_FOLLOWS_SESSION) => {
-                ask(sessions::written(txn).next().unwrap_or(home)).await
+                send(sessions::written(txn).next().unwrap_or(home)).await
             }
             response => response,
         }
@@ -123,12 +127,12 @@ impl TxnService {
         }
     }
 
-    async fn ask(
+    async fn send_to_coordinator(
         self: &Arc<Self>,
         call: &Call,
         locator: Locator<'_>,
         command: &kv::Command,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
         let here = |home, call, command| self.clone().serve(home, call, command);
         self.router.ask_coordinator(call, locator, command, &here).await
     }
@@ -138,7 +142,7 @@ impl TxnService {
         home: Replica,
         call: Call,
         mut command: kv::Command,
-    ) -> BoxFuture<'static, Coordinated> {
+    ) -> BoxFuture<'static, CoordinatorResult> {
         Box::pin(async move {
             self.term_of(&home)?;
             let kv::Item { seq, operation } = command.items.pop().unwrap_or_default();
@@ -171,6 +175,7 @@ impl TxnService {
         locator: Locator<'_>,
         deadline: Deadline,
     ) -> Result<ReadResponse, ApiError> {
+        // `direct: false` allows forwarding to other nodes.
         let call = Call { identity: Identity::system(), deadline, direct: false };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
         Box::pin(self.router.read(&call, locator, &spec, &query)).await

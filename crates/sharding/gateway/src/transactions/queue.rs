@@ -41,11 +41,12 @@ struct State {
 }
 
 struct Queued {
+    /// With `claims`, the keys that the request needs.
     keyspace: KeyspaceId,
     claims: kv::Claims,
     /// Set when a conflicting request is decided.
     has_advanced: AtomicBool,
-    /// Closed when the request leaves.
+    /// Has no permits, and is closed when the request leaves, which wakes those that wait for it.
     presence: Semaphore,
 }
 
@@ -53,6 +54,7 @@ struct Queued {
 pub(super) struct QueueTicket<'a> {
     queue: &'a ConflictQueue,
     request: &'a Request,
+    /// The ticket number and the entry, while the request is in the queue.
     listed: Option<(u64, Arc<Queued>)>,
     is_decided: bool,
     /// Whether its attempt runs after a stall. Its decision is then no progress of the queue.
@@ -100,6 +102,7 @@ impl QueueTicket<'_> {
         let mut stall = Deadline::after(STALL_MAX);
         while let Some(ahead) = self.ahead() {
             self.join();
+            // Attributes the time from here on to a stage in the log of slow requests.
             let _wait = stages::wait(Stage::Claim);
             let _ = deadline.min(stall).limit(ahead.presence.acquire()).await;
             if deadline.has_passed() {

@@ -23,7 +23,7 @@ use holdfast_replica::Replica;
 use holdfast_runtime::{stall_point, timeout};
 
 use super::{TxnService, system_call};
-use crate::router::Coordinated;
+use crate::router::CoordinatorResult;
 use crate::topology::Locator;
 use crate::types::{ApiResponse, Call};
 
@@ -61,7 +61,8 @@ impl BlockedParts {
     }
 }
 
-/// A piece of work that a resolver runs at most once at a time.
+/// A piece of work that a resolver runs at most once at a time. `attempt` is the ID of one run of
+/// two-phase commit, and `home` the home's position on the hash ring.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     Resolve { attempt: u64, home: u64 },
@@ -92,7 +93,9 @@ impl TxnService {
         home: &Replica,
         call: &Call,
         resolve: Resolve,
-    ) -> Coordinated {
+    ) -> CoordinatorResult {
+        // `defect!` is true only if a test enables the seeded bug of that name. This one aborts an
+        // attempt that may still commit.
         if self.running.is_running(resolve.attempt) && !defect!(ABORT_WHILE_RUNNING) {
             return Ok(ApiResponse {
                 header: self.topology.header_of(home),
@@ -135,6 +138,7 @@ impl TxnService {
     /// Returns the jobs that the stored parts and decisions of a replica need.
     fn jobs_of(&self, replica: &Replica) -> BTreeSet<Job> {
         let mut jobs = BTreeSet::new();
+        // Seeded bug: a part never asks its home.
         for part in replica.reader().parts().iter().filter(|_| !defect!(NO_RESOLVER)) {
             jobs.insert(Job::Resolve { attempt: part.attempt.id, home: part.home });
         }
@@ -201,7 +205,8 @@ impl TxnService {
         wait: Duration,
     ) -> Result<(), String> {
         stall_point("part asks its home").await;
-        let response = self.ask(&system_call(wait), home, &kv::Command::single(resolve)).await;
+        let response =
+            self.send_to_coordinator(&system_call(wait), home, &kv::Command::single(resolve)).await;
         let kv::Outcome::Resolved(branch) = response.map_err(|error| error.to_string())?.value
         else {
             return Err("its coordinator has not decided yet".into());

@@ -3,7 +3,8 @@
 //!
 //! The results of a share are missing if an earlier attempt or a background task finished it. They
 //! are then *replayed*: rebuilt from the range's history at the share's *base*, the revision and
-//! time on which it ran. The *home* is the range that decided the transaction.
+//! time on which it ran. The *home* is the range that decided the transaction, and the shares of
+//! the other ranges are the *parts*. An *attempt* is one run of two-phase commit.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -14,7 +15,7 @@ use super::TxnService;
 use super::attempt::Decided;
 use super::coordinator::Request;
 use super::shares::PlacedShare;
-use crate::router::{Coordinated, fan_out};
+use crate::router::{CoordinatorResult, fan_out};
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse};
 
@@ -34,7 +35,7 @@ impl ShareOutcome {
 
 impl TxnService {
     /// Collects the results of all shares, and merges them.
-    pub(super) async fn respond(&self, request: &Request, decided: Decided) -> Coordinated {
+    pub(super) async fn respond(&self, request: &Request, decided: Decided) -> CoordinatorResult {
         let Decided { plan, header, home, parts } = decided;
         let kv::TxnOutcome { succeeded, revision, .. } = home;
         let bases = home.across.as_ref().map(|across| across.bases.clone()).unwrap_or_default();
@@ -43,17 +44,22 @@ impl TxnService {
         for (placed, outcome) in plan.parts.iter().zip(parts) {
             match outcome {
                 Some(outcome) => shares.push(ShareOutcome::new(&placed.share, outcome)),
+                // `defect!` is true only if a test enables that seeded bug. These omit a part's
+                // results.
                 None if defect!(MISSING_PART_SUCCEEDS) || defect!(ANSWER_BEFORE_FINISH) => {}
                 None => replays.push(self.replay(request, placed, succeeded, &bases)),
             }
         }
         if !replays.is_empty() {
+            // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("coordinator replays results").await;
             for replayed in fan_out(replays).await {
                 shares.extend(replayed?);
             }
+            // `sometimes!` records for tests that this case was reached.
             sometimes!(TXN_REPLAYED);
-            // A forced recovery may have lost the decision, so that the parts were aborted.
+            // A disaster recovery may have lost the decision, so that the parts were aborted. An
+            // unchanged term at the home rules that out.
             let home = Locator::Id(plan.home.part.range);
             if !defect!(REPLAYED_AFTER_TERM)
                 && self.probe(home, request.call.deadline).await?.header.term.0 != plan.attempt.term
@@ -66,6 +72,7 @@ impl TxnService {
         merge(&mut outcome, request.txn.branch(succeeded).len(), shares);
         let mut steps = request.txn.branch(succeeded).iter();
         let reads = steps.any(|step| matches!(step.operation, Some(TxnOperation::Range(_))));
+        // Intervals that span all ranges were only locked during the commit, and are read now.
         if reads && request.reads_all_ranges && !outcome.results_lost {
             match Box::pin(self.read_wide(request, &bases, &mut outcome)).await {
                 Err(ApiError::Compacted { .. }) => outcome.results_lost = true,

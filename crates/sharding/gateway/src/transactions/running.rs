@@ -26,7 +26,7 @@ pub(crate) struct RunningAttempts(Mutex<BTreeMap<u64, Phase>>);
 enum Phase {
     /// The attempt may still decide. Only a seeded defect gives it an expiry.
     Running(Option<Deadline>),
-    /// Its coordinator is finishing or aborting its parts.
+    /// Its coordinator is sending the outcome to the ranges that have voted.
     Ending,
 }
 
@@ -39,6 +39,7 @@ pub(super) struct Registration {
 impl RunningAttempts {
     /// Registers an attempt as running.
     pub(super) fn begin(self: &Arc<Self>, id: u64) -> Result<Registration, ApiError> {
+        // Seeded bug, enabled only by tests: the attempt expires although it can still decide.
         let expiry = defect!(ATTEMPT_ENDS_BY_CLOCK).then_some(Duration::from_secs(1));
         let mut attempts = self.0.lock();
         if attempts.len() >= ATTEMPTS_MAX {

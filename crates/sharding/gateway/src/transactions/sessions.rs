@@ -17,7 +17,8 @@ use crate::auth::{Keys, Verb};
 use crate::types::ApiError;
 
 impl TxnService {
-    /// Opens the request's session at the home, if an ancestor or a written key's range has it.
+    /// Opens the request's session at the home, if it is open in a range that the home was split
+    /// from, or in the range of a written key.
     ///
     /// # Errors
     /// [`ApiError::SessionExpired`] if none has, or if it has ended at the home.
@@ -37,18 +38,21 @@ impl TxnService {
                 Err(error) => return Err(not_committed(error)),
             }
         }
+        // `defect!` is true only if a test enables that seeded bug. Each one here skips a step.
         if open_at.is_empty() || defect!(SESSION_NOT_PROVIDED) || defect!(HOME_FOLLOWS_SESSION) {
             return Err(ApiError::SessionExpired);
         }
         let home = request.at(request.home);
         let mut opened = self.execute(call, home, SessionOpen::new(client.clone()).into()).await;
         if opened == Err(ApiError::SessionExpired) {
-            // A new child also refuses to open a session that it has just inherited.
+            // A range that a split has just created also refuses to open a session that it has
+            // inherited. A keep-alive tells the two cases apart.
             let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
             opened = self.execute(call, home, keep.into()).await;
         }
         if opened == Err(ApiError::SessionExpired) && !defect!(END_NOT_PASSED_ON) {
-            // The client draws a new ID only if it cannot open the session at its key.
+            // The session has ended at the home, so it is closed in the other ranges too. The
+            // client picks a new ID only if it cannot open the session at its key.
             for locator in open_at {
                 let close = SessionClose { client: client.clone() };
                 self.execute(call, locator, close.into()).await.map_err(not_committed)?;

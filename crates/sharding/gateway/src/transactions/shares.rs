@@ -19,6 +19,7 @@ use crate::types::ApiError;
 pub(crate) struct Extent {
     /// The position of its first single key, or else of the start of its first interval.
     pub home: u64,
+    /// The lowest and the highest position that it needs.
     low: u64,
     high: u64,
     has_intervals: bool,

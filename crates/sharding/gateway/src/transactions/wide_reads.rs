@@ -48,6 +48,7 @@ impl TxnService {
         let mut bytes_left = REQUEST_BYTES_MAX;
         for (index, step) in steps.iter().enumerate() {
             let Some(TxnOperation::Range(read)) = &step.operation else { continue };
+            // An interval within one hash tag (`{tag}`) is in one range, which has already read it.
             if tag_position(&read.start, &read.end).is_some() {
                 continue;
             }
@@ -67,6 +68,7 @@ impl TxnService {
             more |= entries.len() > limit_of(read);
             entries.truncate(limit_of(read));
             outcome.results[index] = kv::TxnResult::Range { entries, more };
+            // Truncates the results to the size limit of a response.
             kv::fit_wide_reads(steps, &mut outcome.results);
             if let kv::TxnResult::Range { entries, .. } = &outcome.results[index] {
                 bytes_left = bytes_left.saturating_sub(weight(entries));
@@ -86,7 +88,8 @@ impl TxnService {
         bytes_max: usize,
     ) -> Result<(Vec<kv::Entry>, bool), ApiError> {
         let Request { call, keyspace, .. } = request;
-        // Replaced values do not count, and a stored key must not follow one that was left out.
+        // Entries that the overlay replaces do not count towards `bytes_max`. So a page may be
+        // larger, or a key of the overlay could be returned after one that was left out.
         let page_bytes = if overlay.keys.is_empty() { bytes_max } else { REQUEST_BYTES_MAX };
         let mut entries = Vec::new();
         for mut gap in overlay.gaps(read) {

@@ -25,13 +25,14 @@ const EIGHTH_SHIFT: u32 = u64::BITS - RANGES_PER_KEYSPACE_DEFAULT.ilog2();
 /// The reason why no range can run a transaction.
 struct Unplaced {
     error: ApiError,
-    /// The position of its first key, if an earlier attempt may have been accepted.
+    /// The position of its first key, if the same request may have run earlier, before a split.
     accepted_at: Option<u64>,
 }
 
 impl TxnService {
-    /// Whether a node has not reached the finalized version, and the previous version accepts
-    /// `txn`. It must keep working, since that node may stay away for long.
+    /// Whether `txn` runs as in the previous cluster version: some node has not activated the new
+    /// one, and the previous one accepts `txn`. It must keep working, since that node may be down
+    /// for long.
     pub(super) fn runs_as_before(&self, keyspace: &str, txn: &Txn) -> bool {
         self.topology.local.common_version() < TRANSACTIONS_VERSION
             && !txn.covers_all()
@@ -64,6 +65,7 @@ impl TxnService {
                 Err(error) => return Err(error),
             }
         };
+        // The client's session may have the stored result, if this is a retry.
         if let (Some(session), Some(position)) = (session, unplaced.accepted_at) {
             let locator = Locator::Position { keyspace, position };
             // An attempt may have run before the range split, or before it was allowed to.
@@ -93,7 +95,8 @@ impl TxnService {
         let has_split = range.is_some_and(|range| range.epoch.0 > 1);
         let is_outside =
             |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
-        // After a split, a `{tag}` that the transaction could read before must not turn out empty.
+        // After a split, an interval within one hash tag (`{tag}`) may be in the other half, and
+        // must not be read as empty.
         let tagged = named.tagged.iter().filter(|_| has_split);
         if let Some(other) = tagged.chain(keys).find(|key| is_outside(key)) {
             let accepted_at = has_split.then_some(at);
@@ -135,7 +138,8 @@ impl TxnService {
 /// The keys that a transaction names.
 #[derive(Default)]
 struct Named<'a> {
-    /// Reads that these exclude need no range, and are left out.
+    /// The eighths of the ring that hold the keys. Reads that these exclude need no range, and are
+    /// left out.
     eighths: kv::KeyEighths,
     keys: Vec<&'a [u8]>,
     /// The first keys of intervals.

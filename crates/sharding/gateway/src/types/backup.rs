@@ -24,7 +24,7 @@ pub enum Fill {
     Suspend,
     /// Stores records in the suspended range.
     Import(v1::ImportRequest),
-    /// Raises the revision of the suspended range to the floor.
+    /// Raises the revision of the suspended range above every revision that clients may have seen.
     Advance {
         /// The highest revision that is known to have been used.
         above: u64,
@@ -36,7 +36,7 @@ pub enum Fill {
 /// An operation of the cluster itself on one range.
 #[derive(Clone, Debug)]
 pub struct RangeRequest {
-    /// The range. Its keyspace need not be in the map yet.
+    /// The range. Its keyspace need not be in the cluster map yet.
     pub range: RangeId,
     /// The operation, such as `Suspend`, `Advance`, `Resume` or `ReleaseMarks`.
     pub operation: kv::Operation,

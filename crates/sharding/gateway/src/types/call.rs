@@ -16,7 +16,8 @@ use crate::auth::Identity;
 #[derive(Clone, Debug)]
 pub struct Call {
     pub identity: Identity,
-    /// The time at which the response is due. Only a rejection may come later.
+    /// The time at which the response is due. Only an authorization error, which is delayed on
+    /// purpose, may come later.
     pub deadline: Deadline,
     /// Whether the request must be served by a local replica or be rejected, without forwarding.
     pub direct: bool,
@@ -116,7 +117,8 @@ pub struct ReadOptions {
     /// Follower level only: the highest staleness that is accepted. A replica that cannot prove it
     /// refuses the read. `None` = any.
     pub max_staleness: Option<Duration>,
-    /// Points that a replica must have reached to respond, each of one range (range 0 = any range).
+    /// The revision and time that a replica must have reached to respond, for each listed range.
+    /// The ID 0 stands for any range.
     pub min_points: Vec<(RangeId, Point)>,
     /// Whether the read continues one that the keyspace's rate has admitted. It is charged, but not
     /// refused. Never set for a read that a client requests.

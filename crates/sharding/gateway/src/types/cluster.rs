@@ -3,6 +3,10 @@
 //!
 //! To add a change, add a row to the table below. The compiler then requires its permission and
 //! its validation in the gateway, and its implementation in the `cluster` crate.
+//!
+//! The *map* lists all nodes, keyspaces and ranges, and is stored in range 0. A *cut* is a revision
+//! for each range, which together form a consistent state. A *mark* makes a range retain that
+//! revision for a backup, under the name of a *holder*.
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
@@ -81,7 +85,7 @@ changes! {
     /// Reports what a recovery from the loss of nodes would keep and may lose. It changes nothing,
     /// but is authorized and audited like a change. Works without range 0.
     PlanRecovery(PlanRecoveryRequest) -> RecoveryPlan, "plan_recovery";
-    /// Runs or continues a recovery, unless its plan has become worse.
+    /// Runs or continues a recovery, unless it would now lose more than its plan stated.
     Recover(RecoverRequest) -> RecoverResponse, "recover";
     /// Keeps an unreachable node from being replaced for some time.
     MaintainNode(MaintainNodeRequest) -> MaintainNodeResponse, "maintain_node";
@@ -137,14 +141,14 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     ) -> Reply<'a, v1::ReleaseMarksResponse>;
 
     /// Acquires, renews or releases the right to run a backup schedule, and records a success.
-    /// Only the system may claim a schedule that it has not created.
+    /// Only the cluster's own identity may claim a schedule that another user has created.
     fn claim_schedule<'a>(
         &'a self,
         call: &'a Call,
         request: v1::ClaimScheduleRequest,
     ) -> Reply<'a, v1::ClaimScheduleResponse>;
 
-    /// Records the condition of a backup schedule, or a request to its runner.
+    /// Records the status of a backup schedule, or a request to the process that runs it.
     fn update_schedule<'a>(
         &'a self,
         call: &'a Call,

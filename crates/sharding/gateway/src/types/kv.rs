@@ -20,6 +20,7 @@ pub struct SessionTag {
     /// Number of the operation, unique for the client. Unused for a batch: items have their own.
     pub seq: u64,
     /// The lowest sequence number of the client's operations in the range that has no response yet.
+    /// The range may forget the results below it.
     pub watermark: u64,
 }
 
@@ -85,7 +86,7 @@ pub struct DeletePrefix {
     pub keyspace: String,
     /// The prefix; empty = every key.
     pub prefix: Bytes,
-    /// `seq` is used in every range.
+    /// The same sequence number is used in every range.
     pub session: Option<SessionTag>,
 }
 

@@ -78,17 +78,17 @@ pub fn level_name(level: ReadLevel) -> &'static str {
 /// An event of transactions and snapshots across ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxnEvent {
-    /// An attempt that this node coordinates ran one of its branches.
+    /// A run of two-phase commit (an *attempt*) that this node coordinates has committed.
     Committed,
-    /// Such an attempt was aborted because it gave way to another request.
+    /// Such an attempt was aborted in favor of a conflicting request.
     Conflict,
     /// Such an attempt was aborted for another reason, or its outcome is unknown.
     Aborted,
-    /// A request waited for claims on this node.
+    /// A request waited on this node for the key locks of a transaction.
     Waited(Duration),
-    /// The second round of a snapshot found a change.
+    /// A consistent read of several ranges found that its keys had changed, and must be repeated.
     SnapshotRetried,
-    /// A snapshot scan needed a cut.
+    /// A snapshot scan had to pause the commands of all ranges to get consistent revisions.
     SnapshotCut,
 }
 
@@ -124,7 +124,8 @@ pub trait Observer: Send + Sync + Debug + 'static {
         Arc::default()
     }
 
-    /// Returns the measurements that all keyspaces share. Not for reactors: it reads `/proc`.
+    /// Returns the measurements that all keyspaces share. It reads `/proc`, so it must not run on a
+    /// thread that serves requests.
     fn host_figures(&self) -> HostFigures {
         HostFigures::default()
     }

@@ -57,7 +57,8 @@ const FRUITLESS_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(50), Duration::from_secs(4)).immediate_first();
 /// Maximum interval between the reports that a range has no leader.
 pub(super) const LEADERLESS_REPEAT_MAX: Duration = Duration::from_secs(15);
-/// Interval of the progress reports that keep the token of a quiet watch ahead of compaction.
+/// Interval of the progress reports (responses without events) that keep the resume token of a
+/// quiet watch ahead of compaction.
 pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of ready revisions that are batched into one item.
 pub(super) const BATCH_REVISIONS_MAX: usize = 100;
@@ -70,6 +71,7 @@ pub(super) const ARM_BYTES: usize = 2_816;
 #[derive(Clone, Debug)]
 pub(super) struct Filter {
     pub interval: Interval,
+    /// Whether events include the previous value.
     pub previous: bool,
     pub no_puts: bool,
     pub no_deletes: bool,
@@ -116,6 +118,7 @@ pub(super) enum Source {
     Broken,
     /// No source has been opened yet, as for the halves of a range that has split.
     Unopened {
+        /// Whether this is the upper half, which is a new range.
         is_child: bool,
     },
 }
@@ -145,6 +148,7 @@ pub(super) struct Arm {
     /// The delay before the source is reopened, which each item resets. Without it, a replica that
     /// can open a watch but cannot read its history would be retried in a busy loop.
     backoff: Backoff,
+    /// The arm's share of the node's memory budget for watches.
     _charge: WatchCharge,
 }
 
@@ -496,6 +500,8 @@ impl Arm {
         self.note_quiet();
         self.call.deadline = Deadline::after(REOPEN_MAX);
         let is_child = matches!(self.source, Source::Unopened { is_child: true });
+        // Seeded bug, enabled only by tests: the upper half does not continue at the arm's
+        // revision.
         let from = (!(is_child && defect!(CHILD_FROM_SPLIT))).then_some(self.next);
         let keyspace = &self.keyspace;
         let part = self.part;

@@ -10,9 +10,10 @@ use crate::types::Point;
 
 /// The ranges of a watch, and its resume token.
 pub(super) struct Delivered {
-    /// `None` if the watch has no resume tokens.
+    /// The hash that ties the token to the watch's request; `None` if the watch has no resume
+    /// tokens.
     fingerprint: Option<u64>,
-    /// Sorted, each with the index of its span in the token.
+    /// Sorted, each with the index of its span (its arc of the hash ring) in the token.
     ranges: Vec<(RangeId, usize)>,
     token: RunningToken,
 }
@@ -45,7 +46,7 @@ impl Delivered {
         }
     }
 
-    /// Replaces `whole` by its halves, which have been delivered as far as it has.
+    /// Replaces `whole`, which has split, by its halves. They have been delivered as far as it has.
     pub fn divide(&mut self, whole: RangeId, halves: &[Part]) {
         let mut reached = Vec::with_capacity(self.ranges.len() + halves.len());
         for &(range, index) in &self.ranges {

@@ -43,6 +43,7 @@ pub(super) struct Remote {
     /// The revision of the cluster's users and roles, as last reported by the serving node.
     pub users_revision: u64,
     pub backlog: Backlog,
+    /// The stream's share of the node's memory budget for watches.
     _charge: WatchCharge,
 }
 
@@ -51,9 +52,10 @@ pub(super) struct Remote {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backlog {
     None,
-    /// A progress report will mark its end.
+    /// The watch began at an earlier revision. A progress report will mark the end of the backlog.
     Resumed,
-    /// The stream was not read for a while, and a busy range never reports.
+    /// The stream was not read for a while, so there may be a backlog. A busy range never sends the
+    /// report that would mark its end.
     Unknown,
 }
 
@@ -144,10 +146,11 @@ pub(crate) fn serve_forwarded(
     request: ForwardWatchRequest,
 ) -> impl Stream<Item = ForwardWatchResponse> + Send + use<> {
     let service = service.clone();
-    let beat = interval(FORWARDED_PROGRESS_EVERY);
+    let progress_timer = interval(FORWARDED_PROGRESS_EVERY);
     let range = RangeId(request.range_id);
     let is_resumed = request.from_revision != 0;
     let roles = service.authorizer.roles.clone();
+    // `admit` fails while this node is starting or draining.
     let opened = service.topology.local.admit().and_then(|()| {
         let key_bytes = request.start.len() + request.end.len();
         let charge = service.budget.charge(ARM_BYTES + STREAM_BYTES + key_bytes)?;
@@ -169,16 +172,16 @@ pub(crate) fn serve_forwarded(
             let header = local.header(&service, delivered);
             (
                 vec![response(&header, Vec::new(), false)],
-                Some(Box::new((service, local, beat, charge))),
+                Some(Box::new((service, local, progress_timer, charge))),
             )
         }
         Err(error) => (vec![failed(&error)], None),
     };
     let rest = stream::unfold(state, |state| async move {
         let mut state = state?;
-        let (service, local, beat, _) = &mut *state;
+        let (service, local, progress_timer, _) = &mut *state;
         let few = |responses: Vec<_>| Right(stream::iter(responses));
-        let responses = match local.next(service, &mut None, beat).await {
+        let responses = match local.next(service, &mut None, progress_timer).await {
             Ok(ArmItem::Events { header, revisions }) => Left(parts_of(header, revisions)),
             Ok(ArmItem::Progress { header } | ArmItem::Passed { header }) => {
                 few(vec![response(&header, Vec::new(), false)])

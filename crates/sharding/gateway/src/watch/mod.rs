@@ -78,6 +78,7 @@ pub(crate) struct WatchService {
     pub validator: Arc<Validator>,
     pub forward: Arc<dyn ForwardSender>,
     pub budget: WatchBudget,
+    /// The sources that equal watches share.
     pub sharing: Arc<Sharing>,
 }
 
@@ -102,6 +103,7 @@ struct Begin {
 /// A watch request that has passed validation and authorization, with its start in each range.
 struct CheckedWatch {
     filter: Filter,
+    /// A hash of the request, which ties resume tokens to it and identifies equal watches.
     fingerprint: u64,
     begins: Vec<Begin>,
 }
@@ -118,7 +120,7 @@ async fn open(
     call: Call,
     request: Watch,
 ) -> Result<Items<WatchItem>, ApiError> {
-    service.admission.enter(&call, &request.keyspace).await?;
+    service.admission.check_access(&call, &request.keyspace).await?;
     if request.range.0 != 0 {
         let (keyspace, range) = (&request.keyspace, request.range);
         service.admission.find_range(&call, keyspace, range, ApiError::Invalid).await?;

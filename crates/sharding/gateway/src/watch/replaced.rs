@@ -25,6 +25,8 @@ pub(super) async fn replaced(
     if maps.wait_for(|map| is_replaced(map)).await.is_err() {
         return pending().await;
     }
+    // An empty read returns the current revision of the new keyspace, for the error.
+    // `direct: false` allows forwarding to other nodes.
     let call = Call { identity: Identity::system(), deadline, direct: false };
     let locator = Locator::Position { keyspace, position: 0 };
     let spec = ReadSpec { level: ReadLevel::Linearizable, ..ReadSpec::default() };

@@ -147,11 +147,11 @@ async fn has_events(
 /// Whether one of `arms` may deliver an event up to `newest`.
 async fn delivers(arms: Vec<Arm>, newest: Revision) -> Result<bool, ApiError> {
     let (progress_sender, progress) = watch::channel(0_u64);
-    let (mut progress, mut beat) = (Some(progress), interval(PROGRESS_EVERY));
+    let (mut progress, mut progress_timer) = (Some(progress), interval(PROGRESS_EVERY));
     for mut arm in arms {
         while arm.delivered() < newest {
             progress_sender.send_replace(0);
-            match arm.next(&mut progress, &mut beat).await {
+            match arm.next(&mut progress, &mut progress_timer).await {
                 ArmItem::Events { revisions, .. }
                     if revisions.iter().any(|events| events.revision <= newest) =>
                 {

@@ -55,20 +55,31 @@ pub(super) struct Reader {
 pub(super) enum End {
     /// Its position was evicted, so it needs another feed of the same range and span.
     Displaced,
+    /// The range has split into these halves.
     Divided(Vec<Part>),
     Failed(ApiError),
 }
 
 /// The result of polling a feed for one reader.
 pub(super) enum Read {
-    Events { header: Header, revisions: Vec<Arc<RevisionEvents>>, bytes: usize },
-    Progress { header: Header, may_wait: bool },
+    Events {
+        header: Header,
+        revisions: Vec<Arc<RevisionEvents>>,
+        bytes: usize,
+    },
+    /// With `may_wait`, the report can be delayed and combined with those of other ranges.
+    Progress {
+        header: Header,
+        may_wait: bool,
+    },
     Leaderless(ApiError),
+    /// The reader has been removed from the feed.
     Left(Reader, End),
 }
 
 /// One source and its readers. Dropping it stops the task that fills it.
 pub(super) struct Feed {
+    /// The range, with its span of the hash ring.
     pub part: Part,
     /// The log has all events after this revision, up to that of `header`.
     floor: Revision,
@@ -87,6 +98,7 @@ pub(super) struct Feed {
     /// Whether the source has no backlog.
     pub is_current: bool,
     pub is_paused: bool,
+    /// The error to report while the range has no leader.
     pub leaderless: Option<ApiError>,
     pub end: Option<End>,
     /// The highest revision that a progress report was requested for.

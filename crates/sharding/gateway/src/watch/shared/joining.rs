@@ -3,6 +3,7 @@
 //! A *feed* is a log of one range's recent revisions, and a *topic* holds the feeds of equal
 //! watches. For each range, the watch joins a feed that covers its start revision, or else opens a
 //! new one. Only one watch of a topic opens feeds at a time, so that the others can join them.
+//! Watches are *equal* if they have the same keyspace, keys and options.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,9 @@ struct Joining {
     member: Member,
     /// The identity and deadline with which feeds are opened.
     call: Call,
+    /// The ranges for which it has no feed yet, with their start revisions.
     missing: Vec<Begin>,
+    /// The ranges that it has joined, each with the header of the revision after which it begins.
     begun: Vec<(Part, Header)>,
 }
 
@@ -62,7 +65,8 @@ pub(in crate::watch) async fn subscribe(
     let _charge = service.budget.charge(SUBSCRIPTION_BYTES + missing.len() * READER_BYTES)?;
     let topic = Topic::of(service, &request.keyspace, &checked.filter);
     let member = Member { id: topic.with(|state| state.add_watch()), topic, _charge };
-    let mut joining = Joining { member, call: own_call(call.deadline), missing, begun: Vec::new() };
+    let mut joining =
+        Joining { member, call: system_call(call.deadline), missing, begun: Vec::new() };
     joining.join_existing();
     if !joining.missing.is_empty() {
         let (done, opened) = oneshot::channel();
@@ -76,7 +80,8 @@ pub(in crate::watch) async fn subscribe(
     Ok(Opened { begun, items: items.boxed() })
 }
 
-fn own_call(deadline: Deadline) -> Call {
+fn system_call(deadline: Deadline) -> Call {
+    // `direct: false` allows forwarding to other nodes.
     Call { identity: Identity::system(), deadline, direct: false }
 }
 
@@ -97,15 +102,18 @@ impl Joining {
         topic.with(|state| state.feeds_of(part).next().map(drop))?;
         let here = match service.topology.voter(part.range) {
             Some(replica) if !is_stalled(&replica) => {
-                // The replica decides what "now" is, and whether the watch can begin at all.
+                // The local replica determines the current revision, and whether the watch can
+                // begin at all.
                 let target = service.topology.resolve(Locator::Part { keyspace, part }).ok()?;
                 let (call, filter) = (&self.call, &topic.filter);
                 Some(open_here(service, call, replica, target.planned, from, filter).ok()?.2)
             }
-            // A feed at such a replica does not know what "now" is either.
+            // A stalled replica does not know the current revision, and neither does a feed that
+            // reads it.
             Some(_) if from.is_none() => return None,
             _ => None,
         };
+        // The watch must not begin before a revision that clients of this node have already seen.
         let shown = service.router.seen_revision(part.range);
         let epoch = service.topology.map.routes.newest_epoch(part.range);
         let start_in = |feed: &Feed| {
@@ -116,7 +124,8 @@ impl Joining {
                 _ if feed.is_current && feed.is_reached => at(feed.header.revision.max(shown)),
                 _ => return None,
             };
-            // After a split, "now" may be a revision that only the lower half has reached.
+            // After a split, which raises the epoch, the feed's revision may be one that only the
+            // lower half has reached.
             let has_split = epoch > header.epoch && epoch.0 > 1;
             (!has_split && feed.is_healthy() && feed.admits(header.revision)).then_some(header)
         };
@@ -191,7 +200,7 @@ impl Member {
         if joined.is_none() {
             let Topic { service, keyspace, filter, .. } = &*self.topic;
             // The arm sets the deadline whenever it opens a source.
-            let call = own_call(Deadline::after(Duration::ZERO));
+            let call = system_call(Deadline::after(Duration::ZERO));
             let next = Revision(reader.position.0 + 1);
             let arm = Arm::unopened(service, &call, keyspace, part, next, filter, is_child);
             let header = Header { range: part.range, revision: reader.position, ..<_>::default() };

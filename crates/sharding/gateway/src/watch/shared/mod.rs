@@ -49,11 +49,13 @@ const NODE_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// The open watches and topics of a node.
 pub(crate) struct Sharing {
-    /// The number of open watches by fingerprint. Watches open and close on all threads.
+    /// The number of open watches by fingerprint, a hash of the request. Watches open and close on
+    /// all threads.
     counts: Mutex<BTreeMap<u64, usize>>,
     topics: Mutex<BTreeMap<TopicKey, Weak<Topic>>>,
     /// A permit for each byte of [`NODE_LOG_BYTES_MAX`].
     log_bytes: Arc<Semaphore>,
+    /// Limits how many large batches of events are copied at a time.
     slots: MemorySlots,
 }
 
@@ -110,7 +112,7 @@ pub(super) fn may_share(
     if is_special || topology.local.version() < SHARING_VERSION {
         return false;
     }
-    // Only a replica knows whether such a keyspace has its own users.
+    // An etcd keyspace may have its own users, and only its replicas know that.
     !topology.is_etcd(&request.keyspace)
         || checked.begins.iter().all(|begin| {
             topology.voter(begin.part.range).is_some_and(|replica| {

@@ -2,7 +2,9 @@
 //! replica, into a *feed*, the log that equal watches read.
 //!
 //! The pump is a separate task because the stream of a client that does not read is never polled.
-//! It also passes on progress reports, and the report that the range has no leader.
+//! It also passes on progress reports (everything up to a revision was delivered), and the report
+//! that the range has no leader. A *reader* is one watch in a feed, and a feed is *crowded* if it
+//! has many. A *topic* holds all feeds of equal watches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +41,7 @@ struct Pump {
 pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, reader: Reader) {
     let (progress_requests, resumes) =
         (feed.progress_requests.subscribe(), feed.resumes.subscribe());
-    // The report shows that the source has caught up.
+    // The first progress report will show that the arm has caught up.
     feed.request_progress(Revision(0));
     let id = topic.with(|state| state.add_feed(feed, watch, reader));
     let mut pump = Pump { topic: topic.clone(), id, next_report: Deadline::after(REPORT_GAP_MIN) };
@@ -61,9 +63,10 @@ impl Pump {
         progress_requests: Receiver<u64>,
         mut resumes: Receiver<()>,
     ) {
-        let (mut progress_requests, mut beat) = (Some(progress_requests), interval(PROGRESS_EVERY));
+        let (mut progress_requests, mut progress_timer) =
+            (Some(progress_requests), interval(PROGRESS_EVERY));
         loop {
-            let item = arm.next(&mut progress_requests, &mut beat).await;
+            let item = arm.next(&mut progress_requests, &mut progress_timer).await;
             if let Err(error) = self.await_users(arm.users_revision()).await {
                 return self.end(End::Failed(error));
             }
@@ -94,7 +97,8 @@ impl Pump {
                 if !feed.is_current {
                     arm.note_pause();
                 }
-                // A remote source has to be opened again for a report.
+                // An arm that reads from another node has to reconnect to get a report, so it does
+                // that only if a reader is waiting for one.
                 if !arm.is_remote()
                     || feed.readers.values().any(|reader| reader.progress_owed.is_some())
                 {

@@ -2,7 +2,8 @@
 //!
 //! A *feed* is a log of one range's recent revisions, and is *crowded* if it has many readers. The
 //! subscription copies events from its feeds, checks its own caller's permission for every item,
-//! and requests and combines progress reports for its client.
+//! and requests and combines progress reports (responses without events) for its client. A *topic*
+//! holds all feeds of equal watches, and an [`ArmItem`] is an item from one range.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::watch::forwarded::broken;
 const COLLECT_EVERY: Duration = Duration::from_secs(30);
 /// Watches are spread over this many offsets in that interval, so that Raft can run between them.
 const COLLECT_PHASES: u32 = 256;
-/// Bytes of events that a watch copies without a memory slot.
+/// Bytes of events that a watch copies without a memory slot, of which a node has only a few.
 const COPY_BYTES_MAX: usize = 2 * BATCH_BYTES;
 
 enum Signal {
@@ -41,10 +42,12 @@ enum Signal {
 
 /// The items of all ranges of a watch.
 pub(super) struct Subscription {
+    /// The watch's membership in its topic.
     member: Member,
     call: Call,
     ranges: Vec<RangeId>,
-    /// They are polled only once they have fired.
+    /// The events other than those of feeds that wake the watch. They are polled only once they
+    /// have fired.
     signals: SelectAll<BoxStream<'static, Signal>>,
     /// Whether the caller has ever requested progress. The halves of a range then report too.
     has_requested_progress: bool,
@@ -83,7 +86,8 @@ impl Subscription {
         this
     }
 
-    /// Requests a report that covers what this node's replica has applied, or else `elsewhere`.
+    /// Requests a report that reaches the revision of this node's replica, or `elsewhere` if the
+    /// node has none.
     fn request_progress(&self, range: RangeId, elsewhere: Revision) {
         let Member { topic, id, .. } = &self.member;
         let here = topic.service.topology.voter(range).map(|replica| replica.reader().point());
@@ -129,6 +133,7 @@ impl Subscription {
             }
             Read::Progress { header, .. } => ArmItem::Progress { header },
             Read::Leaderless(error) => ArmItem::Leaderless { range, error },
+            // The feed has evicted the reader's position, so the reader moves to another feed.
             Read::Left(reader, End::Displaced) => {
                 self.member.rejoin(part, reader, false);
                 return None;

@@ -1,7 +1,8 @@
 //! A *topic*: the state that watches with the same keyspace, keys and options share on one node.
 //!
 //! It holds the *feeds*, each a log of one range's recent revisions, and an *inbox* for each watch,
-//! which lists the feeds that may have something new for that watch.
+//! which lists the feeds that may have something new for that watch. A *reader* is the position of
+//! one watch in one feed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};

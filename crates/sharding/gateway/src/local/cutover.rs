@@ -70,14 +70,14 @@ impl Executor {
     }
 }
 
-/// Whether the range is suspended for `query`.
+/// Whether the range rejects `query` because it is suspended.
 pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
     let may_log_in = || matches!(query, Query::Authenticate { .. }) && switch(replica).is_some();
     replica.reader().is_suspended() && !query.ignores_suspension() && !may_log_in()
 }
 
-/// Waits while a cut-over switches, unless `is_served`. It leaves time to return a refusal, without
-/// which the caller would not know the outcome.
+/// Waits while a cut-over is in progress, unless `is_served` allows the request earlier. It leaves
+/// time to return a rejection, without which the caller would not know the outcome.
 pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl Fn() -> bool) {
     let until = Deadline::after(deadline.remaining() / 4 * 3);
     while switch(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
@@ -85,10 +85,12 @@ pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl 
     }
 }
 
+/// Whether the cut-over is in the phase in which leases can be renewed.
 fn renews(replica: &Replica) -> bool {
     switch(replica).is_some_and(|switch| replica.range_time_ms() < switch.renews_until_ms)
 }
 
+/// Returns the cut-over in progress, which the migration records in the range's import cursor.
 fn switch(replica: &Replica) -> Option<Switch> {
     Switch::of(&replica.reader().import_cursor())
 }
