@@ -18,7 +18,8 @@ use crate::cluster::{failed, print, say};
 use crate::exit::{Exit, refused, unavailable};
 use crate::output::{self, Table};
 
-/// Time limit if `--timeout` is not set: a change returns once other nodes know it.
+/// Time limit if `--timeout` is not set. It is long, because a change returns only once other nodes
+/// have received it.
 pub const LIMIT: Duration = Duration::from_secs(30);
 /// Size limit of a response. The list of users also has the certificates of all tenants.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -130,7 +131,7 @@ async fn connect_if_responsive(address: &str, limit: Duration) -> Result<AuthCli
 
 /// Applies a change, and returns the API key that it has created, if any.
 pub async fn change(cli: &Cli, change: Change) -> Result<String> {
-    let limit = cli.patience.unwrap_or(LIMIT);
+    let limit = cli.given_timeout.unwrap_or(LIMIT);
     let mut client = connect(cli, limit).await?;
     let request = v1::ChangeUsersRequest { change: Some(change) };
     let response = client.change(admin::within(limit, request)).await;

@@ -1,4 +1,4 @@
-//! `holdfast check`: compares the replicas of ranges, one range after another.
+//! `holdfast check`: compares the replicas of ranges (shards), one range after another.
 //!
 //! The leader of each range runs the comparison and streams its progress. This module finds the
 //! leaders, retries, and prints the differences. An *obstacle* is the reason why not all replicas
@@ -26,8 +26,8 @@ use crate::output;
 
 /// Attempts to find the leader of a range, which may change meanwhile.
 const ATTEMPTS_MAX: usize = 20;
-/// Maximum number of rounds, each for the halves that were split off during the previous one. A
-/// span can be halved 32 times.
+/// Maximum number of rounds. Each round checks the ranges that splits have created during the
+/// previous one, and a range can be halved at most 32 times.
 const ROUNDS_MAX: usize = 34;
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -85,7 +85,7 @@ impl Summary {
 /// The keyspace or range does not exist, or the caller lacks the permission.
 pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
     let mut map = RecentMap::fetch(cli).await?;
-    let keyspace = cli.names_keyspace.then_some(cli.keyspace.as_str());
+    let keyspace = cli.is_keyspace_given.then_some(cli.keyspace.as_str());
     let mut pending: Vec<RangeDescriptor> =
         chosen(&map.map, keyspace, range)?.into_iter().cloned().collect();
     let names: BTreeMap<KeyspaceId, String> =
@@ -99,6 +99,7 @@ pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
         for range in &pending {
             bar.set_message(format!("range {}", range.id.0));
             let result = check(cli, &mut map, &mut leaders, range.id, &bar).await?;
+            // The range was to be created by a split that has been cancelled.
             if is_cancelled_child(&map.map, range) {
                 bar.inc(1);
                 continue;
@@ -287,7 +288,7 @@ impl Leaders {
         cli: &Cli,
         leader: admin::Member<'_>,
     ) -> Result<ClusterClient<Channel>, String> {
-        let limit = cli.patience.unwrap_or(STATUS_LIMIT);
+        let limit = cli.given_timeout.unwrap_or(STATUS_LIMIT);
         let why = match self.0.remove(&leader.id) {
             Some(Contact::Connected(client)) => return Ok(client),
             Some(Contact::Unreachable(why)) => why,

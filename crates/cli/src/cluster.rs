@@ -1,5 +1,7 @@
 //! `holdfast cluster`: dispatches its subcommands, and implements `init`, `nodes`, `ranges` and
 //! `map`. It also has the helpers with which other commands print results and convert errors.
+//!
+//! A *range* is a shard of a keyspace, and the *map* lists all nodes, keyspaces and ranges.
 
 use std::time::Duration;
 
@@ -103,7 +105,9 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Transfer { range, to } => leaders::transfer(cli, *range, *to).await,
         Cluster::Leaders(args) => leaders::run(cli, args).await,
         Cluster::Moves => moves::list(cli).await,
-        Cluster::Hot { limit } => hot::run(cli, *limit, cli.patience.unwrap_or(STATUS_LIMIT)).await,
+        Cluster::Hot { limit } => {
+            hot::run(cli, *limit, cli.given_timeout.unwrap_or(STATUS_LIMIT)).await
+        }
         Cluster::Move { range, from, to, wait } => {
             manual_move::start(cli, *range, *from, *to, *wait).await
         }
@@ -125,7 +129,8 @@ async fn init(
     requested: Option<Splits>,
 ) -> Result<Exit> {
     let first = first(cli)?;
-    // A node that refuses connections is noticed before the outcome can be in doubt.
+    // Query the status first: an unreachable node then gives a plain failure, not an unknown
+    // outcome.
     let status = admin::status(first, cli.timeout()).await?;
     if requested.is_some_and(Splits::may_split)
         && status.newest_version < splits::VERSION_THAT_SPLITS

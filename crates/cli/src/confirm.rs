@@ -56,7 +56,7 @@ impl Confirmation {
             }
             return Ok(false);
         }
-        let is_asked = !self.yes && io::stdin().is_terminal() && output::is_followed();
+        let is_asked = !self.yes && io::stdin().is_terminal() && output::is_stderr_terminal();
         // Programs that read JSON expect nothing else on standard error.
         if is_asked || form != Output::Json {
             output::note(text);

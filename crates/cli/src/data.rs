@@ -19,9 +19,10 @@ use crate::exit::{Exit, refused};
 use crate::output;
 use crate::session;
 
-/// Converts the expiry times of entries from the clocks of their ranges to wall time, which `load`
-/// expects. Costs one request per range with an expiring entry. The times stay unchanged if a range
-/// does not report its current time, or the user may not scan.
+/// Converts the expiry times of entries to wall time, which `holdfast load` expects. Each range
+/// (shard) stores them by its own replicated clock. Costs one request per range with an expiring
+/// entry. The times stay unchanged if a range does not report its current time, or the user may not
+/// scan.
 pub async fn to_wall_time<'a>(client: &Client, entries: impl IntoIterator<Item = &'a mut Entry>) {
     let map = client.map();
     let mut expiring: BTreeMap<RangeId, Vec<&mut Entry>> = BTreeMap::new();
@@ -35,7 +36,7 @@ pub async fn to_wall_time<'a>(client: &Client, entries: impl IntoIterator<Item =
 
 /// Converts the expiry times of entries of one range.
 async fn convert(client: &Client, range: RangeId, entries: Vec<&mut Entry>) {
-    // Users may be allowed to scan only what these keys have in common.
+    // Scan only the common prefix of the keys, because the user may lack permission for more.
     let common = entries.iter().map(|entry| entry.key.clone()).reduce(|common, key| {
         let pairs = common.iter().zip(&key);
         let length = pairs.take_while(|(one, other)| one == other).count();
@@ -84,7 +85,7 @@ pub fn bytes_json(object: &mut serde_json::Map<String, Value>, name: &str, bytes
 /// Whether `key` may have been copied from a scan's output, with escapes that are now taken
 /// literally.
 fn may_be_escaped(key: &str, is_escaped: bool) -> bool {
-    !is_escaped && output::given(key, true).is_ok_and(|bytes| bytes != key.as_bytes())
+    !is_escaped && output::parse_key(key, true).is_ok_and(|bytes| bytes != key.as_bytes())
 }
 
 /// Returns the sentence for a key that does not exist.
@@ -119,7 +120,7 @@ fn describe_current(current: Option<&Entry>) -> String {
     }
 }
 
-/// Runs a command on single keys. Its write requires `guard`, if there is one.
+/// Runs a command on single keys. With a `guard`, a write is applied only while that lock is held.
 ///
 /// # Errors
 /// Those of the SDK.
@@ -147,7 +148,8 @@ pub async fn run(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Ex
             get(cli, client, (key, *escaped), read, *revision).await
         }
         Command::Del { key, prefix, all, atomic, escaped, if_revision, .. } => {
-            let prefix = prefix.as_ref().map(|text| output::given(text, *escaped)).transpose()?;
+            let prefix =
+                prefix.as_ref().map(|text| output::parse_key(text, *escaped)).transpose()?;
             match prefix_of(prefix, *all)? {
                 Some(_) if cli.keyspace.is_empty() => Err(refused(
                     "the keyspace name is empty, perhaps because a shell variable is unset; \
@@ -254,7 +256,7 @@ async fn get(
     read: &ReadArgs,
     revision: Option<u64>,
 ) -> Result<Exit> {
-    let name = output::given(key, escaped)?;
+    let name = output::parse_key(key, escaped)?;
     let mut get = client.get(name.clone()).level(session::level(read)?);
     if let Some(bound) = read.max_staleness {
         get = get.max_staleness(bound);
@@ -308,7 +310,7 @@ async fn delete(
     if_revision: Option<u64>,
     guard: Option<&Guard>,
 ) -> Result<Exit> {
-    let mut delete = client.delete(output::given(key, escaped)?);
+    let mut delete = client.delete(output::parse_key(key, escaped)?);
     if let Some(revision) = if_revision {
         delete = delete.if_revision(Revision(revision));
     }

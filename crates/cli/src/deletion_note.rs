@@ -3,6 +3,9 @@
 //! This *note* lists the revisions at which each range deleted keys. There is one for each keyspace
 //! of each cluster. It is written before the deletion begins and after each step, so that it also
 //! describes a deletion whose process was killed.
+//!
+//! A *range* is a shard with its own revision counter. It owns a *span* of key hashes, and a split
+//! gives the upper half of that span to a *child*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -44,7 +47,7 @@ pub struct DeletionNote {
     pub before: BTreeMap<u64, u64>,
     /// The acknowledged revisions that deleted keys, by range.
     pub revisions: BTreeMap<u64, BTreeSet<u64>>,
-    /// Whether no other revision belongs to the deletion.
+    /// Whether `revisions` is known to list every revision of the deletion.
     pub is_exact: bool,
     /// The ranges of the keyspace before the deletion, besides those in `before`.
     #[serde(default)]
@@ -65,7 +68,7 @@ impl DeletionNote {
     /// Extends the note to the ranges of `map` that were split off after the deletion began. Such a
     /// range has its part of the parent's history under the same revisions.
     ///
-    /// `points` are the current ones of the ranges that may have the prefix; empty if unknown.
+    /// `points` are the current revisions of the ranges that may have the prefix; empty if unknown.
     pub fn follow_splits(&mut self, map: &ClusterMap, points: &[ReadPoint]) {
         let noted = self.revisions.clone();
         let mut earlier = self.other_ranges.clone();
@@ -153,7 +156,7 @@ pub async fn delete_prefix(
         delete = delete.atomic();
     }
     // Plain lines, even if colours are unwanted.
-    if output::is_followed() {
+    if output::is_stderr_terminal() {
         delete = delete.on_progress(|deleted| output::note(&format!("{deleted} keys deleted …")));
     }
     match client.ready().await {
@@ -174,7 +177,7 @@ pub async fn delete_prefix(
         return Ok(result?);
     }
     let written = recorder.finish(result.is_ok());
-    if output::is_followed() && cli.output != Output::Json {
+    if output::is_stderr_terminal() && cli.output != Output::Json {
         output::note(&match written {
             Ok(true) => "to undo this while the history lasts, run `holdfast undelete`".into(),
             Ok(false) => return Ok(result?),

@@ -1,4 +1,6 @@
 //! `holdfast cluster hot`: lists the keys that get the most requests, with advice for each.
+//!
+//! Each node reports request rates for its hottest keys and for their ranges (shards).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +28,8 @@ type Responses = BTreeMap<NodeId, Result<HotKeysResponse>>;
 /// No node responds, the caller lacks the permission, or the keyspace does not exist.
 pub async fn run(cli: &Cli, keys_max: usize, limit: Duration) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, limit).await?;
-    let keyspace = if cli.names_keyspace { Some(keyspace_of(&map, &cli.keyspace)?) } else { None };
+    let keyspace =
+        if cli.is_keyspace_given { Some(keyspace_of(&map, &cli.keyspace)?) } else { None };
     let requests = map
         .nodes
         .values()

@@ -34,6 +34,7 @@ fn millis(us: u64) -> String {
 pub fn extend(mut node: Value, status: Option<&StatusResponse>, health: &Health) -> Value {
     let latencies = status.and_then(|status| status.latencies.as_ref());
     let trip = |t: &RoundTrip| json!({"node": t.node_id, "time_us": t.time_us, "min_us": t.min_us});
+    // The obstacle is the reason why the node gets no leaders, such as low disk space.
     let obstacle = status.and_then(|status| status.leadership.as_ref()).map(|of| &of.obstacle);
     node["sync_us"] = json!(latencies.map(|of| of.sync_us).filter(|us| *us > 0));
     node["round_trips"] = latencies.iter().flat_map(|of| &of.round_trips).map(trip).collect();

@@ -1,4 +1,8 @@
 //! The placement of leaders: `holdfast cluster leaders` and `transfer`.
+//!
+//! Each range (shard) has a Raft leader, which the cluster may move to balance the load unless it
+//! is *pinned* by a transfer. *Preferences* name a zone that should lead, and nodes that should
+//! not. A node's *obstacle* is the reason why other nodes lead in its place.
 
 use anyhow::Result;
 use holdfast_admin as admin;
@@ -52,7 +56,7 @@ pub async fn run(cli: &Cli, args: &LeadersArgs) -> Result<Exit> {
 }
 
 async fn show(cli: &Cli) -> Result<Exit> {
-    let limit = cli.patience.unwrap_or(STATUS_LIMIT);
+    let limit = cli.given_timeout.unwrap_or(STATUS_LIMIT);
     let health = admin::health::health(&cli.endpoints, limit).await.permitted()?;
     let statuses = health.answers.values().flatten();
     let Some(newest) = statuses.max_by_key(|s| (s.leadership.is_some(), s.map_revision)) else {

@@ -118,6 +118,7 @@ fn check_start(layout: &Layout, arguments: &LocalArgs) -> Result<()> {
     Ok(())
 }
 
+/// Returns the node given on the command line, or all nodes.
 fn chosen(layout: &Layout, arguments: &LocalArgs) -> Result<Vec<u16>> {
     match arguments.node {
         None => Ok(layout.numbers().collect()),
@@ -128,6 +129,7 @@ fn chosen(layout: &Layout, arguments: &LocalArgs) -> Result<Vec<u16>> {
     }
 }
 
+/// Returns the node given on the command line, which is required.
 fn one(layout: &Layout, arguments: &LocalArgs) -> Result<u16> {
     match arguments.node {
         Some(_) => Ok(chosen(layout, arguments)?.first().copied().unwrap_or(1)),

@@ -1,6 +1,7 @@
 //! The command line of Holdfast.
 //!
-//! Owns: the grammar, the profile, the commands for data, clusters, local nodes and users.
+//! Owns: the grammar (clap definitions), the profile (the user's configuration file), the commands
+//! for data, clusters, local nodes and users.
 //! Must never know: how a server works inside.
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard
@@ -10,7 +11,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod args;
-mod arrival;
 mod auth;
 mod backup;
 mod check;
@@ -21,6 +21,7 @@ mod deletion_note;
 mod etcd;
 mod guarded;
 mod hot;
+mod joining;
 mod keyspace;
 mod latencies;
 mod leaders;
@@ -70,6 +71,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     holdfast_terminal::resolver::restrict();
+    // `holdfast lock` runs this binary again, as the supervisor of its command.
     if let Some(exit) = lock::other_role() {
         return exit.code().into();
     }
@@ -81,7 +83,7 @@ fn main() -> ExitCode {
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with_usage(&error));
     args::settings::clean(&mut cli, &matches);
     let mut files = ["certificate_file", "key_file"].into_iter();
-    cli.names_certificate = files.any(|id| args::is_typed(&matches, id));
+    cli.has_certificate_flag = files.any(|id| args::is_typed(&matches, id));
     if matches!(cli.command, Command::Local(_)) && !args::is_typed(&matches, "output") {
         // Programs that set the variable for other commands read the text of this one.
         cli.output = Output::Table;
@@ -155,7 +157,7 @@ fn normalize(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     } else if matches!(&cli.command, Command::Backup(command) if command.informs_cluster()) {
         backup::inform::configure(cli, args::is_given(matches, "endpoints"));
     }
-    if matches!(cli.command, Command::Etcd(_)) && !cli.names_keyspace {
+    if matches!(cli.command, Command::Etcd(_)) && !cli.is_keyspace_given {
         cli.keyspace = holdfast_model::ETCD_KEYSPACE.into();
     }
     if matches!(&cli.command, Command::Inspect(arguments) if arguments.json) {
@@ -296,12 +298,12 @@ async fn with_client(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Resul
         Command::Lock { name, permits, ttl, command } => {
             let permits = *permits;
             let ttl = *ttl;
-            let limit = cli.patience;
+            let limit = cli.given_timeout;
             let output = cli.output;
             lock::run(client, lock::LockArgs { name, permits, ttl, limit, output, command }).await
         }
         Command::Elect { name, value, ttl } => {
-            lock::elect(client, name, value, *ttl, cli.patience, cli.output).await
+            lock::elect(client, name, value, *ttl, cli.given_timeout, cli.output).await
         }
         _ => data::run(cli, client, guard).await,
     }

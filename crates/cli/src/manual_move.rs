@@ -1,5 +1,8 @@
 //! `holdfast cluster move`, which moves a replica to another node, and the report of moves that the
 //! cluster has cancelled.
+//!
+//! A *range* is a shard. Range 0, the *system range*, stores the cluster's metadata, and its leader
+//! schedules and cancels moves.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -46,7 +49,8 @@ pub async fn start(cli: &Cli, range: u64, from: u64, to: u64, waits: bool) -> Re
 async fn until_moved(cli: &Cli, planned: &Move, from: NodeId) -> Result<()> {
     let cluster = session::client(cli)?.cluster();
     let range = planned.range.0;
-    let end = cli.patience.map(|limit| Instant::now() + limit);
+    let end = cli.given_timeout.map(|limit| Instant::now() + limit);
+    // A move is identified by its range and the time at which it was scheduled.
     let is_same = |range_id, since_ms| (range_id, since_ms) == (range, planned.since_ms);
     let (mut missing, mut shown) = (0, BTreeSet::new());
     while end.is_none_or(|end| Instant::now() < end) {

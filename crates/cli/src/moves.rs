@@ -1,7 +1,8 @@
 //! `holdfast cluster moves`, and the notes on moves in `cluster status`. Both also show splits.
 //!
-//! A *move* transfers a replica to another node, which receives its data as a Raft snapshot. The
-//! *standing* of a node is its membership state: joining, active, draining or removed.
+//! A *move* transfers a replica of a range (shard) to another node, which receives its data as a
+//! Raft snapshot. A *split* divides a range in two. The *standing* of a node is its membership
+//! state: joining, active, draining or removed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +23,8 @@ use crate::output::{self, Table};
 use crate::splits::report;
 use crate::{manual_move, session};
 
-/// Maximum number of reasons for waiting that are listed. Those with figures differ for every
-/// range.
+/// Maximum number of listed reasons why ranges wait. A reason that contains a figure differs for
+/// every range, so there can be many.
 const REASONS_MAX: usize = 10;
 /// The column heads of `cluster moves`.
 const HEADS: [&str; 9] = [

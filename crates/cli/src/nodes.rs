@@ -1,7 +1,9 @@
 //! `holdfast cluster drain`, `remove` and `maintain`.
 //!
 //! A *drain* moves all replicas off a node, which can then be removed. During *maintenance*, the
-//! replicas of an unreachable node are not replaced.
+//! replicas of an unreachable node are not replaced. The *map* lists the cluster's nodes and
+//! shards; it is stored in range 0. The *occupant* is the node that now runs at a given node's
+//! address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,7 +20,7 @@ use crate::cluster::{changes, say};
 use crate::exit::{Exit, refused, unfinished};
 use crate::moves::Snapshots;
 use crate::occupant::Occupant;
-use crate::{arrival, moves, output, recover, session};
+use crate::{joining, moves, output, recover, session};
 
 /// Interval at which a draining node is polled.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -41,8 +43,8 @@ const REMOVED_BEFORE: &str = "It had already been removed, which is automatic if
 /// # Errors
 /// The refusal of the cluster, with the remedy; the time limit.
 pub async fn drain(cli: &Cli, node: u64, waits: bool) -> Result<Exit> {
-    let end = cli.patience.map(|limit| Instant::now() + limit);
-    arrival::start_drain(cli, NodeId(node), waits, end).await?;
+    let end = cli.given_timeout.map(|limit| Instant::now() + limit);
+    joining::start_drain(cli, NodeId(node), waits, end).await?;
     if waits {
         return until_empty(cli, NodeId(node), end).await;
     }
@@ -134,6 +136,7 @@ enum Drained {
 /// Detects a cancelled drain: the node was seen draining, and then repeatedly was not.
 #[derive(Debug, Default)]
 struct CancelDetector {
+    /// Whether any response has shown the node as draining.
     was_seen: bool,
     /// Consecutive responses in which the node was not draining.
     missing: u32,

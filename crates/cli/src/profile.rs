@@ -216,7 +216,7 @@ fn complete_with(
         is_encrypted && wants_tls == Some(true) && given.ca.is_none() && local.is_none();
     let uses_profile = is_own || is_proven;
     let others = profile.files().filter(|_| uses_profile).or(local);
-    if given.ca.is_none() && others.is_none() && !cli.names_certificate {
+    if given.ca.is_none() && others.is_none() && !cli.has_certificate_flag {
         // Variables of these names may be there for another purpose.
         (given.certificate, given.key) = (None, None);
     }
@@ -311,7 +311,7 @@ mod tests {
             let is_there = endpoints.contains(&"127.0.0.1:7401".to_owned());
             is_there.then(|| Files { ca: Some("local".into()), ..Files::default() })
         };
-        cli.names_certificate = line.contains("--cert");
+        cli.has_certificate_flag = line.contains("--cert");
         let here = || here.iter().map(|&address| address.to_owned()).collect();
         complete_with(&mut cli, line.contains("--endpoints"), profile, here, local)?;
         Ok(cli)

@@ -2,6 +2,10 @@
 //!
 //! `holdfast_backup::restore` does the work. This module parses the arguments, has the plan
 //! confirmed, and shows the progress and the result.
+//!
+//! The *store* is a directory or bucket, and the *catalog* lists the backups in it. A *tenant* is
+//! an etcd keyspace with its own CA. A *salvage* is a backup that was taken without a quorum. A
+//! *range* is a shard.
 
 use std::time::Duration;
 
@@ -90,7 +94,8 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
             return Err(with_remedy(error, &catalog, &options));
         }
     };
-    // The nodes would refuse the tenants only after their keyspaces are in service.
+    // Check for TLS now. The nodes would reject the tenants too, but only after their keyspaces
+    // have been restored.
     if let Some(tenants) = listed(&plan.tenants.imported).filter(|_| !network::is_encrypted()) {
         return Err(refused(format!(
             "restoring {tenants} requires TLS; enable it and pass --ca, or restore only data with \
@@ -151,7 +156,8 @@ fn options(cli: &Cli, arguments: &RestoreArgs) -> Result<Options> {
         ("--revision", revision.is_some()),
     ];
     // A variable that is set for other commands must not leave keyspaces out of a restore.
-    if let Some((flag, _)) = narrowing.iter().find(|(_, is_given)| *is_given && !cli.types_keyspace)
+    if let Some((flag, _)) =
+        narrowing.iter().find(|(_, is_given)| *is_given && !cli.has_keyspace_flag)
     {
         return Err(refused(format!(
             "{flag} requires --keyspace; `holdfast restore` ignores HOLDFAST_KEYSPACE"
@@ -159,7 +165,7 @@ fn options(cli: &Cli, arguments: &RestoreArgs) -> Result<Options> {
     }
     Ok(Options {
         point: revision.map(Point::Revision).or_else(|| arguments.at.clone()).unwrap_or_default(),
-        selection: cli.types_keyspace.then(|| Selection {
+        selection: cli.has_keyspace_flag.then(|| Selection {
             keyspace: cli.keyspace.clone(),
             prefix: prefix.clone().unwrap_or_default().into(),
             name: name.as_ref().unwrap_or(&cli.keyspace).clone(),

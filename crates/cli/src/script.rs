@@ -1,4 +1,4 @@
-//! The language of `holdfast txn`.
+//! Parses the scripts of `holdfast txn`, each of which is one transaction.
 //!
 //! ```text
 //! if balance/a = 10          one compare a line; all must hold
@@ -15,7 +15,7 @@ use holdfast_client::Operation;
 /// A condition of a compare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Test {
-    /// The value is equal to this one, or not.
+    /// The value equals this string (`true`), or differs from it (`false`).
     Value(bool, String),
     /// The key exists, or does not.
     Exists(bool),

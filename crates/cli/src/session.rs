@@ -24,7 +24,8 @@ pub fn client(cli: &Cli) -> Result<Client, Error> {
         .build()
 }
 
-/// If a tenant's client is denied access to another keyspace, names its own keyspace in the error.
+/// Adds advice to an error if the client of a tenant (an etcd keyspace with its own CA) has tried
+/// to use another keyspace.
 pub async fn explain_denial(cli: &Cli, error: anyhow::Error) -> anyhow::Error {
     const DENIED: &str = "PermissionDenied";
     if !network::is_encrypted() || exit::name(&error) != DENIED {

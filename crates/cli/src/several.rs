@@ -52,7 +52,8 @@ pub async fn get(
 ) -> Result<Exit> {
     check_count(keys.len())?;
     let show = output::form(escaped);
-    let names = keys.iter().map(|key| output::given(key, escaped)).collect::<Result<Vec<_>>>()?;
+    let names =
+        keys.iter().map(|key| output::parse_key(key, escaped)).collect::<Result<Vec<_>>>()?;
     let mut results: Vec<_> = if atomic {
         session::require_linearizable(read, "--atomic")?;
         client.get_together(names.clone()).await?.into_iter().map(Ok).collect()

@@ -2,7 +2,8 @@
 //! which waits until the cluster is healthy.
 //!
 //! The *verdict* is the summary of the cluster's health. The *margin* is the number of voters, and
-//! the zones, that the ranges can still lose.
+//! the zones, that the ranges (shards) can still lose. A backup *schedule* is a named series of
+//! backups, and its *condition* holds the reported failures and damage.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,8 @@ use crate::{latencies, moves, tenant, upgrade};
 
 /// Time limit of `cluster wait` if `--timeout` is not set.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
-/// The time limit once ranges are seen to gain voters. The new replicas of a range with one voter
-/// vote only after a minute.
+/// The longer time limit that applies while ranges gain voters. If a range has only one voter, its
+/// new replicas become voters only after a minute.
 const GROWTH_LIMIT: Duration = Duration::from_secs(180);
 /// Pause between two checks of `cluster wait`.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -46,8 +47,11 @@ const HEADS: [&str; 12] = [
 struct Row<'a> {
     node: &'a NodeDescriptor,
     status: Result<&'a StatusResponse, String>,
+    /// Whether the node responds, is reached only by other nodes, or is down.
     presence: Presence,
+    /// The number of ranges that it leads.
     leads: usize,
+    /// The IDs of the nodes that it cannot reach.
     unreachable: Vec<u64>,
 }
 
@@ -146,6 +150,7 @@ fn data_bytes(status: &StatusResponse) -> u64 {
     status.replicas.iter().map(|replica| replica.data_bytes).sum()
 }
 
+/// Returns the size of the files that still hold data of the other half of a split.
 fn foreign_bytes(status: &StatusResponse) -> u64 {
     status.replicas.iter().map(|replica| replica.foreign_bytes).sum()
 }
@@ -155,7 +160,7 @@ fn foreign_bytes(status: &StatusResponse) -> u64 {
 /// # Errors
 /// No endpoint responds.
 pub async fn show(cli: &Cli) -> Result<Exit> {
-    let limit = cli.patience.unwrap_or(STATUS_LIMIT);
+    let limit = cli.given_timeout.unwrap_or(STATUS_LIMIT);
     let (health, of_tenants) =
         tokio::join!(health(&cli.endpoints, limit), tenant::warnings::of_cluster(cli, limit));
     let mut health = health.permitted()?;
@@ -210,7 +215,7 @@ pub fn warn(warnings: &[String]) {
 /// The time limit has passed; the text lists the problems.
 pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
     let began = Instant::now();
-    let mut limit = cli.patience.unwrap_or(WAIT_LIMIT);
+    let mut limit = cli.given_timeout.unwrap_or(WAIT_LIMIT);
     let is_ignored = |kind| kind == Kind::Warning || ignore_quotas && kind == Kind::Quota;
     loop {
         let health = health(&cli.endpoints, STATUS_LIMIT).await.permitted()?;
@@ -226,7 +231,7 @@ pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
             return say(cli, &text, &document);
         }
         let is_only = |kind| health.findings(|found| found == kind) == problems;
-        if cli.patience.is_none() && limit < GROWTH_LIMIT && is_only(Kind::Growth) {
+        if cli.given_timeout.is_none() && limit < GROWTH_LIMIT && is_only(Kind::Growth) {
             limit = GROWTH_LIMIT;
             output::note(&format!("waiting up to {limit:?}: {}", problems.join("; ")));
         }

@@ -1,6 +1,9 @@
 //! `holdfast scan` and `holdfast watch`, which print a stream of results.
 //!
 //! A scan can write a *watch token* to a file, with which a watch starts exactly after that scan.
+//!
+//! Each range (shard) counts its own revisions, so one revision is not enough to start a watch,
+//! unless its prefix has a `{tag}`: a part in braces that keeps the keys in one range.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -43,7 +46,7 @@ fn print(cli: &Cli, entry: &Entry, arguments: &ScanArgs) -> Result<()> {
 /// Those of the SDK.
 pub async fn scan(cli: &Cli, client: &Client, arguments: &ScanArgs) -> Result<Exit> {
     let mut scan = client
-        .scan(output::given(&arguments.prefix, arguments.escaped)?)
+        .scan(output::parse_key(&arguments.prefix, arguments.escaped)?)
         .level(session::level(&arguments.read)?)
         .limit(arguments.limit);
     if let Some(bound) = arguments.read.max_staleness {

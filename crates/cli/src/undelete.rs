@@ -1,4 +1,5 @@
-//! `holdfast undelete`: restores deleted keys from the history of their ranges, or from backups.
+//! `holdfast undelete`: restores deleted keys from the old versions that their ranges (shards)
+//! retain, or from backups. Each range counts its own revisions.
 //!
 //! The deletions are selected by options, or by the *note* that the last `del --prefix` left on
 //! this machine. A *survey* first finds them without changing anything. A *gap* is a series of
@@ -54,7 +55,7 @@ pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result
     let map = ClusterMap::try_from(client.backups().map().await?)?;
     let target = match &arguments.prefix {
         Some(prefix) => {
-            given(cli, &map, output::given(prefix, arguments.escaped)?, arguments, started)?
+            given(cli, &map, output::parse_key(prefix, arguments.escaped)?, arguments, started)?
         }
         None => noted(cli, client, &map).await?,
     };
@@ -132,7 +133,7 @@ fn given(
 /// Returns the last deletion that was noted on this machine.
 async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
     const REMEDY: &str = "select the deletions with --prefix P --since 5m";
-    let named = cli.names_keyspace.then(|| keyspace_of(map, &cli.keyspace)).transpose()?;
+    let named = cli.is_keyspace_given.then(|| keyspace_of(map, &cli.keyspace)).transpose()?;
     let Some(mut note) = DeletionNote::last(map.cluster, named.map(|keyspace| keyspace.id)) else {
         let place = named.map_or("this cluster".into(), |of| format!("keyspace {:?}", of.name));
         return Err(refused(format!("no `del --prefix` in {place} was run here; {REMEDY}")));
@@ -144,6 +145,8 @@ async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
         None => None,
     };
     note.follow_splits(map, &points.unwrap_or_default());
+    // Use the exact revisions of the deletion if all are known, and otherwise every deletion since
+    // it began.
     let selection = if note.is_exact {
         Selection::Steps(note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect())
     } else if note.before.is_empty() {

@@ -17,7 +17,7 @@ use crate::cluster::{failed, say};
 use crate::exit::{self, Exit, refused, unavailable};
 use crate::output::{self, Table};
 
-/// Time limit of a node's status, and of the wait for all nodes to follow.
+/// Time limit of a node's status, and of the wait for all nodes to switch to the new version.
 const LIMIT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -72,7 +72,7 @@ pub fn unfinished(answers: &Statuses) -> Option<String> {
 /// # Errors
 /// The refusal of the cluster, which names the node that prevents the upgrade.
 pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
-    let limit = cli.patience.unwrap_or(LIMIT);
+    let limit = cli.given_timeout.unwrap_or(LIMIT);
     let health = health(&cli.endpoints, limit).await.permitted()?;
     let Some((current, newest)) = version_bounds(&health.answers) else {
         return Err(unavailable(health.problems.join("; ")));
@@ -133,7 +133,7 @@ fn straggler(answers: &Statuses, version: u32, without: &[u64]) -> Option<NodeId
 }
 
 async fn finalize(cli: &Cli, answers: &Statuses, newest: u32, without: &[u64]) -> Result<Exit> {
-    let limit = cli.patience.unwrap_or(LIMIT);
+    let limit = cli.given_timeout.unwrap_or(LIMIT);
     let map = admin::map(&cli.endpoints, limit).await?;
     let target = finalizer(answers, newest, without).and_then(|node| map.nodes.get(&node));
     let Some(target) = target.filter(|_| newest > 1) else {

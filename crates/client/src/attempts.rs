@@ -9,6 +9,9 @@
 //! * Any other write fails with an unknown outcome. The rejection of a later attempt does not prove
 //!   that an earlier one had no effect.
 //!
+//! A *range* is a shard, and the *map* is the client's cached list of ranges and nodes. A *session*
+//! is the state with which a range recognizes a retried write.
+//!
 //! For example, a put times out on node 1. It has a session, so it is sent to node 2, which denies
 //! the permission. The caller gets [`Error::Unknown`], because the first attempt may have run.
 //!
@@ -115,9 +118,13 @@ impl Verdict {
 /// The state of one call, or of one stream, over its attempts.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempts {
+    /// The kind of node to contact, such as the leader or the nearest replica.
     pub(crate) prefer: Prefer,
+    /// The deadline of the whole call.
     pub(crate) limit: Limit,
+    /// Whether an attempt with an unknown outcome may be retried.
     kind: Kind,
+    /// Whether the server blocks on purpose, as for a lock, so that a slow response is normal.
     pub(crate) waits: bool,
     /// Timeout of the first attempt, if a retry may follow.
     first: Duration,
@@ -396,6 +403,7 @@ impl Attempts {
                 self.is_unknown = true;
                 self.retry(Duration::ZERO)
             }
+            // `defect!` is true only if a test enables the seeded bug: here, an unsafe retry.
             Kind::Once if defect!(UNKNOWN_OUTCOME_REPEATED) => self.retry(Duration::ZERO),
             Kind::Once => Next::End(as_unknown(&error).into()),
         }
@@ -403,6 +411,7 @@ impl Attempts {
 
     /// Handles a permanent rejection. For `by_outcome`, see [`Verdict::Refused`].
     fn refused(&mut self, error: Error, by_outcome: bool) -> Next {
+        // The seeded bug reports this rejection although an earlier attempt may have run.
         let is_certain = by_outcome || !self.is_unknown || defect!(REFUSAL_DECIDES_UNKNOWN);
         Next::End(if is_certain { error } else { as_unknown(&error) }.into())
     }

@@ -1,8 +1,11 @@
 //! The low-level requests of backups and restores, which use the messages of the wire protocol.
 //!
-//! A backup takes a *cut*: one read point per range, which together form a consistent state. Each
-//! range keeps a *mark* at its point, which retains that revision's data. A restore *fills* ranges:
-//! it suspends them so that they reject clients, imports records, and resumes them.
+//! A backup takes a *cut*: one revision for each range (shard), which together form a consistent
+//! state. Each range keeps a *mark* at its revision, which retains that revision's data. A restore
+//! *fills* ranges: it suspends them so that they reject clients, imports records, and resumes them.
+//!
+//! A *schedule* is the name under which the cluster tracks a series of backups, and its *runner* is
+//! the process that takes them.
 
 use std::time::Duration;
 
@@ -45,7 +48,8 @@ pub struct Backups {
 }
 
 impl Backups {
-    /// Returns a page of one span, from a follower if `upto` is set.
+    /// Returns a page of the key versions in one span (interval of key hashes), between the
+    /// revisions `since` and `upto`. A follower serves it if `upto` is set.
     ///
     /// # Errors
     /// Returns [`Error::Compacted`] if neither the history nor a kept mark reaches back to `since`.
@@ -53,6 +57,7 @@ impl Backups {
         &self,
         request: v1::BackupReadRequest,
     ) -> Result<v1::BackupReadResponse, Error> {
+        // A salvage reads the replica on one given node, even if the range has no quorum.
         if request.salvage_node_id != 0 {
             let plan = self.plan(Target::Anyone, Prefer::Endpoint, Kind::Read);
             return self.call(&method::BACKUP_READ, &request, plan).await;
@@ -108,8 +113,9 @@ impl Backups {
         self.change(&method::SCHEDULE_CLAIM, &request).await
     }
 
-    /// Reports the condition of a schedule, or asks its runner for a backup. Before cluster version
-    /// 6, it has no effect, and the response has no schedule.
+    /// Reports the condition of a schedule (its last failure, known damage and verifications), or
+    /// asks its runner for a backup. Before cluster version 6, it has no effect, and the response
+    /// has no schedule.
     pub async fn update_schedule(
         &self,
         request: v1::UpdateScheduleRequest,

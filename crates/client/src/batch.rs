@@ -1,8 +1,8 @@
 //! Batches: independent reads or writes of many keys in any ranges, with one result per key.
 //!
-//! This module has the public API and executes batch reads. [`crate::chunks`] groups the keys into
-//! requests, and [`crate::items`] executes batch writes. A *shared* request carries the keys of
-//! several ranges that have the same leader.
+//! This module has the public API and executes batch reads. [`crate::chunks`] groups the keys by
+//! range (shard) into *chunks*, and [`crate::items`] executes batch writes. A *shared* request
+//! carries the chunks of several ranges that have the same leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::map::Range;
 use crate::method;
 use crate::operation::{Operation, check_expiry};
 use crate::options::{awaitable, with_deadline, with_read_options};
-use crate::read::{fit_points, prefer};
+use crate::read::{linearize_if_too_many_points, prefer};
 use crate::transport::{Connection, Failure};
 use crate::types::{Condition, Entry, Staleness};
 
@@ -100,31 +100,44 @@ impl BatchGet {
     /// of the affected key.
     pub async fn send(mut self) -> Result<Vec<Result<BatchGetAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
-        fit_points(&mut self.read);
+        linearize_if_too_many_points(&mut self.read);
         let limit = self.client.limit();
-        let place = |index: usize| self.keys.get(index).map_or(0, |key| position(key));
+        let key_hash = |index: usize| self.keys.get(index).map_or(0, |key| position(key));
         let cost = |index: usize| self.keys.get(index).map_or(0, Bytes::len);
-        let chunks = self.client.chunks(self.keys.len(), place, cost, limit).await?;
+        let chunks = self.client.chunks(self.keys.len(), key_hash, cost, limit).await?;
         // Only reads from leaders share requests. Follower reads are spread over all replicas, and
-        // a direct client uses only its first endpoint.
+        // a client in direct mode sends everything to its first endpoint, without routing.
         let is_direct = self.client.inner.config.direct;
         let is_for_leaders = prefer(&self.read) == Prefer::Leader && !is_direct;
         let requests = share(chunks, limit, |_| is_for_leaders).into_iter();
         let requests = requests.map(|request| request.map(|chunk| self.unread(chunk, limit)));
-        Ok(send_all(self.keys.len(), requests.collect(), |request| self.ask(request)).await)
+        Ok(send_all(self.keys.len(), requests.collect(), |request| self.send_request(request))
+            .await)
     }
 
-    fn unread(&self, chunk: Chunk, limit: Limit) -> Unread {
+    /// Returns the retry state for the keys of `chunk`, none of which has been read yet.
+    fn unread(&self, chunk: Chunk, limit: Limit) -> PendingReads {
         let first = chunk.items.first().and_then(|index| self.keys.get(*index));
-        let place = first.map_or(0, |key| position(key));
-        let target = Target::Position(&self.client.keyspace, place);
+        let key_hash = first.map_or(0, |key| position(key));
+        let target = Target::Position(&self.client.keyspace, key_hash);
         let plan =
             Plan { target, prefer: prefer(&self.read), kind: Kind::Read, limit, waits: false };
         let keys = chunk.items.into_iter().map(|index| (index, None)).collect();
-        Unread { range: chunk.range, place, keys, attempts: Attempts::new(&plan), pause: None }
+        PendingReads {
+            range: chunk.range,
+            key_hash,
+            keys,
+            attempts: Attempts::new(&plan),
+            pause: None,
+        }
     }
 
-    async fn ask(&self, request: Request<Unread>) -> (Vec<Read>, Vec<Request<Unread>>) {
+    /// Sends one request. Returns the results, and the follow-up requests, of which reads have
+    /// none.
+    async fn send_request(
+        &self,
+        request: Request<PendingReads>,
+    ) -> (Vec<Read>, Vec<Request<PendingReads>>) {
         match request {
             Request::Alone(unread) => (self.read_range(unread).await, Vec::new()),
             Request::Shared(node, all) => (self.read_shared(&node, all).await, Vec::new()),
@@ -132,9 +145,9 @@ impl BatchGet {
     }
 
     /// Reads the keys of one range; retries temporary refusals until the deadline.
-    async fn read_range(&self, mut unread: Unread) -> Vec<Read> {
+    async fn read_range(&self, mut unread: PendingReads) -> Vec<Read> {
         let inner = &self.client.inner;
-        let target = Target::Position(&self.client.keyspace, unread.place);
+        let target = Target::Position(&self.client.keyspace, unread.key_hash);
         let mut done = Vec::with_capacity(unread.keys.len());
         while !unread.keys.is_empty() {
             if let Some(pause) = unread.pause
@@ -165,7 +178,7 @@ impl BatchGet {
 
     /// Reads the keys of several ranges from the node that leads them. Keys without a result are
     /// then retried range by range.
-    async fn read_shared(&self, node: &Arc<Connection>, mut all: Vec<Unread>) -> Vec<Read> {
+    async fn read_shared(&self, node: &Arc<Connection>, mut all: Vec<PendingReads>) -> Vec<Read> {
         let request = self.request(&all);
         let attempts = all.first().map(|unread| &unread.attempts);
         let time_limit = attempts.map(|a| a.time_limit(request.encoded_len(), false));
@@ -191,7 +204,7 @@ impl BatchGet {
         // Reread only as many ranges at a time as fitted into the response. Otherwise the node
         // would hold the values of all of them in memory at once.
         let at_once = (before - all.len()).max(LONG_AT_ONCE_MIN);
-        let (long, others): (Vec<_>, Vec<_>) = all.into_iter().partition(Unread::is_too_long);
+        let (long, others): (Vec<_>, Vec<_>) = all.into_iter().partition(PendingReads::is_too_long);
         let long = long.into_iter().map(|unread| self.read_range(unread));
         let long = few_at_once(long, at_once, |at_once| at_once + 1);
         let others = join_all(others.into_iter().map(|unread| self.read_range(unread)));
@@ -200,7 +213,7 @@ impl BatchGet {
         done
     }
 
-    fn request(&self, unread: &[Unread]) -> v1::BatchGetRequest {
+    fn request(&self, unread: &[PendingReads]) -> v1::BatchGetRequest {
         let keys = unread.iter().flat_map(|unread| &unread.keys);
         v1::BatchGetRequest {
             keyspace: self.client.wire_keyspace(),
@@ -216,10 +229,10 @@ awaitable!(BatchGet => Vec<Result<BatchGetAnswer, Error>>, send);
 type Read = (usize, Result<BatchGetAnswer, Error>);
 
 /// Keys of one range that have no result yet.
-struct Unread {
+struct PendingReads {
     range: Option<Arc<Range>>,
     /// The position of the first key.
-    place: u64,
+    key_hash: u64,
     /// The keys by their indexes, each with the error of its last attempt.
     keys: Vec<(usize, Option<Error>)>,
     attempts: Attempts,
@@ -227,7 +240,7 @@ struct Unread {
     pause: Option<Duration>,
 }
 
-impl Unread {
+impl PendingReads {
     /// Moves the keys with a final result to `done`. If the request was shared, only success is
     /// final, because the other ranges may have used up the size limit of the response.
     fn take(
@@ -401,9 +414,9 @@ impl Batch {
         let Self { client, items } = self;
         let count = items.len();
         let limit = client.limit();
-        let place = |index: usize| items.get(index).map_or(0, position_of);
+        let key_hash = |index: usize| items.get(index).map_or(0, position_of);
         let cost = |index: usize| items.get(index).map_or(0, Message::encoded_len);
-        let chunks = client.chunks(count, place, cost, limit).await?;
+        let chunks = client.chunks(count, key_hash, cost, limit).await?;
         let requests = share(chunks, limit, |chunk| client.may_share(chunk, &items));
         let mut items: Vec<Option<v1::BatchWriteItem>> = items.into_iter().map(Some).collect();
         let mut unwritten = |chunk| Unwritten::new(chunk, &mut items);

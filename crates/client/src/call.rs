@@ -3,7 +3,8 @@
 //! A *call* is one operation of the application. It consists of *attempts*, each of which is one
 //! request to one node, and finishes with a response, a permanent error or its deadline.
 //! [`crate::attempts`] decides whether a failed attempt is retried. A *position* is the hash of a
-//! key, and each range owns an interval of positions.
+//! key, and each *range* (shard) owns an interval of positions. The *map* lists the ranges and
+//! their nodes. A *session* is the state with which a range deduplicates a client's writes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Groups the items of a batch into requests.
 //!
-//! The items are first grouped by range into *chunks*. Chunks whose ranges have the same leader
-//! then *share* a request, because in a batch over many ranges each range gets only a few items,
-//! and the overhead of a request would dominate.
+//! The items are first grouped by range (shard) into *chunks*. Chunks whose ranges have the same
+//! leader then *share* a request, because in a batch over many ranges each range gets only a few
+//! items, and the overhead of a request would dominate.
 //!
 //! A shared request is sent only once. Items that have no final result afterwards are retried range
 //! by range, so the logic for retries, sessions and leaders only has to handle a single range.
@@ -88,17 +88,18 @@ impl<T> Request<T> {
 }
 
 impl Client {
-    /// Sorts the items of a batch by range.
+    /// Groups the `count` items of a batch by range. The two functions return the key hash and the
+    /// size in bytes of the item at an index.
     pub(crate) async fn chunks(
         &self,
         count: usize,
-        place: impl Fn(usize) -> u64,
-        cost: impl Fn(usize) -> usize,
+        key_hash: impl Fn(usize) -> u64,
+        size_of_item: impl Fn(usize) -> usize,
         limit: Limit,
     ) -> Result<Vec<Chunk>, Error> {
         if count > 0 {
             // Makes sure that a map is cached and that the keyspace exists.
-            let target = Target::Position(&self.keyspace, place(0));
+            let target = Target::Position(&self.keyspace, key_hash(0));
             self.inner.resolve(target, limit).await?;
         }
         let mut by_range: BTreeMap<RangeId, Chunk> = BTreeMap::new();
@@ -106,11 +107,11 @@ impl Client {
         let routes = self.inner.cache.routes();
         for index in 0..count {
             // Keys that the map has no range for go into one request.
-            let range = routes.range_at(&self.keyspace, place(index)).ok();
+            let range = routes.range_at(&self.keyspace, key_hash(index)).ok();
             let id = range.map_or_else(RangeId::default, |range| range.id());
             let new = || Chunk { range: range.cloned(), ..Chunk::default() };
             let chunk = by_range.entry(id).or_insert_with(new);
-            let bytes = cost(index);
+            let bytes = size_of_item(index);
             if !chunk.items.is_empty() && !chunk.fits(1, bytes) {
                 chunks.push(std::mem::replace(chunk, new()));
             }
@@ -129,6 +130,7 @@ impl Client {
 async fn probe_leaders(chunks: &[Chunk], limit: Limit) {
     let mut doubtful = BTreeMap::new();
     for Peer { node, connection } in chunks.iter().filter_map(Chunk::known_leader) {
+        // A doubtful address is one that a node advertises, but that is not known to work.
         if connection.is_doubtful() {
             connection.probe(Traffic::Calls, Urgency::WhenDue);
             doubtful.insert(*node, connection);

@@ -1,7 +1,8 @@
 //! Counters that many clients increment at once.
 //!
-//! A single key takes only as many increments as its range can commit. A sharded counter spreads
-//! them over many keys, and so over many ranges; its value is the sum of these keys.
+//! A single key takes only as many increments as its range (one Raft group) can commit. A sharded
+//! counter spreads them over many keys, and so over many ranges; its value is the sum of these
+//! keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,6 +57,7 @@ impl Client {
 pub struct Counter {
     client: Client,
     keys: Arc<[Bytes]>,
+    /// Selects the shard of the next addition, in round-robin order.
     cursor: Arc<AtomicUsize>,
 }
 

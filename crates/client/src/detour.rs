@@ -3,7 +3,8 @@
 //! Behind NAT, a port forward or a load balancer, only the *endpoints* (the addresses that the user
 //! configured) may work. Every node forwards requests, so any address that leads to the cluster
 //! will do, at the cost of one more hop. A background *probe* connects to an advertised address and
-//! checks the cluster id. Until the probe succeeds, the address is *doubtful*.
+//! checks the cluster id. Until the probe succeeds, the address is *doubtful*. It is *suspect*
+//! shortly after a failure, and *foreign* if a node of another cluster has responded there.
 //!
 //! Invariants:
 //! * No request is sent to an advertised address before a probe has confirmed it. A request is
@@ -23,7 +24,8 @@ use crate::reachability::Urgency;
 use crate::transport::{Connection, Traffic};
 
 impl Inner {
-    /// Returns the connection for the next attempt, for which [`Inner::choose`] has `chosen` one.
+    /// Returns the connection for the next attempt of a request: `chosen`, unless its address is
+    /// doubtful. `traffic` selects the node's connection for unary requests or that for streams.
     pub(crate) async fn route(
         &self,
         chosen: Arc<Connection>,
@@ -31,6 +33,7 @@ impl Inner {
         attempts: &mut Attempts,
         traffic: Traffic,
     ) -> Arc<Connection> {
+        // The connection on which the last attempt failed may be being replaced.
         attempts.wait_for_redial().await;
         let routed = if chosen.is_doubtful() {
             self.detour(chosen, range, attempts, traffic).await
@@ -65,6 +68,7 @@ impl Inner {
             if let Some(good) = others.iter().find(|other| is_good(other)) {
                 return good.clone();
             }
+            // No other address is known to work. Probe them all, and take the first that does.
             let mut probed = FuturesUnordered::new();
             for other in &others {
                 other.probe(traffic, Urgency::Now);

@@ -1,7 +1,8 @@
 //! Leader election for applications, built on a [`FairQueue`] with a single slot.
 //!
 //! The candidate that holds the slot is the leader, and stores its value in the slot's key. The
-//! revision of that write is its fencing token. Observers read the key and then watch it.
+//! revision of that write is its *fencing token*, a number that grows with every new leader.
+//! Observers read the key and then watch it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,7 +28,7 @@ impl Client {
     /// Returns a handle for the election `name`, which must be 1 to 200 bytes of UTF-8.
     ///
     /// The election is stored in keys that begin with `election/{name}/`. If the name contains a
-    /// `{tag}`, that tag determines their range.
+    /// `{tag}` (a part in braces), only that tag is hashed to choose their range.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -49,6 +50,7 @@ pub struct Election {
     client: Client,
     name: Bytes,
     ttl: Duration,
+    /// The time for which `campaign` waits; `None` means the client's deadline.
     patience: Option<Duration>,
 }
 

@@ -1,4 +1,7 @@
 //! The SDK's error type, its classification, and its conversion from gRPC errors.
+//!
+//! A *range* is a shard of a keyspace, and numbers its changes with its own *revisions*. Keys with
+//! the same `{tag}` (the part of a key in braces) are in the same range.
 
 use std::time::Duration;
 
@@ -72,8 +75,8 @@ pub enum Error {
     /// `{tag}`, the lease exists but the key cannot be attached to it.
     #[error("{}{}", if .0.ends_with("{tag}") { "" } else { "no such lease: " }, .0)]
     LeaseNotFound(String),
-    /// The lock is not held with this fencing token, or the [`Guard`](crate::Guard) of a write does
-    /// not hold. Stop the work that it protects.
+    /// The lock is not held with this fencing token, or the grant that a write requires (its
+    /// [`Guard`](crate::Guard)) has been lost. Stop the work that it protects.
     #[error("lock not held: {0}")]
     LockNotHeld(String),
     /// The value is not a decimal 64-bit integer, or the sum would overflow.

@@ -8,9 +8,10 @@
 //! semaphore/{NAME}/slots/<number>      the party's value      one per party that holds a slot
 //! ```
 //!
-//! All keys share a `{tag}` and therefore a range. Both keys of a party are attached to its lease,
-//! so they are deleted in one revision when it leaves or stops renewing the lease. The queue is
-//! ordered by the create revisions of the places.
+//! All keys share a `{tag}` (the part in braces, which alone is hashed) and therefore a range
+//! (shard). Both keys of a party are attached to its lease, so they are deleted in one revision
+//! when it leaves or stops renewing the lease. The queue is ordered by the create revisions of the
+//! places.
 //!
 //! A party takes a free slot once there are fewer places before its own than there are slots. It
 //! uses a transaction that checks that its place exists and that the slot is free. The revision of
@@ -85,6 +86,7 @@ impl QueueKeys {
         let text = std::str::from_utf8(name).ok().filter(|text| !text.is_empty());
         let invalid = |why| Error::Invalid(format!("{kind} name {why}"));
         let text = text.ok_or_else(|| invalid("must be UTF-8 and must not be empty"))?;
+        // A name without a tag of its own becomes the tag.
         let base = match shared_position(name) {
             Some(_) => format!("{kind}/{text}/"),
             None => format!("{kind}/{{{text}}}/"),

@@ -1,4 +1,6 @@
 //! Follows a prefix as a series of consistent states, by repeating a snapshot scan on each change.
+//!
+//! A *snapshot scan* reads all ranges (shards) as they were at one moment.
 
 use std::time::Duration;
 
@@ -24,7 +26,8 @@ impl Client {
     ///
     /// Each state existed at one moment, and is not older than the previous one. States in between
     /// may be skipped. All keys are read again after a change, at most every 100 ms. If they are
-    /// too large for that, give them one `{tag}` and use [`ScanBuilder::collect_and_watch`].
+    /// too large for that, put them into one range by giving them the same `{tag}` (a part in
+    /// braces), and use [`ScanBuilder::collect_and_watch`].
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -52,6 +55,7 @@ pub struct Follow {
     changes: Option<WatchBuilder>,
     /// The next scan does not start before this time.
     pause: Deadline,
+    /// The read of the next state. It runs in a task, so it survives if `next` is cancelled.
     reading: Option<SpawnedAttempt<Result<State, Error>>>,
 }
 

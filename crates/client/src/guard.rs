@@ -1,4 +1,8 @@
 //! Guards, which make a write depend on one grant of a lock, a leadership or a permit.
+//!
+//! Leaderships (of an election) and permits (of a semaphore) are stored in *slots*, which are keys
+//! attached to the holder's lease. A grant's *fencing token* is a number that grows with every
+//! grant.
 
 use std::fmt;
 use std::str::FromStr;
@@ -80,8 +84,9 @@ impl FromStr for Guard {
     }
 }
 
-/// Returns the hash position of the *home* of a write to `key`, and the condition to send. The home
-/// is the range in whose session the write runs: that of the guard, or else that of the key.
+/// Returns the key hash that selects the *home* of a write to `key`, and the condition to send. The
+/// home is the range (shard) that receives and deduplicates the write: that of the guard, or else
+/// that of the key.
 pub(crate) fn home_and_condition(
     key: &[u8],
     guard: Option<Guard>,

@@ -1,4 +1,5 @@
-//! Pins a client to one cluster, its *home*: the cluster of the first map that it receives.
+//! Pins a client to one cluster, its *home*: the cluster of the first map (the list of nodes and
+//! shards) that it receives.
 //!
 //! An address may later lead to another cluster, which must not get this client's requests.
 //!

@@ -1,8 +1,9 @@
 //! Executes the items of a batch write, each exactly once.
 //!
-//! Each item gets a sequence number in the session of its range, and keeps it through all retries,
-//! so that the range can deduplicate it. A [`Ticket`] holds the numbers of one range's items. The
-//! first attempt may be a request that is shared with other ranges (see [`crate::chunks`]).
+//! Each item gets a sequence number in the client's *session* with its range (shard), and keeps it
+//! through all retries, so that the range can deduplicate it. A [`Ticket`] holds the numbers of one
+//! range's items, which form a *chunk*. The first attempt may be a request that is shared with
+//! other ranges (see [`crate::chunks`]).
 //!
 //! If a range has split since the batch was planned, items without a number are regrouped by range.
 //! Items with a number keep it, and the nodes route them.
@@ -29,6 +30,7 @@ use crate::operation::Operation;
 use crate::session::Ticket;
 use crate::transport::{Connection, Failure};
 
+/// The index of an item in the batch, and its final result.
 type Written = (usize, Result<BatchAnswer, Error>);
 
 /// One item that has no final result yet.
@@ -68,6 +70,7 @@ pub(crate) struct NumberedItems {
     attempts: Attempts,
     /// The pause before the next attempt; `None` if it may follow at once.
     pause: Option<Duration>,
+    /// The items that were rejected because the range does not know their session.
     expired: Expired,
 }
 
@@ -85,8 +88,9 @@ impl Client {
     pub(crate) fn may_share(&self, chunk: &Chunk, items: &[v1::BatchWriteItem]) -> bool {
         let mut chosen = chunk.items.iter().filter_map(|index| items.get(*index));
         let Some(range) = &chunk.range else { return false };
-        // All items keep their numbers until the slowest range has responded. If that were slow
-        // repeatedly, other writes to these ranges would have to wait for free numbers.
+        // Leave out a range that missed the deadline of the last batch. All items keep their
+        // numbers until the slowest range has responded, and a session has only a limited number in
+        // flight, so other writes to these ranges would have to wait.
         let is_late = range.state.is_late.load(Ordering::Relaxed);
         // Without a session, a lost response would leave the outcome of the items unknown.
         let is_known = self.inner.config.sessions && range.state.has_session();

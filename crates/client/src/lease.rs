@@ -25,9 +25,9 @@ impl Client {
     /// Requests a lease that expires `ttl` after its last renewal. The TTL must be between 1 s and
     /// ten years.
     ///
-    /// Keys that are attached to a lease are deleted when it expires. `key` determines the range of
-    /// the lease. You can attach keys with the same `{tag}`, or any key if the keyspace has only
-    /// one range and never splits.
+    /// Keys that are attached to a lease are deleted when it expires. `key` determines the range
+    /// (shard) of the lease. You can attach keys with the same `{tag}` (the part in braces), or any
+    /// key if the keyspace has only one range and never splits.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -68,8 +68,8 @@ impl GrantLease {
 
     /// Sets the id of the lease. By default, the server chooses it.
     ///
-    /// The upper half of the id must equal the upper half of the key's hash position (see
-    /// [`LeaseId::new`]).
+    /// The upper 32 bits of the id must equal those of the key's hash, because the id determines
+    /// the range of the lease (see [`LeaseId::new`]).
     pub fn id(mut self, id: LeaseId) -> Self {
         self.id = id;
         self

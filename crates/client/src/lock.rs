@@ -19,14 +19,14 @@ use crate::error::{Error, LOCK_HELD};
 use crate::guard::Guard;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
-use crate::read::{fit_points, prefer};
+use crate::read::{linearize_if_too_many_points, prefer};
 use crate::tenure::{RENEWALS_PER_TTL, Renewed, Tenure, not_renewed, release_timeout};
 
 /// TTL of a lock that does not set one.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Time after which an acquire request that a release has overtaken is assumed to have arrived.
+/// Delay before a release is repeated, in case a cancelled acquire request arrives after it.
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(500);
 
 impl Client {
@@ -55,6 +55,7 @@ pub struct Lock {
     client: Client,
     name: Bytes,
     ttl: Duration,
+    /// The time for which `acquire` waits; `None` means the client's deadline.
     patience: Option<Duration>,
     value: Bytes,
     read: v1::ReadOptions,
@@ -124,6 +125,8 @@ impl Lock {
         let limit = self.limit()?;
         let limit = self.patience.map_or(limit, |patience| Limit::after(patience.min(TTL_MAX)));
         let mut acquisition = Acquisition::new(&self);
+        // An `Acquisition` releases the lock or its queue entry if it is dropped. Its `confirm`
+        // returns the time until which the grant certainly lasts.
         loop {
             if let Ok(grant) = acquisition.acquire(&self, true, limit).await? {
                 match acquisition.confirm(grant, limit).await {
@@ -168,7 +171,7 @@ impl Lock {
     pub async fn inspect(self) -> Result<LockState, Error> {
         let limit = self.limit()?;
         let Self { client, name, mut read, .. } = self;
-        fit_points(&mut read);
+        linearize_if_too_many_points(&mut read);
         let plan = Plan {
             target: Target::Position(&client.keyspace, position(&name)),
             prefer: prefer(&read),

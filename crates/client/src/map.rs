@@ -1,8 +1,9 @@
 //! The cached cluster map, indexed for routing, and the client's pool of connections.
 //!
-//! The map lists the nodes, keyspaces and ranges. The cached copy may be stale, since it only
-//! selects the node to try first. Leader hints and terms in responses correct it immediately, and a
-//! background stream of map updates corrects it soon after.
+//! The map lists the nodes, keyspaces and ranges (shards). The cached copy may be stale, since it
+//! only selects the node to try first. Leader hints and terms in responses correct it immediately,
+//! and a background stream of map updates corrects it soon after. The *routes* are one version of
+//! the map, indexed for lookups.
 //!
 //! *Seeds* are the endpoints that the user configured. A range's *epoch* increases when it splits.
 //! A range is *hidden* if the map omits it because the user has no permissions for its keyspace.
@@ -40,8 +41,8 @@ use crate::transport::{Connection, Traffic};
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which the nodes are asked for their maps before the endpoints are asked as well.
 const MAJORITY_HEAD_START: Duration = Duration::from_millis(100);
-/// Maximum number of hidden ranges whose state is kept. They look like dropped ones, which never
-/// come back; the oldest ranges are forgotten first.
+/// Maximum number of hidden ranges whose state is kept. A hidden range cannot be told from a
+/// dropped one, so they would accumulate. The oldest ranges are forgotten first.
 const HIDDEN_MAX: usize = 65_536;
 /// Delay before the map stream is opened; clients that live shorter never open one.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ pub(crate) struct RangeState {
     epoch: AtomicU64,
     /// The highest epoch that a response has shown, if that was ahead of the routes.
     pub(crate) seen_epoch: AtomicU64,
-    /// This client's sessions in the range.
+    /// This client's sessions in the range, with which the range deduplicates its writes.
     pub(crate) session: RangeSessions,
     /// Whether the range's items in the last batch request exceeded their deadline.
     pub(crate) is_late: AtomicBool,
@@ -102,8 +103,8 @@ impl Range {
 
     /// Whether the range has not split since this copy, as far as the client knows.
     ///
-    /// If this holds after an operation was numbered, all children of the range will know about
-    /// that operation: see [`RangeSessions::inherit`].
+    /// If this holds after a write got its sequence number, the client also tracks that write in
+    /// every range that is split off later: see [`RangeSessions::inherit`].
     pub(crate) fn is_current(&self) -> bool {
         self.state.epoch.load(Ordering::SeqCst) == self.descriptor.epoch.0
     }
@@ -138,9 +139,10 @@ impl Range {
 /// One version of the cluster map, indexed for routing.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    /// The published map. The ranges below may be ahead of it by splits: see [`crate::splits`].
+    /// The map as the cluster has published it. The ranges below may already include splits that
+    /// responses have revealed: see [`crate::splits`].
     pub(crate) map: ClusterMap,
-    /// Ranges by keyspace name, in ring order.
+    /// Ranges by keyspace name, ordered by the key hashes that they own.
     keyspaces_by_name: BTreeMap<String, Vec<Arc<Range>>>,
     by_id: BTreeMap<RangeId, Arc<Range>>,
     /// The state of ranges that a user's map no longer shows, and that may still execute writes of

@@ -1,8 +1,8 @@
 //! Executes a single write exactly once.
 //!
 //! The request carries a *session tag*: the client id and a sequence number, by which the range
-//! deduplicates retries. If the session has expired and the write provably did not run, the write
-//! is sent again in a new session.
+//! (shard) deduplicates retries. A *session* is the range's record of one client's recent writes.
+//! If it has expired and the write provably did not run, the write is sent again in a new session.
 
 use holdfast_wire::v1;
 
@@ -39,8 +39,8 @@ tagged!(PutRequest, DeleteRequest, IncrementRequest);
 tagged!(LeaseGrantRequest, LeaseRevokeRequest);
 
 impl Client {
-    /// Executes `request`, one operation at `position`, exactly once, or at most once if
-    /// the client has no sessions.
+    /// Executes `request`, one operation on the key whose hash is `position`, exactly once, or at
+    /// most once if the client has no sessions.
     ///
     /// # Errors
     /// As [`crate::call`].
@@ -60,6 +60,7 @@ impl Client {
         plan.kind = Kind::Deduplicated;
         let mut last = None;
         for _ in 0..SESSIONS_MAX {
+            // The ticket reserves one sequence number until the write has its response.
             let numbered = self.inner.number_at(&self.keyspace, target, 1, limit).await?;
             let Some((_, mut ticket)) = numbered else { break };
             request.set_session(ticket.tag());

@@ -1,4 +1,8 @@
 //! Building blocks of transactions and batches.
+//!
+//! A *range* is a shard, chosen by the hash of a key. Keys with the same `{tag}` (the part in
+//! braces) are in the same range. An *interval* is a span of keys in key order, and may cover all
+//! ranges.
 
 use std::time::Duration;
 
@@ -8,7 +12,8 @@ use holdfast_wire::v1;
 
 use crate::error::Error;
 
-/// The TTL of a put that keeps the expiry. Earlier servers reject it, and so cannot ignore that.
+/// The TTL that is sent with a put that keeps the key's expiry. Older servers, which would ignore
+/// the flag `keep_expiry`, reject this TTL.
 pub(crate) const KEPT_TTL_MS: Option<u64> = Some(0);
 
 /// One operation of a transaction or a batch.

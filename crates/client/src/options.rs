@@ -1,4 +1,4 @@
-//! Options that several requests share.
+//! Options that several requests share, as macros that add methods to the request builders.
 
 /// Adds `deadline` to a request builder with a `client` field.
 macro_rules! with_deadline {
@@ -27,8 +27,9 @@ macro_rules! with_read_options {
             self
         }
 
-        /// Requires a state at least as recent as `point`, which comes from an earlier response,
-        /// whichever replica serves the read. A read with more than 1,024 points is linearizable.
+        /// Requires a state at least as recent as `point` (a range and its revision, from an
+        /// earlier response), whichever replica serves the read. A read with more than 1,024 points
+        /// is linearizable.
         pub fn at_least(mut self, point: $crate::types::ReadPoint) -> Self {
             self.read.min_points.push(point.into());
             self
@@ -63,7 +64,7 @@ macro_rules! with_condition {
     };
 }
 
-/// Adds a guard to a request builder with a `guard` field.
+/// Adds a guard (the condition that a lock is still held) to a builder with a `guard` field.
 macro_rules! with_guard {
     () => {
         /// Requires that a grant of a lock, a leadership or a permit still holds. Otherwise the

@@ -21,6 +21,7 @@ pub(crate) struct Reachability {
     /// Whether the cluster has responded at the address, and no request has failed there since.
     is_confirmed: AtomicBool,
     probes: Mutex<Probes>,
+    /// Wakes the requests that wait for a probe.
     finished: Notify,
 }
 
@@ -33,6 +34,7 @@ struct Probes {
 
 #[derive(Clone, Copy, Debug)]
 struct Running {
+    /// The time until which requests wait for this probe before they take another route.
     head_start: Deadline,
     /// A probe that has not finished by then was dropped, together with its runtime.
     limit: Deadline,
@@ -47,9 +49,9 @@ struct Failed {
 /// Whether a probe waits for the backoff after a failed one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// Requests have another route.
+    /// Wait for the backoff, because requests have another route.
     WhenDue,
-    /// They have none.
+    /// Probe at once, because requests have no other route.
     Now,
 }
 

@@ -1,4 +1,7 @@
 //! Reading single keys.
+//!
+//! A *read point* is a range (shard) and one of its revisions, taken from an earlier response. A
+//! read that carries it sees no older state of that range.
 
 use bytes::Bytes;
 use holdfast_model::{Revision, position};
@@ -50,7 +53,7 @@ pub(crate) fn prefer(read: &v1::ReadOptions) -> Prefer {
 
 /// Makes a read linearizable if it has more than [`POINTS_MAX`] read points, as after a scan of
 /// many ranges. It then sees every state that an earlier response has shown.
-pub(crate) fn fit_points(read: &mut v1::ReadOptions) {
+pub(crate) fn linearize_if_too_many_points(read: &mut v1::ReadOptions) {
     if read.min_points.len() > POINTS_MAX {
         *read = v1::ReadOptions::default();
     }
@@ -83,8 +86,9 @@ impl Get {
 
     /// Reads the key as of an earlier revision of its range, as far back as history is retained.
     ///
-    /// The revision must come from the same key or `{tag}`, because each range counts its own. To
-    /// read any keys at one moment, use [`Client::get_together`].
+    /// The revision must come from a key in the same range, because each range counts its own. Keys
+    /// with the same `{tag}` (the part in braces) share a range. To read any keys at one moment,
+    /// use [`Client::get_together`].
     pub fn at_revision(mut self, revision: Revision) -> Self {
         self.revision = revision;
         self
@@ -101,7 +105,7 @@ impl Get {
     pub async fn send(self) -> Result<GetAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, mut read, revision } = self;
-        fit_points(&mut read);
+        linearize_if_too_many_points(&mut read);
         let plan = Plan {
             target: Target::Position(&client.keyspace, position(&key)),
             prefer: prefer(&read),

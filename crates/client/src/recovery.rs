@@ -1,4 +1,9 @@
-//! Recovery after a majority of the replicas of some ranges is permanently lost.
+//! Recovery after a majority of the replicas of some ranges (shards) is permanently lost.
+//!
+//! The operator requests a *plan* and confirms it. Each range is then rebuilt from its *survivor*,
+//! the remaining replica with the newest log. A range without one is created empty, and can stay
+//! *suspended* (rejecting clients) until it has been *filled* from a backup. The *system range*
+//! stores the cluster's own metadata.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Ordered scans, which stream pages and resume after a failure where they stopped.
 //!
-//! The first page fixes a *read point* (a revision and a time) for each range. Every page except
-//! the last has a resume token, with which any node can continue the scan at these read points.
+//! The first page fixes a *read point* (a revision and a time) for each range (shard). Every page
+//! except the last has a resume token, with which any node can continue the scan at these read
+//! points.
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +19,7 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
-use crate::read::{fit_points, prefer};
+use crate::read::{linearize_if_too_many_points, prefer};
 use crate::spawned::SpawnedAttempt;
 use crate::streams::{StreamError, StreamRouter, open, shared_position};
 use crate::transport::Failure;
@@ -102,8 +103,9 @@ impl ScanBuilder {
 
     /// Reads only keys stored in this range.
     ///
-    /// The scan keeps the span that the range has when it begins. To read a keyspace that may split
-    /// range by range, check afterwards that the epochs in the cluster map have not changed.
+    /// The scan keeps the span (interval of key hashes) that the range has when it begins. To read
+    /// a keyspace that may split range by range, check afterwards that no range has split: its
+    /// epoch in the cluster map must be unchanged.
     pub fn range_id(mut self, range: RangeId) -> Self {
         self.request.range_id = range.0;
         self
@@ -122,7 +124,7 @@ impl ScanBuilder {
     pub fn start(self) -> Result<Scan, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, mut request, mut read } = self;
-        fit_points(&mut read);
+        linearize_if_too_many_points(&mut read);
         request.keyspace = client.wire_keyspace();
         request.direct = client.inner.config.direct;
         let prefer = prefer(&read);

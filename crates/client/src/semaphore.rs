@@ -1,4 +1,7 @@
 //! Semaphores: a limited number of holders at a time, each with a slot and a fencing token.
+//!
+//! A *slot* is the number of a permit, and the *fencing token* is a number that grows with every
+//! grant. A [`FairQueue`] stores the holders and waiters in keys; a [`View`] is one read of it.
 
 use std::time::Duration;
 
@@ -21,7 +24,8 @@ impl Client {
     /// rejected while any client holds or waits for a permit.
     ///
     /// The semaphore is stored in keys that begin with `semaphore/{name}/`, which exist only while
-    /// it is in use. If the name contains a `{tag}`, that tag determines their range.
+    /// it is in use. If the name contains a `{tag}` (a part in braces), only that tag is hashed to
+    /// choose their range (shard).
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -60,6 +64,7 @@ pub struct Semaphore {
     permits: u32,
     ttl: Duration,
     value: Bytes,
+    /// The time for which `acquire` waits; `None` means the client's deadline.
     patience: Option<Duration>,
 }
 

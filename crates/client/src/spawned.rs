@@ -1,6 +1,7 @@
-//! Attempts that keep running in a task when their caller stops waiting.
+//! Runs an attempt to open or read a stream in a task, so that it continues when its caller stops
+//! waiting.
 //!
-//! They make `next` on scans and watches cancel safe. A caller may poll a stream only briefly each
+//! This makes `next` on scans and watches cancel safe. A caller may poll a stream only briefly each
 //! time, for example in `select!`. If each poll restarted the attempt to open the stream, a slow
 //! attempt would never finish. The attempt must not be suspended between polls either, because
 //! other requests wait for the connection that it is opening.

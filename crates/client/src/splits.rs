@@ -1,11 +1,13 @@
 //! Handles range splits that a response reveals before the cluster map does.
 //!
-//! In a split, the *parent* keeps the lower half of its span, and a *child* takes the upper half.
-//! The map lists the child as *planned* beforehand. A response reveals the split by its *epoch*, a
-//! number that increases with each split of a range.
+//! A range (shard) owns a *span* of key hashes. In a split, the *parent* keeps the lower half, and
+//! a *child* takes the upper half. The map lists the child as *planned* beforehand. A response
+//! reveals the split by its *epoch*, a number that increases with each split of a range. The
+//! *routes* are the client's lookup tables, which it builds from the map.
 //!
-//! Nodes route by key, so a stale map costs a request at most one hop. Sessions need an exact map,
-//! because a session that is opened in the parent after the split does not exist in the child.
+//! Nodes route by key, so a stale map costs a request at most one hop. Sessions, with which a range
+//! deduplicates writes, need an exact map: a session that is opened in the parent after the split
+//! does not exist in the child.
 //!
 //! Invariants:
 //! * A planned child is used only after a response of its parent, or its own, has shown the split.
@@ -47,10 +49,12 @@ impl Inner {
     /// request was routed.
     #[cold]
     fn notice_split(&self, range: &Range, header: &v1::Header, path: &str) {
+        // `defect!` is true only if a test enables the seeded bug: here, missing this split.
         if path == method::SESSION_OPEN.path && defect!(SDK_IGNORES_EPOCH) {
             return;
         }
-        // The response to a guarded write is from the range of its key, not of its guard.
+        // Another range may have responded: a write that requires a lock is routed to the range of
+        // that lock, but its response is from the range of its key.
         let is_known = |other: &Arc<Range>| other.descriptor.epoch.0 >= header.range_epoch;
         if header.range_id != range.id().0
             && self.cache.routes().range(RangeId(header.range_id)).is_some_and(is_known)
@@ -67,6 +71,7 @@ impl Inner {
         if range.state.seen_epoch.fetch_max(shown, Ordering::Relaxed) < shown {
             self.cache.anticipate_split(range.id());
         }
+        // The planned child does not explain the epoch, so a newer map is needed.
         if child.is_none_or(|child| child.epoch.0 != shown || shown != header.range_epoch) {
             self.fetch_map_soon();
         }

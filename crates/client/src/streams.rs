@@ -1,4 +1,7 @@
 //! Opens the gRPC streams of scans and watches, and decides whether a broken one is reopened.
+//!
+//! An *attempt* is one try to open the stream at one node. The *map* is the client's cached list of
+//! the ranges (shards) and their nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,14 +59,17 @@ impl From<Error> for StreamError {
 /// node that failed, and the backoff grows until the stream makes progress.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamRouter {
+    /// The retry state: the backoff, and the node to avoid.
     attempts: Attempts,
     /// The node at which the stream was last opened.
     contacted: Option<Arc<Connection>>,
+    /// The range to which the stream was last routed, if any.
     range: Option<Arc<Range>>,
     /// The stream is not reopened before this time.
     reopen_at: Deadline,
     /// The time from which the stream counts as working; `None` while it is being opened.
-    proven: Option<Deadline>,
+    working_from: Option<Deadline>,
+    /// Whether the stream has made progress since it was last opened.
     has_served: bool,
 }
 
@@ -82,18 +88,18 @@ impl StreamRouter {
             contacted: None,
             range: None,
             reopen_at: Deadline::after(Duration::ZERO),
-            proven: None,
+            working_from: None,
             has_served: false,
         }
     }
 
-    /// Opens a stream over the keys at the hash position `place`, or at any position if that is
-    /// `None`. `is_finite` is set if the server closes the stream by itself, as for a scan.
+    /// Opens a stream over the keys with the hash `key_hash`, or with any hash if that is `None`.
+    /// `is_finite` is set if the server closes the stream by itself, as for a scan.
     pub(crate) async fn open<Q, S>(
         &mut self,
         client: &Client,
         path: &'static str,
-        place: Option<u64>,
+        key_hash: Option<u64>,
         requests: impl Stream<Item = Q> + Send + 'static,
         is_finite: bool,
         limit: Limit,
@@ -104,8 +110,8 @@ impl StreamRouter {
     {
         self.reopen_at.wait().await;
         client.inner.renew_map(&self.attempts, limit.deadline).await;
-        let range = client.range_of_stream(place, limit).await;
-        // The search gives up shortly before the deadline, and would do so again at once.
+        let range = client.range_of_stream(key_hash, limit).await;
+        // Finding the range fails shortly before the deadline, so an immediate retry would spin.
         self.range = range.inspect_err(|_| self.reopen_at = Deadline::after(ATTEMPT_MIN))?;
         let found = client.inner.choose(self.range.as_deref(), &self.attempts);
         let contacted =
@@ -115,7 +121,7 @@ impl StreamRouter {
         let contacted =
             client.inner.route(contacted, range, &mut self.attempts, Traffic::Streams).await;
         self.contacted = Some(contacted.clone());
-        (self.has_served, self.proven) = (false, None);
+        (self.has_served, self.working_from) = (false, None);
         let time_limit = self.open_time_limit(limit, client.inner.config.direct);
         let opened = timeout(time_limit, open(&contacted, path, requests, is_finite)).await;
         opened.unwrap_or(Err(Failure::TimedOut)).map_err(|failure| self.broke(client, failure))
@@ -151,7 +157,7 @@ impl StreamRouter {
 
     /// Records that the server has begun to serve the stream.
     pub(crate) fn established(&mut self) {
-        self.proven = Some(Deadline::after(PROVEN_AFTER));
+        self.working_from = Some(Deadline::after(PROVEN_AFTER));
     }
 
     /// Records that the stream has made progress: if it breaks now, it is reopened at once.
@@ -168,7 +174,7 @@ impl StreamRouter {
         if !matches!(failure, Failure::Status(_)) {
             contacted.suspect();
         }
-        let works = self.has_served || self.proven.is_some_and(Deadline::has_passed);
+        let works = self.has_served || self.working_from.is_some_and(Deadline::has_passed);
         if works {
             self.attempts.recovered();
         }
@@ -179,7 +185,7 @@ impl StreamRouter {
         match self.attempts.judge(&failure, self.range.as_deref(), &contacted) {
             // The token of an open stream has expired, and the client may have a newer one.
             Next::End(CallError { error: error @ Error::Unauthenticated(_), .. })
-                if self.proven.is_some() =>
+                if self.working_from.is_some() =>
             {
                 self.reopen_at = Deadline::after(client.inner.jitter(TOKEN_PAUSE));
                 StreamError::Retryable(error)
@@ -239,17 +245,17 @@ pub(crate) fn shared_position(prefix: &[u8]) -> Option<u64> {
 }
 
 impl Client {
-    /// Returns the only range with keys at `place` (`None` = any position), if there is one.
+    /// Returns the only range with keys at `key_hash` (`None` = any position), if there is one.
     async fn range_of_stream(
         &self,
-        place: Option<u64>,
+        key_hash: Option<u64>,
         limit: Limit,
     ) -> Result<Option<Arc<Range>>, Error> {
-        let first = Target::Position(&self.keyspace, place.unwrap_or_default());
+        let first = Target::Position(&self.keyspace, key_hash.unwrap_or_default());
         let range = self.inner.resolve(first, limit).await?;
         let ranges = self.inner.cache.routes().ranges(&self.keyspace).map_or(0, <[_]>::len);
         // If the keyspace has only one range, it stores all keys.
-        Ok(range.filter(|_| place.is_some() || ranges == 1))
+        Ok(range.filter(|_| key_hash.is_some() || ranges == 1))
     }
 }
 

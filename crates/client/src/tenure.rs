@@ -39,6 +39,7 @@ pub(crate) struct Tenure {
     clock: Arc<dyn Clock>,
     /// Monotonic time at which it ends; zero once it is known to be lost.
     ends: watch::Receiver<Duration>,
+    /// Dropping this stops the task that sends the renewals.
     _alive: watch::Sender<()>,
 }
 

@@ -118,6 +118,8 @@ impl Transaction {
     pub fn put_keeping_expiry(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
         let mut state = self.state.lock();
+        // `Keep` preserves the stored expiry. If this transaction has already replaced or created
+        // the key, there is none to preserve.
         let write = match state.writes.get(&key) {
             Some(Write::Put(_)) => Write::Put(value),
             // The increment has created the key.
@@ -125,6 +127,7 @@ impl Transaction {
                 Write::Put(value)
             }
             Some(Write::Delete) => {
+                // The key will not exist, so the commit fails.
                 state.missing = Some(key);
                 return;
             }

@@ -2,7 +2,7 @@
 //!
 //! Unary requests are framed here by hand (one buffer out, one body in), because every put and get
 //! is one. Streams go through tonic. Unlike tonic's channel, this transport knows whether a failed
-//! request was ever sent, which decides whether a write without a session may be retried.
+//! request was ever sent, which decides whether a write that cannot be deduplicated may be retried.
 //!
 //! Watches and scans use a second connection. Data that the application leaves unread fills the
 //! connection's flow-control window, and must not delay the responses to unary requests.
@@ -67,7 +67,8 @@ const TAKEN_OVER_AFTER: Duration = Duration::from_secs(2);
 const REDIAL_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Shortest time between two connections that are made in search of a better node.
 const REDIAL_AGE_MIN: Duration = Duration::from_millis(250);
-/// Steps of a probe, each within the connect timeout: connecting, and two requests.
+/// Steps of a probe, which checks that an address leads to the cluster: connecting, and two
+/// requests. Each may take as long as the connect timeout.
 const PROBE_STEPS: u32 = 3;
 /// A node that failed is avoided for this long if another one can serve.
 const SUSPECT_PERIOD: Duration = Duration::from_millis(500);
@@ -80,7 +81,7 @@ const RESPONSE_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX;
 /// Largest stream message accepted: an event contains the values before and after a change.
 const STREAM_MESSAGE_BYTES_MAX: usize = 2 * PEER_MESSAGE_BYTES_MAX;
 
-/// The reason why an attempt failed, as far as the transport can tell.
+/// The reason why an attempt (one request to one node) failed, as far as the transport can tell.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// Nothing was sent, so the node cannot have seen the request.
@@ -128,7 +129,8 @@ struct OpenConnection {
     sender: Sender,
     /// Read from the monotonic clock, which keeps running while the machine sleeps.
     opened_at: Duration,
-    /// Measured by the timers, which stand still while the machine sleeps.
+    /// Expires [`LIFE_MAX`] after opening. Timers stand still while the machine sleeps, so this
+    /// shows how long it has been awake.
     life: Deadline,
     /// Whether its node has said that it belongs to the client's cluster.
     is_verified: AtomicBool,

@@ -1,7 +1,9 @@
 //! Transactions: conditions and operations on any keys of a keyspace, in one request.
 //!
-//! The request goes to the *home* range, which is that of the guard or of the first key. The leader
-//! of that range coordinates the commit, and its session deduplicates retries.
+//! Keys are sharded over *ranges*; those with the same `{tag}` (the part in braces) share one. A
+//! transaction may have a *guard*, which requires that a lock is still held. The request goes to
+//! the *home* range, which is that of the guard's lock, or else of the first key. The leader of
+//! that range coordinates the commit and deduplicates retries.
 
 use holdfast_model::{Revision, position};
 use holdfast_wire::v1;
@@ -76,8 +78,8 @@ pub struct TxnAnswer {
     /// The revision of the change, or 0 if nothing changed. If several ranges changed, the lowest
     /// of their revisions; use [`TxnDetails::revisions`] in a later condition.
     pub revision: Revision,
-    /// The node that responded, and the point at which the range of the guard, or else of the first
-    /// key, ran it.
+    /// The node that responded, and the revision of the coordinating range: that of the guard, or
+    /// else of the first key.
     pub origin: Origin,
 }
 
@@ -89,8 +91,8 @@ pub struct TxnDetails {
     pub answer: TxnAnswer,
     /// For each result, the revision of its change, or 0 if it changed nothing.
     pub revisions: Vec<Revision>,
-    /// A read point for each range of the transaction. A follower read that is given all of them
-    /// with [`Get::at_least`](crate::Get::at_least) sees the changes.
+    /// A read point (range and revision) for each range of the transaction. A follower read that is
+    /// given all of them with [`Get::at_least`](crate::Get::at_least) sees the changes.
     pub points: Vec<ReadPoint>,
 }
 

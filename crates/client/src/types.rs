@@ -1,4 +1,7 @@
 //! Types that requests and responses share.
+//!
+//! A *range* is a shard, replicated with Raft. It numbers its changes with *revisions*, and has a
+//! replicated clock by which its keys expire.
 
 use std::time::Duration;
 

@@ -47,6 +47,7 @@ type Function<'a, E> = Box<dyn FnMut(Option<Bytes>) -> Result<Bytes, E> + Send +
 pub struct Update<'a, E> {
     client: Client,
     key: Bytes,
+    /// A grant of a lock that must still hold when the value is written.
     guard: Option<Guard>,
     function: Function<'a, E>,
 }

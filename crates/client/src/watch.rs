@@ -2,6 +2,9 @@
 //!
 //! A watch keeps the resume token of everything it has returned. If its stream breaks, another node
 //! continues from that token, so no event is missed or returned twice.
+//!
+//! Each range (shard) counts its own revisions, so the token has a position for each of them. Keys
+//! with the same `{tag}` (the part in braces) are in one range.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,8 +32,8 @@ use crate::types::Entry;
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Id of the watch; each stream carries only one.
 const WATCH_ID: u64 = 1;
-/// Maximum size of a revision that arrives in parts, which are buffered until the last one: more
-/// than the largest single removal needs, with 100,000 of the longest keys.
+/// Maximum size of a revision that arrives in several messages, which are buffered until the last
+/// one. It exceeds the largest possible deletion, which has 100,000 of the longest keys.
 const JOINED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 impl Client {
@@ -57,6 +60,7 @@ impl Client {
     }
 
     fn watch_with(&self, key: Bytes, prefix: bool) -> WatchBuilder {
+        // `parts` allows the server to split a large revision over several messages.
         let (watch_id, parts) = (WATCH_ID, true);
         let create = v1::WatchCreate { watch_id, key, prefix, parts, ..Default::default() };
         WatchBuilder { client: self.clone(), create, progress: false, grouped: false }

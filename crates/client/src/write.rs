@@ -104,7 +104,9 @@ pub struct Put {
     ttl: Option<Duration>,
     lease: LeaseId,
     keep_expiry: bool,
+    /// A condition on the current state of the key.
     condition: Option<Condition>,
+    /// A grant of a lock that must still hold when the write is applied.
     guard: Option<Guard>,
     return_previous: bool,
 }

@@ -1,4 +1,7 @@
-//! The grammar of `holdfast cluster`.
+//! The grammar of `holdfast cluster`. Doc comments are the help text.
+//!
+//! A *range* is a shard of a keyspace: one Raft group, which owns a *span* of key hashes. The
+//! *balancer* spreads the leaders of the ranges over the nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Rewords clap's errors about invalid command lines, as text and as JSON.
+//! Rewords clap's errors about invalid command lines, as text and as JSON. The *grammar* is the
+//! clap definition of all commands.
 
 use std::error::Error;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! The grammar of `holdfast keyspace`.
+//! The grammar of `holdfast keyspace`. A keyspace is a named set of keys, sharded into *ranges*.
 
 use clap::{Args, Subcommand, ValueEnum};
 

@@ -76,12 +76,12 @@ pub struct Cli {
     /// Keyspace to use.
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", default_value = "default")]
     pub keyspace: String,
-    /// Whether `keyspace` was given, see [`is_given`].
+    /// Whether `--keyspace` or `HOLDFAST_KEYSPACE` was given.
     #[arg(skip)]
-    pub names_keyspace: bool,
-    /// Whether the command line itself has `keyspace`, see [`is_typed`].
+    pub is_keyspace_given: bool,
+    /// Whether `--keyspace` was given on the command line, not only in the environment.
     #[arg(skip)]
-    pub types_keyspace: bool,
+    pub has_keyspace_flag: bool,
     /// Token or API key to authenticate with. Prefer HOLDFAST_TOKEN, because other users of this
     /// machine can read command-line arguments.
     #[arg(long, global = true, env = "HOLDFAST_TOKEN", hide_env_values = true)]
@@ -100,8 +100,9 @@ pub struct Cli {
     pub key_file: Option<OsString>,
     /// Whether the command line itself names a certificate or its key, see [`is_typed`].
     #[arg(skip)]
-    pub names_certificate: bool,
-    /// Files for encrypted connections; `profile` completes them.
+    pub has_certificate_flag: bool,
+    /// The TLS files to use, which the module `profile` takes from the options or the user's
+    /// configuration file.
     #[arg(skip)]
     pub tls: Option<Files>,
     /// Output format. `holdfast local` ignores the environment variable.
@@ -114,7 +115,7 @@ pub struct Cli {
     /// indefinitely.
     #[arg(long = "timeout", value_name = "LIMIT", global = true, env = "HOLDFAST_TIMEOUT")]
     #[arg(value_parser = Unquoted(time_limit))]
-    pub patience: Option<Duration>,
+    pub given_timeout: Option<Duration>,
     /// Have the first endpoint serve or reject the request itself, without forwarding it to another
     /// node.
     #[arg(long, global = true)]
@@ -127,7 +128,7 @@ pub struct Cli {
 impl Cli {
     /// Time limit of one call.
     pub fn timeout(&self) -> Duration {
-        let limit = self.patience.unwrap_or(REQUEST_DEADLINE_DEFAULT);
+        let limit = self.given_timeout.unwrap_or(REQUEST_DEADLINE_DEFAULT);
         if self.command.waits() { limit.min(REQUEST_DEADLINE_MAX) } else { limit }
     }
 }

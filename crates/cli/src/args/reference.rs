@@ -1,4 +1,5 @@
-//! Renders `docs/reference/cli.md` from the grammar, and tests that the committed page is current.
+//! Renders `docs/reference/cli.md` from the grammar (the clap definition of all commands), and
+//! tests that the committed page is current.
 //!
 //! The page is built from the parts of the grammar, not from clap's rendered help, which depends on
 //! the width of the terminal and shows the current values of environment variables.

@@ -1,6 +1,8 @@
-//! The global options as env files, mounted secrets and templates leave them.
+//! Cleans and checks the global options. Values from env files, mounted secrets and templates often
+//! come with quotes or white space, or are empty.
 //!
-//! Variables are never changed, because `holdfast lock` passes them on to its command.
+//! The environment variables themselves are never changed, because `holdfast lock` passes them on
+//! to its command.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -37,7 +39,7 @@ impl<P: TypedValueParser> TypedValueParser for Unquoted<P> {
     }
 }
 
-/// Returns the value of the variable of `argument`, without what surrounds it.
+/// Returns the environment variable of `argument`, without quotes or white space around it.
 fn variable_of(argument: &Arg) -> Option<String> {
     let value = std::env::var(argument.get_env()?).ok()?;
     Some(unquoted(&value).to_owned())
@@ -64,13 +66,13 @@ pub fn of_variable(error: &clap::Error) -> Option<clap::Error> {
     Some(clap::Error::raw(error.kind(), text.trim_start_matches("error: ")).with_cmd(&grammar))
 }
 
-/// Removes from the options what is not part of their values.
+/// Removes quotes and white space around the options, and records where the keyspace came from.
 pub fn clean(cli: &mut Cli, matches: &ArgMatches) {
     cli.endpoints = endpoints(&cli.endpoints.join(","));
     cli.token = cli.token.as_deref().map(|token| unquoted(token).to_owned());
-    cli.names_keyspace = is_given(matches, "keyspace");
-    cli.types_keyspace = is_typed(matches, "keyspace");
-    if !cli.types_keyspace {
+    cli.is_keyspace_given = is_given(matches, "keyspace");
+    cli.has_keyspace_flag = is_typed(matches, "keyspace");
+    if !cli.has_keyspace_flag {
         cli.keyspace = unquoted(&cli.keyspace).to_owned();
     }
     for file in [&mut cli.ca_file, &mut cli.certificate_file, &mut cli.key_file] {
@@ -92,7 +94,7 @@ pub fn endpoints(list: &str) -> Vec<String> {
     setting::items(list).map(endpoint).collect()
 }
 
-/// Returns the path without what surrounds it, unless a file has exactly this name.
+/// Returns the path without quotes or white space around it, unless a file has exactly this name.
 fn path(given: OsString) -> OsString {
     match given.to_str() {
         Some(text) if !Path::new(text).exists() => unquoted(text).into(),

@@ -1,4 +1,7 @@
-//! The grammar of `holdfast tenant`.
+//! The grammar of `holdfast tenant`. Doc comments are the help text.
+//!
+//! A *tenant* is an etcd-compatible keyspace with its own CA. Clients with a certificate from that
+//! CA can access only this keyspace.
 
 use std::path::PathBuf;
 

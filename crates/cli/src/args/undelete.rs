@@ -1,4 +1,5 @@
-//! The grammar of `holdfast undelete`.
+//! The grammar of `holdfast undelete`, which restores deleted keys from their retained old versions
+//! (the *history*) or from backups. Doc comments of arguments are the help text.
 
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ pub struct UndeleteArgs {
     pub options: ArchiveOptions,
 }
 
-/// A revision of one range, or of any.
+/// A revision of one range (shard), or of any range if `range` is `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeRevision {
     /// The ID of the range.

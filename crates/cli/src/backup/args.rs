@@ -1,4 +1,8 @@
 //! The grammar of `holdfast backup`. Doc comments of commands and arguments are the help text.
+//!
+//! A *store* is a directory or bucket with backups. A *chain* is a full backup with its incremental
+//! backups. A *schedule* is the name under which the cluster tracks a series of backups. A
+//! *salvage* is a backup of the remaining replicas, taken without a quorum.
 
 use std::time::Duration;
 

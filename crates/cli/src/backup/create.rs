@@ -1,5 +1,9 @@
 //! `holdfast backup create`, which takes one backup, and `holdfast backup run`, which keeps taking
 //! backups on a schedule. This module sets up the job, handles signals and shows progress.
+//!
+//! A *schedule* is a named series of backups, and its *runner* is the one process that takes them.
+//! The *archive* is the store (directory or bucket) with its encryption keys. A *salvage* is a
+//! backup of the remaining replicas, taken without a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +84,8 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     } else {
         output::line(&events::created_text(&created))?;
     }
-    // A flag that hid this in a cron job would also accept the next loss without being noticed.
+    // Gaps are data that the backup lacks. No flag suppresses this exit code: in a cron job, it
+    // would also hide the next loss.
     Ok(if created.verdict.gaps.is_empty() { Exit::Done } else { Exit::No })
 }
 
@@ -99,8 +104,8 @@ pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
     let stop = Interrupt::listen()?.wait();
     tokio::select! {
         stopped = job.run(timetable, stop) => stopped.map_err(failure)?,
-        // The cluster held the schedule's lock and retained revisions, so nothing is left to
-        // release.
+        // The schedule's lock and retained revisions were in the replaced cluster, so nothing is
+        // left to release.
         error = replaced::wait(cli, &client) => return Err(error),
     }
     log.line("stopped", "stopped", json!({}));
@@ -108,10 +113,10 @@ pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
 }
 
 fn job(cli: &Cli, client: &Client, arguments: &JobArgs, command: &str) -> Result<Job> {
-    if arguments.prefix.is_some() && !cli.types_keyspace {
+    if arguments.prefix.is_some() && !cli.has_keyspace_flag {
         return Err(refused("--prefix requires --keyspace, such as `--keyspace default`"));
     }
-    let keyspaces = cli.types_keyspace.then(|| cli.keyspace.clone()).into_iter().collect();
+    let keyspaces = cli.has_keyspace_flag.then(|| cli.keyspace.clone()).into_iter().collect();
     let scope = Scope { keyspaces, prefix: arguments.prefix.clone().unwrap_or_default().into() };
     let source = Arc::new(client.backups());
     let archive = arguments.archive.open(Access::Write)?;
@@ -153,6 +158,7 @@ impl Observer for Display {
             Event::Asked { runner } => {
                 self.note(&format!("asked {runner} for the backup; waiting for it"));
             }
+            // Another process holds the schedule, so this one waits.
             Event::Standby { runner } => self.note(&format!("waiting for {runner}")),
             Event::Warning(text) => {
                 self.note(&format!("warning: {text}"));

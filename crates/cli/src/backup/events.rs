@@ -1,4 +1,9 @@
 //! Formats a new backup as text or JSON, and prints the event log of `holdfast backup run`.
+//!
+//! A *schedule* is a named series of backups, which only one process (its *runner*) takes; others
+//! stand by. A *cut* is the consistent state that a backup captures. A *salvage* is a backup taken
+//! without a quorum. Verification yields a *verdict* for each backup, and a *fault* for each
+//! corrupt or missing object.
 
 use holdfast_backup::create::{Created, Event, Observer};
 use holdfast_backup::format::{Summary, format_time};

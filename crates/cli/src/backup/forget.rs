@@ -1,4 +1,7 @@
 //! `holdfast backup forget`: deletes a backup schedule from the cluster, but keeps its backups.
+//!
+//! A *schedule* is the name under which the cluster tracks a series of backups. Its *runner* is the
+//! process that is taking them, if any.
 
 use anyhow::Result;
 use holdfast_wire::v1::ForgetScheduleRequest;

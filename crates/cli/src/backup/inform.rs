@@ -21,8 +21,8 @@ const ENDPOINT_LIMIT: Duration = Duration::from_secs(2);
 /// Timeout of the report, which cannot succeed while the cluster has no quorum.
 const QUORUM_LIMIT: Duration = Duration::from_secs(3);
 
-/// Lists the backups of the chosen cluster. Among several, the default is that of the endpoints, so
-/// that a nightly job continues after a restore into a new cluster.
+/// Lists the backups of the chosen cluster. If the store has several clusters, the default is the
+/// one behind the endpoints, so that a nightly job continues after a restore into a new cluster.
 pub async fn catalog(cli: &Cli, store: &ArchiveArgs, choice: &ClusterChoice) -> Result<Catalog> {
     let archive = store.open(Access::Read)?;
     let mut cluster = choice.cluster.clone();
@@ -50,7 +50,8 @@ pub async fn cluster(cli: &Cli, catalog: &Catalog) {
     }
 }
 
-/// Applies the profile. Settings that are unusable leave the command without endpoints.
+/// Applies the profile (the user's configuration file). If its settings are unusable, the command
+/// runs without endpoints, and so reports nothing.
 pub fn configure(cli: &mut Cli, names_endpoints: bool) {
     let is_complete = profile::complete(cli, names_endpoints).is_ok();
     // Taken, because otherwise a certificate that cannot be read would fail the command.
@@ -60,6 +61,7 @@ pub fn configure(cli: &mut Cli, names_endpoints: bool) {
     }
 }
 
+/// Returns the name of the cluster behind the first endpoint that reports one.
 async fn connected(cli: &Cli) -> Option<String> {
     for address in &cli.endpoints {
         if let Some(found) = cluster_at(address, ENDPOINT_LIMIT).await {

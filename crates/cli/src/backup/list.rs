@@ -2,7 +2,8 @@
 //!
 //! Backups are grouped into *chains*: a full backup with the incremental ones that build on it.
 //! Each backup has one or more *cuts*, which are the consistent states that can be restored. A
-//! *salvage* is a backup of the remaining replicas, taken without a quorum.
+//! *salvage* is a backup of the remaining replicas, taken without a quorum. The *catalog* lists the
+//! backups of one cluster, and a *manifest* is the file that describes one backup.
 
 use anyhow::Result;
 use holdfast_backup::Error;
@@ -40,7 +41,7 @@ pub async fn run(form: Output, arguments: &ListArgs) -> Result<Exit> {
     Ok(if problems.is_empty() { Exit::Done } else { Exit::No })
 }
 
-/// Fails if a key is needed and nothing can be read without it.
+/// Fails if an encryption key is missing and no backup can be read without it.
 pub fn require_key(catalog: &Catalog) -> Result<()> {
     let mut errors = catalog.unreadable().iter().map(|backup| &backup.error);
     match errors.rfind(|error| matches!(error, Error::WrongKey { .. })) {
@@ -121,6 +122,8 @@ fn chains(catalog: &Catalog, shows_all: bool) -> String {
 fn heading(backups: &[&Backup], recoveries: u64) -> String {
     let Backup { summary, key_id, .. } = backups[0];
     let mut parts = Vec::new();
+    // A schedule is a named series of backups. A backup with a lower count of recoveries predates
+    // the last recovery from a lost quorum.
     parts.extend((!summary.is_salvage).then(|| format!("schedule {}", summary.schedule)));
     parts.extend((summary.recoveries < recoveries).then(|| "without the last recovery".into()));
     parts.push(scope_text(&summary.scope));

@@ -1,7 +1,8 @@
 //! `holdfast backup prune`: deletes the backups that the retention period no longer needs.
 //!
 //! It deletes only whole *chains* (a full backup with its incremental backups), and the objects
-//! that failed backups have left behind.
+//! that failed backups have left behind (*leftovers*). The *catalog* lists the backups in the
+//! store, and a *schedule* is a named series of backups. A *fault* is a corrupt or missing object.
 
 use anyhow::{Context, Result};
 use holdfast_backup::format::format_time;
@@ -40,6 +41,7 @@ pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
     for fault in &plan.faults {
         text += &format!("error: {}\n", fault_text(fault));
     }
+    // An expired chain is held back if no newer backup could be read back.
     let exit = if plan.is_held_back() { Exit::No } else { Exit::Done };
     if plan.is_empty() && !arguments.confirmation.dry_run {
         text += "nothing to delete";

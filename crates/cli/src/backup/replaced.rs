@@ -1,7 +1,8 @@
-//! Detects that another cluster has replaced the one that a schedule backs up.
+//! Detects that the endpoints of `holdfast backup run` now lead to another cluster, for example
+//! after the original one was rebuilt.
 //!
-//! A client never changes its cluster, so the schedule would retry forever. The new cluster would
-//! have no backups, and no schedule that it could report as late.
+//! A client stays bound to its first cluster, so the command would retry forever. The new cluster
+//! would get no backups, and would not report that, because it does not expect any.
 
 use std::time::Duration;
 

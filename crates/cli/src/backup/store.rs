@@ -1,5 +1,7 @@
 //! The arguments that select a backup store (a directory or a bucket) and its encryption keys, and
 //! the mapping from backup errors to exit codes.
+//!
+//! An *archive* is a store together with its keys. A *catalog* lists one cluster's backups in it.
 
 use std::path::{Path, PathBuf};
 

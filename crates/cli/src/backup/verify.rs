@@ -1,7 +1,8 @@
 //! `holdfast backup verify`: checks that the backups in a store can be restored.
 //!
 //! The result has a *verdict* for each backup, and a *fault* for each corrupt or missing object. A
-//! *salvage* is a backup that was taken without a quorum, and may lack ranges.
+//! *salvage* is a backup that was taken without a quorum, and may lack ranges (shards). The
+//! *catalog* lists the backups in the store.
 
 use anyhow::Result;
 use holdfast_backup::catalog::Catalog;
@@ -37,7 +38,7 @@ pub async fn run(cli: &Cli, arguments: &VerifyArgs) -> Result<Exit> {
     let recorded = record_verdicts(&catalog, &report, (!arguments.quick).then(now_ms)).await;
     let warning = recorded.err().map(|error| format!("the result was not recorded: {error}"));
     inform::cluster(cli, &catalog).await;
-    // A salvage stays in the store, but its gaps stop to matter once a backup has followed.
+    // Ranges that a salvage lacks count only if it was chosen, or is among the latest backups.
     let needed = if ids.is_empty() { catalog.latest() } else { ids.clone() };
     let mut partial = report.backups.iter().filter(|verdict| verdict.missing_spans > 0);
     let is_complete = !partial.any(|verdict| needed.contains(&verdict.id.as_str()));

@@ -1,4 +1,7 @@
-//! The grammar of `holdfast etcd`.
+//! The grammar of `holdfast etcd`. Doc comments are the help text.
+//!
+//! A *suspended* keyspace rejects all clients. In a cut-over, the *switch* is the step that stops
+//! etcd and points its addresses at Holdfast.
 
 use std::path::PathBuf;
 use std::time::Duration;

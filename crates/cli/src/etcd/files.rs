@@ -1,4 +1,5 @@
-//! The local files of a migration. They hold secrets, so only their owner can read them.
+//! The local snapshot files of a migration from etcd. They hold secrets, so only their owner can
+//! read them.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::args::CutOverArgs;
 use super::progress::Progress;
 use super::switch::ShellCommand;
-use super::{connect, existing_words, failure, random, report, with_warnings};
+use super::{connect, existing_words, failure, random_runner_id, report, with_warnings};
 use crate::args::Cli;
 use crate::confirm::{Confirmation, Plan};
 use crate::exit::refused;
@@ -29,7 +29,8 @@ pub async fn follow(
     confirmation: Confirmation,
 ) -> Result<()> {
     let progress = Progress::new(cli.output, false);
-    let migration = Migration { etcd, destination, observer: &progress, runner: random() };
+    let migration =
+        Migration { etcd, destination, observer: &progress, runner: random_runner_id() };
     let plan = migrate::plan_follow(migration).await.map_err(failure)?;
     let (name, id) = (&cli.keyspace, cluster_id(&plan.identity));
     let (existing, state) = existing_words(plan.existing);
@@ -69,7 +70,8 @@ pub async fn cut_over(
     }
     let etcd = &connect::etcd(&arguments.urls, &arguments.access)?;
     let progress = Progress::new(cli.output, arguments.switch.is_none());
-    let migration = Migration { etcd, destination, observer: &progress, runner: random() };
+    let migration =
+        Migration { etcd, destination, observer: &progress, runner: random_runner_id() };
     let options =
         CutOverOptions { switch_timeout, assume_stopped, has_tls_proxy: arguments.tls_proxy };
     let clients = (!arguments.skip_client_check).then_some(&arguments.client_urls[..]);

@@ -27,7 +27,7 @@ use args::Etcd;
 
 /// Runs the command.
 pub async fn run(cli: &Cli, command: &Etcd) -> Result<Exit> {
-    let client = session::client(cli)?.with_deadline(cli.patience.unwrap_or(CREATE_LIMIT))?;
+    let client = session::client(cli)?.with_deadline(cli.given_timeout.unwrap_or(CREATE_LIMIT))?;
     let keyspace = &ClusterKeyspace::new(client.backups(), &cli.keyspace);
     match command {
         Etcd::Import { file, exact, skip_hash_check, confirmation } => {
@@ -50,8 +50,8 @@ pub async fn run(cli: &Cli, command: &Etcd) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Returns a random number other than 0.
-fn random() -> u64 {
+/// Returns a random number other than 0, which identifies this process among concurrent commands.
+fn random_runner_id() -> u64 {
     RandomState::new().hash_one(std::process::id()).max(1)
 }
 
@@ -66,7 +66,7 @@ pub fn failure(error: Error) -> anyhow::Error {
     }
 }
 
-/// Returns the name of the state in JSON, and its description for a plan.
+/// Returns the state of the destination keyspace: its name in JSON, and its description for a plan.
 fn existing_words(existing: Existing) -> (&'static str, &'static str) {
     match existing {
         Existing::None => ("none", "will be created"),

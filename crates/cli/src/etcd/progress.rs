@@ -1,4 +1,6 @@
-//! The progress of a migration: one line that changes on a terminal, and otherwise a log.
+//! Shows the progress of a migration from etcd: as one changing line on a terminal, or as a log.
+//!
+//! The *switch* is the step in which etcd is stopped and its addresses are pointed at Holdfast.
 
 use std::cell::Cell;
 use std::mem::{Discriminant, discriminant};
@@ -20,6 +22,7 @@ pub struct Progress {
     is_quiet: bool,
     /// Whether the operator carries out the switch.
     is_manual: bool,
+    /// The kind of the step that was last logged, and the time of that line.
     logged: Cell<Option<(Discriminant<Step>, Instant)>>,
 }
 

@@ -1,4 +1,7 @@
 //! `holdfast etcd import` and `holdfast etcd export`, which read and write etcd snapshot files.
+//!
+//! Each prints a *plan* for the user to confirm where needed. A *suspended* keyspace rejects all
+//! clients.
 
 use std::path::Path;
 
@@ -10,7 +13,7 @@ use serde_json::json;
 
 use super::files::LocalFile;
 use super::progress::Progress;
-use super::{count, existing_words, failure, random, report, with_warnings};
+use super::{count, existing_words, failure, random_runner_id, report, with_warnings};
 use crate::args::Cli;
 use crate::confirm::{Confirmation, Plan};
 use crate::exit::refused;
@@ -34,7 +37,7 @@ pub fn open(path: &Path, may_lack_hash: bool) -> Result<Snapshot> {
     Ok(snapshot)
 }
 
-/// Runs `holdfast etcd import`.
+/// Runs `holdfast etcd import`. With `is_exact`, revisions continue from that of the snapshot.
 pub async fn import(
     cli: &Cli,
     keyspace: &ClusterKeyspace,
@@ -77,7 +80,8 @@ pub async fn import(
     if !confirmation.ask(cli.output, &shown)? {
         return Ok(());
     }
-    let revision = migrate::import(keyspace, &plan, random(), &progress).await.map_err(failure)?;
+    let revision =
+        migrate::import(keyspace, &plan, random_runner_id(), &progress).await.map_err(failure)?;
     drop(progress);
     document["revision"] = revision.into();
     let keys = count(contents.keys, "key");
@@ -110,6 +114,7 @@ pub async fn export(
     let place = if is_stdout { "standard output".into() } else { format!("{path:?}") };
     let target = Target::of(path).map_err(|e| refused(format!("cannot write to {place}: {e}")))?;
     let replaces = matches!(target, Target::File { exists: true, .. });
+    // The spool is a temporary file for intermediate data.
     let spool = target.spool().map_err(|error| refused(error.to_string()))?;
     if suspend || replaces {
         let mut text = format!("Export keyspace {name} to {place}.");
@@ -126,13 +131,13 @@ pub async fn export(
         })?;
     }
     let mut signals = Signals::listen()?;
-    // A task of its own sees a signal even while this one waits for the reader of a pipe.
+    // Listen in a separate task, because this one may block while it writes to a pipe.
     let signal = tokio::spawn(async move { signals.next().await });
     let task = signal.abort_handle();
     let interrupt = async { drop(signal.await) };
     let files = (target.create(move || task.is_finished())?, spool);
     let progress = Progress::new(cli.output, false);
-    let options = ExportOptions { suspend, runner: random() };
+    let options = ExportOptions { suspend, runner: random_runner_id() };
     let exported =
         migrate::export(keyspace, options, files, Sink::commit, interrupt, &progress).await;
     drop(progress);

@@ -1,5 +1,8 @@
 //! `holdfast etcd abort`, which discards an unfinished migration, and `holdfast etcd resume`, which
 //! makes a suspended keyspace serve clients again.
+//!
+//! A *suspended* keyspace rejects all clients. A *cut-over*, the last step of a migration, blocks
+//! etcd's writers by raising an etcd alarm, which remains if that command is killed.
 
 use anyhow::Result;
 use holdfast_migrate::{self as migrate, ClusterKeyspace, Etcd, Existing};

@@ -1,4 +1,5 @@
-//! Asks for confirmation before a lower replication factor leaves a range without fault tolerance.
+//! Asks for confirmation before a lower replication factor leaves a range (shard) without fault
+//! tolerance.
 //!
 //! A *doubt* is a reason why a node's replicas may be unhealthy. With one, scripts need `--yes`.
 
@@ -28,7 +29,7 @@ type Doubts = BTreeMap<NodeId, &'static str>;
 /// # Errors
 /// The change is not confirmed, and must not be made.
 pub async fn confirm(cli: &Cli, name: &str, factor: u32) -> Result<()> {
-    // The cluster rejects 0 and 2, except that 2 may be repeated without an effect.
+    // The cluster rejects the factors 0 and 2. It accepts 2 only where that changes nothing.
     if matches!(factor, 0 | 2) {
         return Ok(());
     }
@@ -47,7 +48,7 @@ pub async fn confirm(cli: &Cli, name: &str, factor: u32) -> Result<()> {
     if !is_lowered(keyspace, &ranges, factor) {
         return Ok(());
     }
-    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
+    let health = health(&cli.endpoints, cli.given_timeout.unwrap_or(STATUS_LIMIT)).await;
     let doubts = doubts(&ranges, &health.answers);
     if ranges.iter().all(|range| keeps_tolerance(range, factor, &doubts)) {
         return Ok(());
@@ -112,7 +113,7 @@ fn consequence(name: &str, factor: u32) -> String {
 /// Asks a user at a terminal. Otherwise warns, or refuses if there is a `doubt` about the replicas.
 fn decide(consequence: &str, doubt: Option<&str>) -> Result<()> {
     let doubt = doubt.map(|doubt| format!("{doubt} (see `holdfast cluster status`)"));
-    if io::stdin().is_terminal() && output::is_followed() {
+    if io::stdin().is_terminal() && output::is_stderr_terminal() {
         output::note(&format!("warning: {consequence}"));
         if let Some(doubt) = doubt {
             output::note(&format!("warning: {doubt}"));

@@ -1,4 +1,7 @@
 //! `holdfast keyspace`: creates, lists, shows, alters and drops keyspaces.
+//!
+//! A *keyspace* is a named set of keys, sharded into *ranges*. Its *history* is the setting for how
+//! long old versions are kept. A *tenant* is an etcd keyspace with its own CA.
 
 mod lowering;
 mod replace;
@@ -360,7 +363,7 @@ async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
     if wanted == possible {
         return;
     }
-    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
+    let health = health(&cli.endpoints, cli.given_timeout.unwrap_or(STATUS_LIMIT)).await;
     if upgrade::allows_moves(&health.answers) {
         output::note(&format!(
             "{wanted} replicas requested, but the current nodes allow only {possible}"

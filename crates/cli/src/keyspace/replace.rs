@@ -48,7 +48,7 @@ pub async fn run(cli: &Cli, name: &str, with: &str, confirmation: Confirmation) 
         with_id: id,
         ..<_>::default()
     };
-    let backups = client.with_deadline(cli.patience.unwrap_or(CREATE_LIMIT))?.backups();
+    let backups = client.with_deadline(cli.given_timeout.unwrap_or(CREATE_LIMIT))?.backups();
     let response = match backups.replace_keyspace(request).await {
         Err(error) if error.is_unknown() => {
             let text = format!(

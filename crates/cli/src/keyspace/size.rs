@@ -1,4 +1,8 @@
-//! The size of a keyspace for `holdfast keyspace show`. A figure is either complete or missing.
+//! Measures the size of a keyspace for `holdfast keyspace show`.
+//!
+//! A node counts the keys of all ranges (shards) and streams its progress. If the nodes are too old
+//! for that, the figures come from the statuses of the range leaders. A figure that does not cover
+//! all ranges is left out.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -26,21 +30,22 @@ pub struct Size {
     pub live_keys: Option<u64>,
     /// The size of the newest versions only.
     pub live_bytes: Option<u64>,
+    /// The size on disk.
     pub data_bytes: Option<u64>,
 }
 
 /// Returns the size of the keyspace `name`. Reports on standard error why figures are missing.
 pub async fn measure(cli: &Cli, map: &ClusterMap, name: &str) -> Size {
-    let count = Count { map, name, limit: cli.timeout(), has_met_older: AtomicBool::new(false) };
+    let count = Count { map, name, limit: cli.timeout(), is_unsupported: AtomicBool::new(false) };
     let error = match count.run(&cli.endpoints).await {
         Ok(size) => return size,
         Err(error) => error,
     };
-    if !count.has_met_older.into_inner() {
+    if !count.is_unsupported.into_inner() {
         output::note(&format!("cannot count the keys: {error:#}"));
         return Size::default();
     }
-    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
+    let health = health(&cli.endpoints, cli.given_timeout.unwrap_or(STATUS_LIMIT)).await;
     let size = reported(&map.ranges_of(name).unwrap_or_default(), &health.answers);
     if size.data_bytes.is_none() {
         output::note("cannot count the keys: some ranges have no reachable leader with a quorum");
@@ -60,7 +65,7 @@ struct Count<'a> {
     /// Time limit of each step.
     limit: Duration,
     /// Whether a node has rejected the request because its release cannot count keys.
-    has_met_older: AtomicBool,
+    is_unsupported: AtomicBool,
 }
 
 type Progress = Streaming<v1::CountKeysResponse>;
@@ -72,7 +77,7 @@ impl Count<'_> {
             admin::first_of(endpoints, |address| self.begin(address)).await?;
         let mut reported_at = Instant::now();
         while !totals.complete {
-            if output::is_followed() && reported_at.elapsed() >= PROGRESS_INTERVAL {
+            if output::is_stderr_terminal() && reported_at.elapsed() >= PROGRESS_INTERVAL {
                 output::note(&format!("{} keys counted …", totals.live_keys));
                 reported_at = Instant::now();
             }
@@ -103,7 +108,7 @@ impl Count<'_> {
     }
 
     fn failed(&self, status: &Status) -> anyhow::Error {
-        self.has_met_older.fetch_or(status.code() == Code::Unimplemented, Ordering::Relaxed);
+        self.is_unsupported.fetch_or(status.code() == Code::Unimplemented, Ordering::Relaxed);
         let is_late = status.code() == Code::DeadlineExceeded;
         anyhow!("{}{}", status.message(), if is_late { "; try a longer --timeout" } else { "" })
     }

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A process that has not exited.
 #[derive(Clone, Copy, Debug)]
-pub struct Member {
+pub struct Process {
     pid: i32,
     parent: i32,
     group: i32,
@@ -23,7 +23,7 @@ pub struct Member {
     start: u64,
 }
 
-impl Member {
+impl Process {
     /// Reads the process from its directory in `/proc`. Returns `None` if all its threads have
     /// exited.
     fn of(directory: &Path) -> Option<Self> {
@@ -42,19 +42,19 @@ impl Member {
 
 /// Returns the process group of `pid`, which is 0 if it belongs to an outer PID namespace.
 pub fn group_of(pid: i32) -> Option<i32> {
-    Member::of(&Path::new(PROCESSES).join(pid.to_string())).map(|member| member.group)
+    Process::of(&Path::new(PROCESSES).join(pid.to_string())).map(|member| member.group)
 }
 
 /// Returns the children of `root`, their children, and so on.
-pub fn below(root: Pid) -> Vec<Member> {
+pub fn below(root: Pid) -> Vec<Process> {
     below_in(Path::new(PROCESSES), root.as_raw_nonzero().get())
 }
 
-fn below_in(processes: &Path, root: i32) -> Vec<Member> {
+fn below_in(processes: &Path, root: i32) -> Vec<Process> {
     let Ok(entries) = fs::read_dir(processes) else { return Vec::new() };
-    let mut others: Vec<Member> =
-        entries.flatten().filter_map(|entry| Member::of(&entry.path())).collect();
-    let mut family: Vec<Member> = Vec::new();
+    let mut others: Vec<Process> =
+        entries.flatten().filter_map(|entry| Process::of(&entry.path())).collect();
+    let mut family: Vec<Process> = Vec::new();
     let mut parents = vec![root];
     while !parents.is_empty() {
         let (children, rest): (Vec<_>, Vec<_>) =
@@ -68,9 +68,9 @@ fn below_in(processes: &Path, root: i32) -> Vec<Member> {
 
 /// Returns the process group of the oldest running child of `parent`, without processes that do
 /// not descend from `parent`.
-pub fn first_group(parent: Pid) -> Vec<Member> {
+pub fn first_group(parent: Pid) -> Vec<Process> {
     let mut family = below(parent);
-    let is_child = |member: &&Member| member.parent == parent.as_raw_nonzero().get();
+    let is_child = |member: &&Process| member.parent == parent.as_raw_nonzero().get();
     let first = family.iter().filter(is_child).min_by_key(|member| member.start);
     let group = first.map(|first| first.group);
     family.retain(|member| Some(member.group) == group);
@@ -78,7 +78,7 @@ pub fn first_group(parent: Pid) -> Vec<Member> {
 }
 
 /// Sends `signal` to each of `members`.
-pub fn send(members: &[Member], signal: Signal) {
+pub fn send(members: &[Process], signal: Signal) {
     for pid in members.iter().filter_map(|member| Pid::from_raw(member.pid)) {
         // The process may have ended meanwhile.
         let _ = kill_process(pid, signal);

@@ -61,7 +61,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// another.
 const WAKE_GRACE: Duration = Duration::from_millis(100);
 
-/// Runs as a keeper or becomes a command if the arguments ask for it.
+/// Runs this process as a keeper, or replaces it with the command, if its first argument says so.
+/// Returns `None` for an ordinary invocation.
 pub fn other_role() -> Option<Exit> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let (first, rest) = arguments.split_first()?;
@@ -97,6 +98,8 @@ fn become_command(arguments: &[OsString]) -> u8 {
     if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUN }
 }
 
+/// Runs the keeper. The *holder* is the `holdfast lock` process, and `trust_ms` is the time for
+/// which the lock is certainly held without a heartbeat.
 fn keep(arguments: &[OsString]) -> io::Result<u8> {
     let [holder, pipe, trust_ms, length] = arguments else {
         return Err(io::Error::other("this command is internal"));

@@ -61,6 +61,7 @@ enum Held {
 }
 
 impl Held {
+    /// Returns the identity of this grant, which writes with `--guarded` can require.
     fn guard(&self) -> Guard {
         match self {
             Self::Lock(lock) => lock.guard(),
@@ -134,7 +135,7 @@ async fn others_hold(client: &Client, args: LockArgs<'_>, holder: &str) -> bool 
     args.permits.is_none() && state.is_ok_and(|state| state.held && state.value != holder)
 }
 
-/// The holder of a lock or permit: its value, its token, and the slot of a permit.
+/// The holder of a lock or permit: its value, its fencing token, and the number of a permit.
 type Holder = (Bytes, u64, Option<u32>);
 
 async fn holders(client: &Client, args: LockArgs<'_>) -> Result<Vec<Holder>, Error> {

@@ -1,4 +1,5 @@
-//! `holdfast cluster recover`: rebuilds the ranges that have permanently lost their majority.
+//! `holdfast cluster recover`: rebuilds the ranges (shards) that have permanently lost their
+//! majority.
 //!
 //! The command fetches a plan from the cluster, compares it with the backup store if there is one,
 //! and asks for confirmation. It then saves the remaining replicas in the store (a *salvage*) and
@@ -93,7 +94,8 @@ pub async fn run(cli: &Cli, arguments: &RecoverArgs) -> Result<Exit> {
     exit
 }
 
-/// Adds the remedy for a lost majority to an error of a command that needs range 0.
+/// Adds the remedy for a lost majority to an error of a command that needs range 0, which stores
+/// the cluster's metadata.
 pub fn with_remedy(error: Error) -> anyhow::Error {
     let may_lack_quorum = error.is_retryable() || error.is_unknown();
     let error = anyhow::Error::from(error);
@@ -107,6 +109,7 @@ pub fn with_remedy(error: Error) -> anyhow::Error {
     }
 }
 
+/// Explains the error with which an older node rejects a request without `--lost`.
 fn needs_lost(error: Error) -> anyhow::Error {
     match error {
         Error::Invalid(_) => refused("nodes before version 0.4.0 require --lost; add that"),

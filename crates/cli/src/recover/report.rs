@@ -1,7 +1,9 @@
 //! Formats the plan and the result of `holdfast cluster recover`, as text and as JSON.
 //!
-//! A range's *survivor* is the remaining replica from which it is rebuilt. The *store* holds the
-//! backups, and a *salvage* is a backup of the survivors. Range 0 has the cluster's own metadata.
+//! A range (shard) that has lost its majority is rebuilt from its *survivor*, the remaining replica
+//! with the newest log (the action `Force`), or is created empty and filled from a backup (`Fill`).
+//! The *store* holds the backups, and a *salvage* is a backup of the survivors. Range 0 has the
+//! cluster's own metadata.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +19,7 @@ use crate::output::Table;
 
 /// A plan, with what is known about backups.
 pub(super) struct Report {
+    /// The cluster's plan (`cluster`), and the backup from which each range is filled (`sources`).
     pub(super) plan: recover::Plan,
     pub(super) has_store: bool,
     /// The ID of the salvage that the command has created.
@@ -77,6 +80,7 @@ impl Report {
         }
     }
 
+    /// For range 0, returns the time of the backup that supplies its users and settings, if any.
     fn system_backup_ms(&self, range: &RangeRecovery) -> Option<u64> {
         self.plan.system_backup_ms.filter(|_| range.range == RangeId(0))
     }
@@ -100,6 +104,7 @@ impl Report {
         format!("{situation} Ranges to recover: {} of {}.", plan.ranges.len(), plan.range_count)
     }
 
+    /// Returns the time up to which the writes of `range` are kept, if it is known.
     fn kept_until_ms(&self, range: &RangeRecovery) -> Option<u64> {
         match range.action {
             RecoveryAction::Force => self.system_backup_ms(range).or(range.survivor?.kept_until_ms),

@@ -1,7 +1,7 @@
 //! `holdfast cluster split`, and waiting for splits to finish.
 //!
-//! A split divides a range into two halves and increases its *epoch*, which is how the cluster map
-//! shows that the split has finished.
+//! A split divides a range (shard) into two halves, of which the upper one is the *child*. It also
+//! increases the range's *epoch*, which is how the cluster map shows that the split has finished.
 
 pub mod report;
 
@@ -26,8 +26,8 @@ pub const VERSION_THAT_SPLITS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval between two reports of the progress, and of the reasons why splits wait.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// Time for which a request must be absent until it counts as withdrawn. A node may respond from an
-/// old copy of range 0 for a moment.
+/// Time for which a requested split must be missing from the responses until it counts as
+/// withdrawn. A node may briefly respond from a stale copy of the cluster's metadata.
 const MISSING_MAX: Duration = Duration::from_secs(5);
 
 /// Requests that a range be split, and waits for that if `waits`.
@@ -136,7 +136,7 @@ struct Wait<'a> {
 impl<'a> Wait<'a> {
     fn begin(cli: &'a Cli) -> Self {
         let now = Instant::now();
-        let end = cli.patience.map(|limit| now + limit);
+        let end = cli.given_timeout.map(|limit| now + limit);
         let shown = BTreeSet::new();
         Self { cli, end, has_polled: false, missing_since: None, reported_at: now, shown }
     }
@@ -172,7 +172,7 @@ impl<'a> Wait<'a> {
         }
         let mut reasons = moves::reasons(&health(&self.cli.endpoints, STATUS_LIMIT).await.answers);
         reasons.retain(|range, _| is_selected(RangeId(*range)));
-        let progress = progress.filter(|_| output::is_followed());
+        let progress = progress.filter(|_| output::is_stderr_terminal());
         self.show(progress.into_iter().chain(moves::lines(&reasons)).collect());
         self.reported_at = Instant::now();
     }

@@ -1,6 +1,8 @@
 //! Formats the splits for `holdfast cluster status` and `holdfast cluster moves`.
 //!
-//! After a split, each half *rewrites* its files to drop the data of the other half.
+//! A split divides a range (shard) in two, and the new half is the *child*. Afterwards, each half
+//! *rewrites* its files to drop the data of the other half. A replica's `foreign_bytes` is the size
+//! of the files that it has yet to rewrite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,8 +72,8 @@ fn subject(ranges: &BTreeSet<u64>) -> String {
     }
 }
 
-/// Returns `splits` as a table and as JSON, with the `reasons` that it removes for them. `now` is
-/// the time since the Unix epoch.
+/// Returns `splits` as a table and as JSON. `reasons` says why ranges are waiting; the entries for
+/// these splits are taken out of it. `now` is the time since the Unix epoch.
 pub fn list(
     splits: &[Split],
     reasons: &mut BTreeMap<u64, String>,

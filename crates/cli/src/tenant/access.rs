@@ -12,8 +12,9 @@ use holdfast_wire::v1::Tenant;
 use crate::args::TenantAccess;
 use crate::exit::refused;
 
-/// Changes `tenant` as `given`. `own` is the CA that was created for it, which issues its server
-/// certificate unless one is given. Returns the file of `--client-ca`.
+/// Applies the options `given` to `tenant`. `own` is the CA that this command has created or loaded
+/// for it, which issues its server certificate unless one is given. Returns the file of
+/// `--client-ca`.
 pub fn apply(
     tenant: &mut Tenant,
     given: &TenantAccess,
@@ -44,8 +45,8 @@ pub fn apply(
     Ok(client_ca)
 }
 
-/// Refuses a server certificate that does not cover the names. Other problems are left to the
-/// cluster, whose messages need no options.
+/// Refuses a server certificate that does not cover the server names, with advice on the options.
+/// If the certificate or the names are invalid by themselves, the cluster reports that.
 fn check_names(tenant: &Tenant) -> Result<()> {
     let Tenant { client_ca, certificate, server_names, .. } = tenant;
     let both = TenantSettings { client_ca, certificate, server_names, ..<_>::default() };

@@ -2,6 +2,9 @@
 //!
 //! The keyspace comes first, because the cluster may refuse its limits. Then the credentials are
 //! saved, and then the tenant gets access. A repeated command recognizes the results of each step.
+//!
+//! A [`ClusterState`] lists the existing tenants and keyspaces. A [`Directory`] holds the CA and
+//! the client certificate that the command creates, unless the tenant brings its own CA.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,7 +15,7 @@ use holdfast_runtime::tls::date;
 use holdfast_wire::v1::{KeyspaceKind, Tenant};
 
 use super::flags::Flags;
-use super::{Survey, access, incomplete, report, storage, store, validate, warnings};
+use super::{ClusterState, access, incomplete, report, storage, store, validate, warnings};
 use crate::args::{AddTenant, Cli};
 use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
@@ -21,7 +24,7 @@ use crate::output::{self, word};
 /// Interval for polling the result of a concurrent command.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result<Exit> {
+pub async fn run(cli: &Cli, mut cluster: ClusterState, arguments: &AddTenant) -> Result<Exit> {
     let name = &arguments.name;
     let mut directory = directory(arguments)?;
     let mut tenant = Tenant { name: name.clone(), ..Tenant::default() };
@@ -29,29 +32,29 @@ pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result
     let client_ca = access::apply(&mut tenant, &arguments.access, signer)?;
     let began = Instant::now();
     // The request of an interrupted command can take effect after the state was read.
-    while let Err(error) = complete(cli, &survey, arguments, &tenant, directory.as_mut()).await {
+    while let Err(error) = complete(cli, &cluster, arguments, &tenant, directory.as_mut()).await {
         if !already_exists(&error) {
             return Err(error);
         }
-        if began.elapsed() >= cli.patience.unwrap_or(CREATE_LIMIT) {
+        if began.elapsed() >= cli.given_timeout.unwrap_or(CREATE_LIMIT) {
             return Err(incomplete("the keyspace is still being created", &error));
         }
         tokio::time::sleep(PAUSE).await;
-        survey = Survey::take(cli, survey.requests).await?;
+        cluster = ClusterState::take(cli, cluster.requests).await?;
     }
-    let is_new = survey.tenant(name).is_none();
-    let survey = survey.after_change(cli).await?;
-    let tenant = survey.required(name)?;
+    let is_new = cluster.tenant(name).is_none();
+    let cluster = cluster.after_change(cli).await?;
+    let tenant = cluster.required(name)?;
     if is_new {
         let before = arguments.existing_keyspace.then(Tenant::default);
-        warnings::print_for_change(&survey, before.as_ref(), tenant).await;
+        warnings::print_for_change(&cluster, before.as_ref(), tenant).await;
     }
-    let flags = Flags::new(cli, &survey.map, tenant, directory.as_ref(), client_ca)?;
-    let mut document = report::document(&survey, tenant);
+    let flags = Flags::new(cli, &cluster.map, tenant, directory.as_ref(), client_ca)?;
+    let mut document = report::document(&cluster, tenant);
     document["created"] = is_new.into();
     flags.add_to(&mut document);
     let state = if is_new { "added" } else { "already exists" };
-    let mut settings = report::summary(&survey, tenant);
+    let mut settings = report::summary(&cluster, tenant);
     if directory.as_ref().is_some_and(|directory| directory.is_client_revoked(&tenant.revoked)) {
         settings += "\nThe client certificate is revoked; issue one with `holdfast cert client`.";
     } else if let Some(end_s) = directory.and_then(|directory| directory.client_end_s()) {
@@ -60,23 +63,23 @@ pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result
     say(cli, &format!("tenant {name} {state}: {settings}\n{}", flags.text()), &document)
 }
 
-/// Runs the steps that have not been done according to `survey`.
+/// Runs the steps whose results are missing from `cluster`.
 async fn complete(
     cli: &Cli,
-    survey: &Survey,
+    cluster: &ClusterState,
     arguments: &AddTenant,
     tenant: &Tenant,
     directory: Option<&mut Directory>,
 ) -> Result<()> {
     let name = &arguments.name;
-    let stored = survey.tenant(name);
+    let stored = cluster.tenant(name);
     if let Some(stored) = stored {
-        check_repetition(survey, stored, tenant, arguments)?;
+        check_repetition(cluster, stored, tenant, arguments)?;
     } else {
         validate(cli, tenant).await?;
-        check_keyspace(survey, arguments).await?;
+        check_keyspace(cluster, arguments).await?;
     }
-    if survey.keyspace(name).is_none() {
+    if cluster.keyspace(name).is_none() {
         storage::create(cli, name, arguments.storage).await?;
     } else if stored.is_none() && arguments.existing_keyspace {
         storage::alter(cli, name, arguments.storage, false).await?;
@@ -125,13 +128,13 @@ fn directory(arguments: &AddTenant) -> Result<Option<Directory>> {
 
 /// Accepts an existing tenant only if the command asks for nothing else.
 fn check_repetition(
-    survey: &Survey,
+    cluster: &ClusterState,
     stored: &Tenant,
     wanted: &Tenant,
     arguments: &AddTenant,
 ) -> Result<()> {
     let AddTenant { name, access, storage: given, .. } = arguments;
-    let Some(keyspace) = survey.keyspace(name) else {
+    let Some(keyspace) = cluster.keyspace(name) else {
         return Err(refused(format!(
             "tenant {name:?} already exists, but its keyspace is missing; restore it with \
              `holdfast restore --keyspace`, or start empty after `holdfast tenant remove`"
@@ -158,16 +161,16 @@ fn check_repetition(
 }
 
 /// Makes sure that a new tenant gets existing data only on request.
-async fn check_keyspace(survey: &Survey, arguments: &AddTenant) -> Result<()> {
+async fn check_keyspace(cluster: &ClusterState, arguments: &AddTenant) -> Result<()> {
     let AddTenant { name, existing_keyspace, storage: given, .. } = arguments;
-    let problem = match survey.keyspace(name) {
+    let problem = match cluster.keyspace(name) {
         None if *existing_keyspace => "does not exist; omit --existing-keyspace to create it",
         None => return Ok(()),
         Some(one) if one.kind() != KeyspaceKind::Etcd => {
             "exists, and is not an etcd keyspace; choose another name"
         }
         Some(_) if *existing_keyspace => return Ok(()),
-        Some(one) if storage::is_as_created(&survey.requests, one, *given).await? => return Ok(()),
+        Some(one) if storage::is_as_created(&cluster.requests, one, *given).await? => return Ok(()),
         Some(_) => {
             "already exists; add --existing-keyspace to give the tenant all its data, or choose \
              another name"

@@ -1,4 +1,7 @@
 //! Builds the flags with which kube-apiserver and etcdctl connect to a tenant's keyspace.
+//!
+//! A *tenant* is an etcd keyspace with its own CA. If it has *server names*, its clients dial these
+//! and get the tenant's server certificate. Otherwise they dial the nodes' addresses.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf, absolute};
@@ -26,6 +29,8 @@ pub struct Flags {
 }
 
 impl Flags {
+    /// `directory` has the CA and client certificate that were created for the tenant, if any.
+    /// Otherwise, `client_ca` is the CA file that the user has supplied.
     pub fn new(
         cli: &Cli,
         map: &MapResponse,

@@ -22,7 +22,8 @@ use crate::exit::{Exit, late, refused};
 use crate::{auth, session};
 
 /// A snapshot of the cluster's tenants, roles, keyspaces and nodes.
-struct Survey {
+struct ClusterState {
+    /// The SDK handle for low-level administrative requests, which also lists users and tenants.
     requests: Backups,
     tenants: Vec<v1::Tenant>,
     removed_tenants: Vec<String>,
@@ -35,17 +36,19 @@ struct Survey {
 /// # Errors
 /// A file cannot be used, or the cluster refuses.
 pub async fn run(cli: &Cli, command: &Tenant) -> Result<Exit> {
-    let survey = Survey::take(cli, session::client(cli)?.backups()).await?;
+    let cluster = ClusterState::take(cli, session::client(cli)?.backups()).await?;
     match command {
-        Tenant::Add(arguments) => add::run(cli, survey, arguments).await,
-        Tenant::Alter(arguments) => alter(cli, survey, arguments).await,
-        Tenant::List => report::list(cli, &survey),
-        Tenant::Show { name } => report::show(cli, &survey, survey.required(name)?),
-        Tenant::Remove { name, keep_data, .. } => remove::run(cli, &survey, name, *keep_data).await,
+        Tenant::Add(arguments) => add::run(cli, cluster, arguments).await,
+        Tenant::Alter(arguments) => alter(cli, cluster, arguments).await,
+        Tenant::List => report::list(cli, &cluster),
+        Tenant::Show { name } => report::show(cli, &cluster, cluster.required(name)?),
+        Tenant::Remove { name, keep_data, .. } => {
+            remove::run(cli, &cluster, name, *keep_data).await
+        }
     }
 }
 
-impl Survey {
+impl ClusterState {
     async fn take(cli: &Cli, requests: Backups) -> Result<Self> {
         // The SDK gives this request at least 30 s.
         let limit = cli.timeout();
@@ -57,8 +60,8 @@ impl Survey {
 
     /// Reads the state after a change. A failure must not suggest that nothing has changed.
     async fn after_change(self, cli: &Cli) -> Result<Self> {
-        let survey = Self::take(cli, self.requests).await;
-        survey.map_err(|error| incomplete("the change was made, but cannot be shown", &error))
+        let cluster = Self::take(cli, self.requests).await;
+        cluster.map_err(|error| incomplete("the change was made, but cannot be shown", &error))
     }
 
     fn tenant(&self, name: &str) -> Option<&v1::Tenant> {
@@ -82,9 +85,9 @@ impl Survey {
     }
 }
 
-async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exit> {
+async fn alter(cli: &Cli, cluster: ClusterState, arguments: &AlterTenant) -> Result<Exit> {
     let AlterTenant { name, access, no_server_names, storage, yes } = arguments;
-    let before = survey.required(name)?.clone();
+    let before = cluster.required(name)?.clone();
     let mut tenant = before.clone();
     let alters_access = *no_server_names || *access != TenantAccess::default();
     let alters_storage = *storage != TenantStorage::default();
@@ -109,12 +112,12 @@ async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exi
             }
         })?;
     }
-    let survey = survey.after_change(cli).await?;
-    let tenant = survey.required(name)?;
-    warnings::print_for_change(&survey, Some(&before), tenant).await;
-    let mut document = report::document(&survey, tenant);
+    let cluster = cluster.after_change(cli).await?;
+    let tenant = cluster.required(name)?;
+    warnings::print_for_change(&cluster, Some(&before), tenant).await;
+    let mut document = report::document(&cluster, tenant);
     document["altered"] = true.into();
-    say(cli, &format!("tenant {name} altered: {}", report::summary(&survey, tenant)), &document)
+    say(cli, &format!("tenant {name} altered: {}", report::summary(&cluster, tenant)), &document)
 }
 
 async fn validate(cli: &Cli, tenant: &v1::Tenant) -> Result<()> {
@@ -126,7 +129,7 @@ async fn store(cli: &Cli, tenant: v1::Tenant) -> Result<()> {
 }
 
 async fn put(cli: &Cli, tenant: v1::Tenant, validate_only: bool) -> Result<()> {
-    let limit = cli.patience.unwrap_or(auth::LIMIT);
+    let limit = cli.given_timeout.unwrap_or(auth::LIMIT);
     let change = Change::PutTenant(v1::PutTenant { tenant: Some(tenant), validate_only });
     let request = holdfast_admin::within(limit, v1::ChangeUsersRequest { change: Some(change) });
     let Err(status) = auth::connect(cli, limit).await?.change(request).await else { return Ok(()) };

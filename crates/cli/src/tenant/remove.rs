@@ -1,4 +1,5 @@
-//! `holdfast tenant remove`.
+//! `holdfast tenant remove`: deletes a tenant (a CA whose clients can access one etcd keyspace),
+//! the permissions of roles for its keyspace, and usually that keyspace.
 //!
 //! The tenant is deleted first. Its keyspace still records it as the owner, by which a repeated
 //! command knows that it may drop the keyspace.
@@ -11,22 +12,22 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace, Role, RolePermission};
 use serde_json::json;
 
-use super::{Survey, incomplete};
+use super::{ClusterState, incomplete};
 use crate::args::{Cli, Output};
 use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
 use crate::output::{self, word};
 use crate::{auth, session};
 
-pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Result<Exit> {
+pub async fn run(cli: &Cli, cluster: &ClusterState, name: &str, keeps_data: bool) -> Result<Exit> {
     if name == ETCD_KEYSPACE && !keeps_data {
-        survey.required(name)?;
+        cluster.required(name)?;
         return Err(refused(format!(
             "keyspace {name:?} is built in and cannot be dropped; add --keep-data to remove only \
              the tenant"
         )));
     }
-    let (current, tenant) = (survey.keyspace(name), survey.tenant(name));
+    let (current, tenant) = (cluster.keyspace(name), cluster.tenant(name));
     // A node before version 0.4.0 reports no owners.
     let is_own = |one: &&Keyspace| match tenant {
         Some(tenant) => one.owner.is_empty() || one.owner == tenant.as_owner(),
@@ -34,7 +35,7 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
     };
     let own = current.filter(is_own);
     let id_to_drop = own.filter(|_| !keeps_data).map(|keyspace| keyspace.id);
-    let is_done = current.is_none() && survey.removed_tenants.iter().any(|one| one == name);
+    let is_done = current.is_none() && cluster.removed_tenants.iter().any(|one| one == name);
     if tenant.is_some() {
         auth::change(cli, Change::DeleteTenant(name.to_owned())).await?;
     } else if own.is_none() && !is_done {
@@ -47,11 +48,12 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         return Err(refused(format!("tenant {name:?} does not exist; {remedy}")));
     }
     let mut revoked = Vec::new();
+    // `defect!` is true only if a test enables the seeded bug: here, keeping the permissions.
     if (tenant.is_some() || id_to_drop.is_some()) && !defect!(GRANTS_OUTLIVE_TENANT) {
         let state = "the tenant was removed, but roles may still have permissions for it";
-        revoke_remaining(cli, survey, name).await.map_err(|error| incomplete(state, &error))?;
+        revoke_remaining(cli, cluster, name).await.map_err(|error| incomplete(state, &error))?;
         let names_it = |role: &&Role| role.permissions.iter().any(|one| one.keyspace == name);
-        revoked.extend(survey.roles.iter().filter(names_it).map(|role| role.name.as_str()));
+        revoked.extend(cluster.roles.iter().filter(names_it).map(|role| role.name.as_str()));
     }
     if let Some(id) = id_to_drop {
         let state = "the tenant was removed, but its keyspace may still exist";
@@ -59,13 +61,13 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
     }
     let data = match (id_to_drop, current) {
         (Some(_), _) => ", and its keyspace dropped",
-        (None, Some(_)) if is_closed(survey, name).await => {
+        (None, Some(_)) if is_closed(cluster, name).await => {
             "; its keyspace was kept, and only the cluster's roles have access"
         }
         (None, Some(_)) => "; its keyspace was kept, and its etcd users may still have access",
         (None, None) => "",
     };
-    let copies = copies(survey, name);
+    let copies = copies(cluster, name);
     for copy in copies.iter().filter(|_| !keeps_data && cli.output != Output::Json) {
         output::note(&format!(
             "warning: a restore or replacement has left data of {name} in another keyspace; delete \
@@ -83,10 +85,10 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
     say(cli, &text, &document)
 }
 
-/// Revokes the permissions for the keyspace `name` that the deletion of its tenant has not: those
-/// that were granted for kept data, and all if a node before version 0.4.0 has deleted it.
-async fn revoke_remaining(cli: &Cli, survey: &Survey, name: &str) -> Result<()> {
-    for role in survey.requests.list_users().await?.roles {
+/// Revokes the remaining permissions for the keyspace `name`. Deleting a tenant revokes them too,
+/// but not on a node before version 0.4.0, nor those granted later for a keyspace that was kept.
+async fn revoke_remaining(cli: &Cli, cluster: &ClusterState, name: &str) -> Result<()> {
+    for role in cluster.requests.list_users().await?.roles {
         for permission in role.permissions.into_iter().filter(|one| one.keyspace == name) {
             let (role, permission) = (role.name.clone(), Some(permission));
             auth::change(cli, Change::Revoke(RolePermission { role, permission })).await?;
@@ -95,20 +97,21 @@ async fn revoke_remaining(cli: &Cli, survey: &Survey, name: &str) -> Result<()> 
     Ok(())
 }
 
-/// Whether a keyspace has kept its owner, which requires cluster version 7.
-async fn is_closed(survey: &Survey, name: &str) -> bool {
-    let map = survey.requests.current_map().await.unwrap_or_default();
+/// Whether a keyspace still records its tenant as the owner, which keeps its own etcd users out.
+/// That requires cluster version 7.
+async fn is_closed(cluster: &ClusterState, name: &str) -> bool {
+    let map = cluster.requests.current_map().await.unwrap_or_default();
     map.keyspaces.iter().any(|one| one.name == name && !one.owner.is_empty())
 }
 
 /// Returns the other keyspaces with data of this or an earlier tenant called `name`.
-fn copies<'a>(survey: &'a Survey, name: &str) -> Vec<&'a str> {
-    let owned = survey.map.keyspaces.iter().filter(|one| one.owner_name() == Some(name));
+fn copies<'a>(cluster: &'a ClusterState, name: &str) -> Vec<&'a str> {
+    let owned = cluster.map.keyspaces.iter().filter(|one| one.owner_name() == Some(name));
     owned.map(|one| one.name.as_str()).filter(|other| *other != name).collect()
 }
 
 async fn drop_keyspace(cli: &Cli, name: &str, id: u64) -> Result<()> {
-    let client = session::client(cli)?.with_deadline(cli.patience.unwrap_or(CREATE_LIMIT))?;
+    let client = session::client(cli)?.with_deadline(cli.given_timeout.unwrap_or(CREATE_LIMIT))?;
     let request = DropKeyspaceRequest { name: name.to_owned(), id, force: false };
     match client.backups().drop_keyspace(request).await {
         Ok(()) | Err(Error::UnknownKeyspace(_)) => Ok(()),

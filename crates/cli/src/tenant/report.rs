@@ -1,6 +1,7 @@
 //! `holdfast tenant list` and `show`, and the text and JSON forms of a tenant.
 //!
-//! A tenant is an etcd keyspace with its own CA. A [`Survey`] is a snapshot of the cluster's state.
+//! A tenant is an etcd keyspace with its own CA. A [`ClusterState`] lists the tenants and
+//! keyspaces.
 
 use anyhow::Result;
 use holdfast_backup::format::format_time;
@@ -10,7 +11,7 @@ use holdfast_wire::v1::Tenant;
 use serde_json::{Value, json};
 
 use super::flags::urls;
-use super::{Survey, warnings};
+use super::{ClusterState, warnings};
 use crate::args::{Cli, Output};
 use crate::cluster::print;
 use crate::exit::Exit;
@@ -23,63 +24,63 @@ const CONNECTIONS_DEFAULT: u32 = 1_000;
 const CELLS: [&str; 5] = ["quota", "history", "watches", "connections", "expires"];
 
 /// Runs `holdfast tenant list`.
-pub fn list(cli: &Cli, survey: &Survey) -> Result<Exit> {
+pub fn list(cli: &Cli, cluster: &ClusterState) -> Result<Exit> {
     let mut table = Table::of(&[&["tenant"][..], &CELLS, &["state", "server names"]].concat());
-    for tenant in &survey.tenants {
+    for tenant in &cluster.tenants {
         let mut row = vec![tenant.name.clone()];
-        row.extend(cells(survey, tenant));
-        row.extend([state(survey, tenant).into(), tenant.server_names.join(",")]);
+        row.extend(cells(cluster, tenant));
+        row.extend([state(cluster, tenant).into(), tenant.server_names.join(",")]);
         table.row(row);
     }
-    warn(cli, survey, &survey.tenants);
-    print(cli, &table, || survey.tenants.iter().map(|tenant| document(survey, tenant)).collect())
+    warn(cli, cluster, &cluster.tenants);
+    print(cli, &table, || cluster.tenants.iter().map(|tenant| document(cluster, tenant)).collect())
 }
 
 /// Runs `holdfast tenant show`.
-pub fn show(cli: &Cli, survey: &Survey, tenant: &Tenant) -> Result<Exit> {
+pub fn show(cli: &Cli, cluster: &ClusterState, tenant: &Tenant) -> Result<Exit> {
     let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
     let presence = |content: &[u8]| if content.is_empty() { "no" } else { "yes" }.to_owned();
     let access = [
-        ("state", state(survey, tenant).into()),
-        ("URLs", urls(&survey.map, tenant).join(",")),
+        ("state", state(cluster, tenant).into()),
+        ("URLs", urls(&cluster.map, tenant).join(",")),
         ("client CAs", text(&tenant.client_ca).matches("BEGIN CERTIFICATE").count().to_string()),
         ("revocation lists", presence(&tenant.revoked)),
         ("server certificate", presence(&tenant.certificate)),
-        ("cluster roles", [&["root"], &*survey.roles_reaching(&tenant.name)].concat().join(",")),
+        ("cluster roles", [&["root"], &*cluster.roles_reaching(&tenant.name)].concat().join(",")),
     ];
     let mut table = Table::new(["tenant", &tenant.name]);
-    for (name, value) in access.into_iter().chain(CELLS.into_iter().zip(cells(survey, tenant))) {
+    for (name, value) in access.into_iter().chain(CELLS.into_iter().zip(cells(cluster, tenant))) {
         table.row(vec![name.into(), value]);
     }
-    table.row(vec!["other limits".into(), other_limits(survey, tenant)]);
-    let mut document = document(survey, tenant);
-    document["roles"] = json!(survey.roles_reaching(&tenant.name));
+    table.row(vec!["other limits".into(), other_limits(cluster, tenant)]);
+    let mut document = document(cluster, tenant);
+    document["roles"] = json!(cluster.roles_reaching(&tenant.name));
     document["client_ca"] = text(&tenant.client_ca).into();
     document["certificate"] = text(&tenant.certificate).into();
-    warn(cli, survey, std::slice::from_ref(tenant));
+    warn(cli, cluster, std::slice::from_ref(tenant));
     print(cli, &table, || document)
 }
 
 /// Returns the limits and the first expiry of a certificate, on one line.
-pub fn summary(survey: &Survey, tenant: &Tenant) -> String {
-    let named = CELLS.iter().zip(cells(survey, tenant));
-    let others = Some(other_limits(survey, tenant)).filter(|text| text != "none");
+pub fn summary(cluster: &ClusterState, tenant: &Tenant) -> String {
+    let named = CELLS.iter().zip(cells(cluster, tenant));
+    let others = Some(other_limits(cluster, tenant)).filter(|text| text != "none");
     let all = named.map(|(name, value)| format!("{name} {value}")).chain(others);
     all.collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the fields that all documents of a tenant have.
-pub fn document(survey: &Survey, tenant: &Tenant) -> Value {
-    let keyspace = survey.keyspace(&tenant.name);
+pub fn document(cluster: &ClusterState, tenant: &Tenant) -> Value {
+    let keyspace = cluster.keyspace(&tenant.name);
     let limits = keyspace.map(|keyspace| keyspace.limits.unwrap_or_default());
     json!({
         "tenant": tenant.name,
-        "state": state(survey, tenant),
+        "state": state(cluster, tenant),
         "server_names": tenant.server_names,
-        "urls": urls(&survey.map, tenant),
+        "urls": urls(&cluster.map, tenant),
         "quota_bytes": keyspace.map(|keyspace| keyspace.quota_bytes),
-        "history": history(survey, tenant),
-        "watches": watches(survey, tenant),
+        "history": history(cluster, tenant),
+        "watches": watches(cluster, tenant),
         "quota_keys": limits.map(|limits| limits.keys()),
         "operations_per_second": limits.map(|limits| limits.operations_per_second()),
         "bytes_per_second": limits.map(|limits| limits.bytes_per_second()),
@@ -91,12 +92,12 @@ pub fn document(survey: &Survey, tenant: &Tenant) -> Value {
     })
 }
 
-fn cells(survey: &Survey, tenant: &Tenant) -> [String; 5] {
+fn cells(cluster: &ClusterState, tenant: &Tenant) -> [String; 5] {
     let limit = |count: u64| if count == 0 { "unlimited".into() } else { count.to_string() };
     let cells = [
-        survey.keyspace(&tenant.name).map(|keyspace| size_text(keyspace.quota_bytes)),
-        history(survey, tenant),
-        watches(survey, tenant).map(limit),
+        cluster.keyspace(&tenant.name).map(|keyspace| size_text(keyspace.quota_bytes)),
+        history(cluster, tenant),
+        watches(cluster, tenant).map(limit),
         Some(connections(tenant).to_string()),
         Some(date(tenant.expires_at_s)),
     ];
@@ -104,16 +105,16 @@ fn cells(survey: &Survey, tenant: &Tenant) -> [String; 5] {
 }
 
 /// Returns the limits that have no cell.
-fn other_limits(survey: &Survey, tenant: &Tenant) -> String {
-    let keyspace = survey.keyspace(&tenant.name).cloned().unwrap_or_default();
+fn other_limits(cluster: &ClusterState, tenant: &Tenant) -> String {
+    let keyspace = cluster.keyspace(&tenant.name).cloned().unwrap_or_default();
     let mut requests = keyspace.request_limits();
     requests.watches = None;
     let limits = KeyspaceDescriptor::try_from(keyspace).map(|keyspace| keyspace.limits);
     limits_text(limits.unwrap_or_default(), requests)
 }
 
-fn state(survey: &Survey, tenant: &Tenant) -> &'static str {
-    match survey.keyspace(&tenant.name) {
+fn state(cluster: &ClusterState, tenant: &Tenant) -> &'static str {
+    match cluster.keyspace(&tenant.name) {
         None => "no_keyspace",
         Some(keyspace) if warnings::is_foreign(keyspace, tenant) => "no_keyspace",
         Some(_) if tenant.lacks_private_key => "needs_key",
@@ -122,21 +123,21 @@ fn state(survey: &Survey, tenant: &Tenant) -> &'static str {
     }
 }
 
-fn history(survey: &Survey, tenant: &Tenant) -> Option<String> {
-    let keyspace = KeyspaceDescriptor::try_from(survey.keyspace(&tenant.name)?.clone());
+fn history(cluster: &ClusterState, tenant: &Tenant) -> Option<String> {
+    let keyspace = KeyspaceDescriptor::try_from(cluster.keyspace(&tenant.name)?.clone());
     Some(history_text(keyspace.ok()?.history))
 }
 
-fn watches(survey: &Survey, tenant: &Tenant) -> Option<u64> {
-    Some(survey.keyspace(&tenant.name)?.limits.unwrap_or_default().watches())
+fn watches(cluster: &ClusterState, tenant: &Tenant) -> Option<u64> {
+    Some(cluster.keyspace(&tenant.name)?.limits.unwrap_or_default().watches())
 }
 
 fn connections(tenant: &Tenant) -> u32 {
     if tenant.connections_max == 0 { CONNECTIONS_DEFAULT } else { tenant.connections_max }
 }
 
-fn warn(cli: &Cli, survey: &Survey, tenants: &[Tenant]) {
+fn warn(cli: &Cli, cluster: &ClusterState, tenants: &[Tenant]) {
     if cli.output != Output::Json {
-        crate::status::warn(&warnings::of(tenants, &survey.map));
+        crate::status::warn(&warnings::of(tenants, &cluster.map));
     }
 }

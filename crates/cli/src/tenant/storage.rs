@@ -1,5 +1,5 @@
-//! Creates and alters the etcd keyspace of a tenant, with default limits that protect other
-//! tenants.
+//! Creates and alters the keyspace of a tenant (a user of the etcd API with its own CA), with
+//! default limits that protect other tenants.
 
 use std::time::Duration;
 
@@ -88,7 +88,9 @@ pub async fn is_as_created(
     // An empty keyspace can still have deleted keys in its history.
     let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
     let read = requests.read(read).await?;
-    // After a restore, new keyspaces begin at a high revision. Time 0 means no deletion so far.
+    // The keyspace is unused if it is still at its first revision. After a restore, new keyspaces
+    // begin at a high revision, so also accept a time mark (a revision with the time before it) at
+    // the current revision whose time is 0, which means that nothing was deleted so far.
     let is_undeleted = |mark: &v1::TimeMark| mark.revision >= read.upto && mark.before_wall_ms == 0;
     Ok(read.upto <= 1 || read.timeline.iter().flat_map(|all| &all.marks).any(is_undeleted))
 }

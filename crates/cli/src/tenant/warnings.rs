@@ -1,4 +1,8 @@
 //! Warnings about tenants whose clients cannot connect, now or soon.
+//!
+//! A *tenant* is a CA whose clients can access only the etcd keyspace of the same name. That
+//! keyspace records the tenant as its *owner*. Nodes recognize a tenant's connections by the
+//! *server name* that they dial, by a dedicated port, or else by their client certificate.
 
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,12 +16,12 @@ use holdfast_runtime::tls::TenantSettings;
 use holdfast_wire::v1::{Keyspace, MapResponse, Node, Tenant};
 use tokio::time::timeout;
 
-use super::Survey;
+use super::ClusterState;
 use crate::args::Cli;
 use crate::status::warn;
 use crate::{auth, session};
 
-/// Time before an expiry from which it is announced, as for the certificates of nodes.
+/// Time before a certificate's expiry at which the warning begins, as for those of nodes.
 const WEEK_S: u64 = 7 * 86_400;
 /// Time that a node gets to report its ports.
 const STATUS_MAX: Duration = Duration::from_secs(3);
@@ -73,11 +77,15 @@ pub async fn of_cluster(cli: &Cli, limit: Duration) -> Vec<String> {
 }
 
 /// Prints the warnings about `tenant` after a change. `before` is `None` if it had no clients.
-pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, tenant: &Tenant) {
-    let mut warnings = of(std::slice::from_ref(tenant), &survey.map);
+pub(super) async fn print_for_change(
+    cluster: &ClusterState,
+    before: Option<&Tenant>,
+    tenant: &Tenant,
+) {
+    let mut warnings = of(std::slice::from_ref(tenant), &cluster.map);
     let was = before.cloned().unwrap_or_default();
     let is_new = was.name.is_empty();
-    let roles = survey.roles_reaching(&tenant.name);
+    let roles = cluster.roles_reaching(&tenant.name);
     if is_new && !roles.is_empty() {
         warnings.push(format!("these roles of the cluster have access too: {}", roles.join(", ")));
     }
@@ -88,11 +96,11 @@ pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, t
         warnings.push(text.into());
     }
     let is_unaddressed = |one: &Tenant| one.server_names.is_empty();
-    let mut others = survey.tenants.iter().filter(|one| one.name != tenant.name);
+    let mut others = cluster.tenants.iter().filter(|one| one.name != tenant.name);
     if is_unaddressed(tenant)
         && (is_new || !is_unaddressed(&was))
         && !others.any(is_unaddressed)
-        && own_port(survey, &tenant.name).await.is_none()
+        && own_port(cluster, &tenant.name).await.is_none()
     {
         let text = "without a server name or a port for this tenant, nodes no longer list their \
                     CAs in a handshake; a client with several certificates must offer the \
@@ -118,7 +126,7 @@ pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, t
     }
     if before.certificate.is_empty()
         && !certificate.is_empty()
-        && let Some(port) = own_port(survey, &tenant.name).await
+        && let Some(port) = own_port(cluster, &tenant.name).await
     {
         warnings.push(format!(
             "{port} of etcd.listen now presents the tenant's certificate, so its clients must \
@@ -130,9 +138,9 @@ pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, t
 }
 
 /// Returns a port that is dedicated to `keyspace`, on any node that responds.
-async fn own_port(survey: &Survey, keyspace: &str) -> Option<String> {
-    let status = |node: &Node| timeout(STATUS_MAX, survey.requests.status(NodeId(node.id)));
-    let statuses = join_all(survey.map.nodes.iter().map(status)).await.into_iter().flatten();
+async fn own_port(cluster: &ClusterState, keyspace: &str) -> Option<String> {
+    let status = |node: &Node| timeout(STATUS_MAX, cluster.requests.status(NodeId(node.id)));
+    let statuses = join_all(cluster.map.nodes.iter().map(status)).await.into_iter().flatten();
     // The first port of each node is the shared one.
     let mut ports = statuses.flatten().flat_map(|status| status.etcd_ports.into_iter().skip(1));
     ports.find(|port| port.keyspace == keyspace).map(|port| port.address)

@@ -28,11 +28,14 @@ pub struct ClientBuilder {
     deadline: Duration,
     read_level: ReadLevel,
     connect_timeout: Duration,
+    /// Whether writes use sessions, with which the cluster deduplicates retries.
     sessions: bool,
+    /// Whether all requests go to the first endpoint, without routing or retries.
     direct: bool,
     follower_choice: FollowerChoice,
     token: Secret,
     tls: Files,
+    /// The clock, randomness and network, which simulations replace.
     environment: Environment,
 }
 

@@ -1,4 +1,7 @@
 //! The client handle, and the state that its clones share.
+//!
+//! A *range* is a shard of a keyspace, and the *cluster map* lists the ranges and their nodes. A
+//! *session* is the state with which a range recognizes this client's retried writes.
 
 mod builder;
 mod upkeep;
@@ -49,6 +52,7 @@ pub struct Client {
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) sessions: bool,
+    /// Whether all requests go to the first endpoint, without routing or retries.
     pub(crate) direct: bool,
     pub(crate) follower_choice: FollowerChoice,
 }
@@ -60,6 +64,7 @@ pub(crate) struct Inner {
     pub(crate) environment: Environment,
     pub(crate) cache: Arc<MapCache>,
     pub(crate) sessions: Sessions,
+    /// Background tasks, which stop when the last clone is dropped.
     tasks: Tasks,
     /// Tasks that release locks and leave queues after their guards have been dropped.
     cleanups: Tasks,

@@ -4,6 +4,9 @@
 //! the lowest number whose result the client still needs, and the range rejects lower numbers. To
 //! *fence* a session is to raise its watermark above the writes that the client has abandoned, so
 //! that they cannot run later. [`crate::session`] holds the state of the sessions.
+//!
+//! A range (shard) owns a *span* of key hashes. A split gives half of it to a *child* and increases
+//! the range's *epoch*. The *identity* is the random client id under which sessions are opened.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -47,9 +50,9 @@ pub(super) async fn renew_sessions(client: Weak<Inner>, stop: Stop) {
 }
 
 impl Inner {
-    /// Assigns sequence numbers to `count` operations in the session of the range of `target`, and
-    /// returns that range, or `None` in direct mode. The numbers are valid only for keys in its
-    /// span.
+    /// Assigns sequence numbers to `count` operations in the session of the range of `target`.
+    /// Returns that range and a [`Ticket`] that holds the numbers, or `None` in direct mode, which
+    /// does not route. The numbers are valid only for keys in the range's span.
     ///
     /// # Errors
     /// As [`Inner::session`].
@@ -70,6 +73,7 @@ impl Inner {
             if range.is_current() {
                 return Ok(Some((range, ticket)));
             }
+            // The range has split meanwhile. Release the numbers, and retry with the new routes.
             ticket.withdraw();
             self.cache.finish_installing();
         }
@@ -115,6 +119,7 @@ impl Inner {
         range: &Range,
         limit: Limit,
     ) -> Result<Arc<RangeSession>, Error> {
+        // Changes the identity if a range was dropped while a write to it had no response.
         self.sessions.renew_after(range.departures);
         let session = self.sessions.of(range);
         let unfenced = range.state.session.unfenced();
@@ -154,7 +159,8 @@ impl Inner {
             caught_up.inspect_err(|_| self.sessions.expire(session.identity.generation))?;
             return Err(Error::FailedPrecondition(has_split(range.id())));
         }
-        // Only now is it known that a denied fence was not for lack of the permission to write.
+        // The open has succeeded, so the user may write. If a fence was denied, the earlier session
+        // belongs to another user, and repeating the fence would not help.
         for (earlier, watermark) in unfenced {
             range.state.session.set_fenced(range.id(), earlier, *watermark);
         }
@@ -244,6 +250,7 @@ impl Inner {
             ..v1::SessionOpenRequest::default()
         };
         let response = self.call(&method::SESSION_OPEN, &request, plan_of(range, limit)).await?;
+        // `defect!` is true only if a test enables the seeded bug: here, missing a split.
         Ok(epoch_of(response.header.as_ref().filter(|_| !defect!(SDK_IGNORES_EPOCH))))
     }
 
@@ -268,6 +275,7 @@ impl Inner {
             watermark: session.watermark().unwrap_or_default(),
         };
         let plan = plan_of(session.range, Limit::after(REQUEST_DEADLINE_DEFAULT));
+        // Records that a simulation has reached this case.
         holdfast_env::sometimes!(SESSION_KEPT_ALIVE);
         if let Err(ended) = self.call(&method::SESSION_KEEP_ALIVE, &request, plan).await {
             tracing::debug!(range = %session.range, error = %ended.error, "session keep-alive");

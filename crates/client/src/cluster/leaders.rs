@@ -1,4 +1,7 @@
 //! The placement of leaders: transfers of leadership, and the cluster's preferences.
+//!
+//! Each range (shard) has its own Raft leader. The cluster's *balancer* spreads the leaders over
+//! the nodes, but leaves a *pinned* leader where an operator has put it.
 
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::v1;
@@ -19,7 +22,8 @@ pub struct LeaderTransfer {
     pub unpinned_reason: Option<String>,
 }
 
-/// The operator's preferences for leaders. They yield if no preferred voter is fit to lead.
+/// The operator's preferences for leaders. They are ignored in a range where no preferred voter is
+/// fit to lead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaderPreferences {

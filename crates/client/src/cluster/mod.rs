@@ -1,4 +1,7 @@
 //! Cluster administration: bootstrap, the cluster map, node status, and keyspaces.
+//!
+//! A *keyspace* is a named set of keys, sharded into *ranges*, each of which is a Raft group. The
+//! *cluster map* lists the nodes, keyspaces and ranges.
 
 mod leaders;
 mod nodes;
@@ -119,7 +122,9 @@ impl Client {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Client,
+    /// The time limit of requests that change the cluster, if the caller has set one.
     patience: Option<Duration>,
+    /// This and the following fields are the settings for keyspaces that are created.
     quota_bytes: u64,
     limits: KeyspaceLimits,
     request_limits: RequestLimits,
@@ -127,7 +132,7 @@ pub struct Cluster {
     splitting: SplitChanges,
 }
 
-/// The response to [`Cluster::init`].
+/// The response to [`Cluster::init`], which bootstraps a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founded {
     /// The cluster's id.

@@ -1,4 +1,7 @@
 //! Cluster administration: draining and removing nodes, maintenance mode, and replica moves.
+//!
+//! A *move* transfers a replica of a range (shard) to another node. To *drain* a node is to move
+//! all its replicas away.
 
 use std::time::Duration;
 

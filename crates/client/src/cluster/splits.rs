@@ -1,4 +1,7 @@
 //! Cluster administration: the split settings of a keyspace, manual splits, and their progress.
+//!
+//! A *range* is a shard that owns a *span* (interval) of key hashes. A split halves that span, and
+//! increases the range's *epoch*.
 
 use holdfast_model::{KeyspaceDescriptor, RangeEpoch, RangeId, Splits};
 use holdfast_wire::v1;

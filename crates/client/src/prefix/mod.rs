@@ -1,9 +1,11 @@
 //! Deletes all keys with a prefix, in one transaction or in steps of bounded size.
 //!
-//! Unless the prefix contains a `{tag}`, a step reaches every range of the keyspace. To run exactly
-//! once, it then needs the same sequence number in a session of each range.
+//! Keys are hashed to ranges (shards), so a step reaches every range of the keyspace, unless the
+//! prefix contains a `{tag}` (a part in braces, which alone is hashed). A range deduplicates
+//! retries by the sequence numbers of a client's *session*. To run exactly once, a step therefore
+//! needs the same sequence number in a session of each range.
 
-mod apart;
+mod dedicated;
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use crate::session::{RangeSession, Ticket};
 use crate::streams::shared_position;
 use crate::types::ReadPoint;
 
-/// Maximum number of deadline periods for which the client waits for a step that is in progress.
+/// Longest wait for a step that is in progress, as a multiple of its time limit.
 const PERIODS_MAX: u32 = 3;
 
 impl Client {
@@ -266,7 +268,7 @@ impl DeletePrefix {
         {
             return Ok(tickets);
         }
-        Ok(vec![client.number_apart(keyspace, limit).await?])
+        Ok(vec![client.number_in_dedicated_session(keyspace, limit).await?])
     }
 }
 

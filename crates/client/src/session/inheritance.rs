@@ -1,6 +1,9 @@
-//! The sessions that a range has inherited from its parent in a split.
+//! The sessions that a range (shard) has inherited from its parent in a split.
 //!
-//! The parent module defines the terms window, watermark and fence.
+//! A *session* lets a range deduplicate a client's writes by their sequence numbers. Its *window*
+//! lists the numbers in flight, and the lowest of them is the *watermark*: the range rejects lower
+//! numbers. An operation is *abandoned* if the client has stopped waiting for it, and *fenced* once
+//! the range has received a watermark above it. A *generation* numbers the client's successive ids.
 //!
 //! When a split moves a key to the child, an operation in flight keeps its session and sequence
 //! number, and its window stays with the parent. New operations on the child use another client id.
@@ -38,7 +41,7 @@ impl Inherited {
         (last > 0).then(|| Self { session: session.clone(), last, fenced: 0 })
     }
 
-    /// As [`RangeSession::fence`], for this range.
+    /// Returns the watermark that this range needs to fence the abandoned operations, if any.
     pub(super) fn fence(&self) -> Option<u64> {
         self.session.fence_up_to(self.last).filter(|watermark| *watermark > self.fenced)
     }
@@ -61,7 +64,8 @@ impl RangeSessions {
         let mut generation_min = parent.generation_min.load(Ordering::Relaxed);
         let mut inherited = earlier.inherited.clone();
         for session in earlier.replaced.iter().chain(&current) {
-            // This takes the lock of the window, after which it is known whether it is open.
+            // This locks the window, so any session with a numbered operation is seen as open
+            // below.
             inherited.extend(Inherited::of(session));
             if session.opened.get().is_some_and(|opened| *opened <= epoch) {
                 generation_min = generation_min.max(session.identity.generation + 1);

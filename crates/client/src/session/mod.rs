@@ -1,7 +1,7 @@
 //! The client's side of sessions, which make writes execute exactly once.
 //!
-//! A range stores the result of each write under the client id and a sequence number. It responds
-//! to a retry with the stored result.
+//! A range (shard) stores the result of each write under the client id and a sequence number. It
+//! responds to a retry with the stored result. This state is the client's *session* in the range.
 //!
 //! Terms:
 //! * The *identity* is the random client id. Its *generation* counts how often it was replaced.
@@ -25,8 +25,10 @@
 //! * An id whose session has ended is never used for another operation.
 //! * Each keyspace knows the client by another id. Requests find their range by the name of the
 //!   keyspace, so after a replacement a retry reaches a range that must not execute it again.
-//! * An id with an unanswered operation in a dropped keyspace is not opened in its successor.
-//! * A session of a range is fed by one window only, also after a split: see [`inheritance`].
+//! * If a keyspace is dropped while an operation has no response, that id is not opened in a new
+//!   keyspace of the same name.
+//! * All numbers of one session in a range come from one window, also after a split: see
+//!   [`inheritance`].
 
 mod inheritance;
 
@@ -67,7 +69,8 @@ impl Identity {
 pub(crate) struct Sessions {
     identity: ArcSwap<Identity>,
     next_seq: AtomicU64,
-    /// The highest argument of [`Sessions::renew_after`].
+    /// The number of dropped ranges with unanswered operations that [`Sessions::renew_after`] has
+    /// handled.
     departures: AtomicU64,
     entropy: Arc<dyn Entropy>,
     /// Held only while a range's session or the identity is replaced.
@@ -92,7 +95,7 @@ impl Sessions {
     }
 
     /// Returns a session with an id of its own, which belongs to no range.
-    pub(crate) fn apart(&self, keyspace: KeyspaceId) -> Arc<RangeSession> {
+    pub(crate) fn dedicated(&self, keyspace: KeyspaceId) -> Arc<RangeSession> {
         // No identity of the client reaches this generation, so none expires with this session.
         let identity = random_identity(&*self.entropy, u64::MAX).within(keyspace);
         Arc::new(RangeSession::new(RangeId::default(), Arc::new(identity)))
@@ -139,7 +142,7 @@ impl Sessions {
         {
             return session.clone();
         }
-        // The newest identity that the range has inherited, if it is still in use.
+        // A range must not use an identity that it has inherited in a split, so replace that one.
         if let Some(inherited) = slot.generation_min.load(Ordering::Relaxed).checked_sub(1) {
             self.expire(inherited);
         }

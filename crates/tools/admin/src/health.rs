@@ -72,7 +72,8 @@ impl Health {
     }
 
     /// Returns the problems of nodes and replicas. Keyspaces that have reached their quota, and
-    /// ranges that are suspended or still gaining voters, are left out.
+    /// ranges (shards) that are suspended (rejecting clients, as in a restore) or still gaining
+    /// voters, are left out.
     pub fn faults(&self) -> Vec<String> {
         self.findings(|kind| {
             !matches!(kind, Kind::Suspended | Kind::Quota | Kind::Growth | Kind::Warning)

@@ -1,7 +1,7 @@
 //! Administration of a cluster from outside: its certificates, requests to single nodes, health.
 //!
-//! Owns: `holdfast cert`, the network and the token of the process, requests that go to one named
-//! node instead of through the SDK, the definition of a healthy cluster.
+//! Owns: `holdfast cert`, the process-wide TLS settings and authentication token, requests that go
+//! to one named node instead of through the SDK, the definition of a healthy cluster.
 //! Must never know: other commands, how a server works inside.
 //! Invariants:
 //! * The token, the endpoints and the encrypted network of a process are each set at most once.

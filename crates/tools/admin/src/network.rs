@@ -90,7 +90,7 @@ mod tests {
     async fn one_host_is_reached_without_encryption_and_others_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let made = CertArgs { dir: dir.path().to_owned(), days: None, force: false };
-        cert::found(&made, false).unwrap();
+        cert::create_ca(&made, false).unwrap();
         let files = Files { ca: Some(dir.path().join("ca.crt")), ..Files::default() };
         let (plain, encrypted) = (RealNet, encrypted(&files).unwrap());
         let mixed = Mixed { plain_host: "127.0.0.1".to_owned(), plain, encrypted };

@@ -28,13 +28,14 @@ pub(crate) const START: Duration = Duration::from_millis(100);
 /// Attempts to reach one node through a load balancer: per node of the cluster, and in total.
 const TRIES_PER_NODE: usize = 16;
 const TRIES_MAX: usize = 256;
-/// Longest wait of a node for a quorum to confirm its map.
+/// Longest time that a node waits for a quorum to confirm that its map is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for a better map once the first unconfirmed one has arrived.
 const BETTER_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A node of a cluster. Its advertised address may be unreachable or lead to another node, so it is
-/// also looked for behind the endpoints; see [`crate::use_endpoints`].
+/// also looked for behind the endpoints (the addresses on the command line); see
+/// [`crate::use_endpoints`].
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
     map: &'a ClusterMap,

@@ -45,6 +45,7 @@ static ENDPOINTS: OnceLock<Vec<String>> = OnceLock::new();
 /// The nodes that each endpoint has led to. Locked because the searches for all nodes share it.
 static ROUTING: Mutex<BTreeMap<&str, Routing>> = Mutex::new(BTreeMap::new());
 
+/// The nodes to which the connections to one endpoint have led so far.
 #[derive(Clone, Copy, Debug)]
 enum Routing {
     Always { node: u64, samples: usize },
@@ -57,8 +58,8 @@ pub(crate) struct Reached {
     pub(crate) status: StatusResponse,
 }
 
-/// Makes [`Member`] look for a node behind `endpoints` if its advertised address does not lead to
-/// it. Only the first call counts.
+/// Makes requests to a [`Member`] (one specific node) look for it behind `endpoints` if its
+/// advertised address does not lead to it. Only the first call counts.
 pub fn use_endpoints(endpoints: &[String]) {
     ENDPOINTS.get_or_init(|| endpoints.to_vec());
 }
@@ -70,6 +71,7 @@ pub(crate) async fn find(member: Member<'_>, limit: Duration) -> Result<Reached,
         reached.as_ref().is_ok_and(|reached| reached.status.node_id == member.id.0)
     };
     let mut advertised = pin!(member.reach(member.address, limit));
+    // The advertised address gets a head start, after which the endpoints are searched in parallel.
     let missed = match timeout(START, &mut advertised).await {
         Ok(reached) if is_found(&reached) => return reached,
         Ok(missed) => return behind_endpoints(member, limit).await.map_or(missed, Ok),

@@ -1,4 +1,5 @@
-//! Creates and finds the certificates of a local cluster that uses TLS.
+//! Creates and finds the certificates of a local cluster that uses TLS. A [`Layout`] describes the
+//! directories and addresses of its nodes.
 
 use std::path::Path;
 
@@ -22,7 +23,7 @@ pub fn make(layout: &Layout) -> Result<()> {
     let files = layout.files();
     let is_missing = |file: Option<&Path>| file.is_some_and(|file| !file.exists());
     if is_missing(files.ca.as_deref()) {
-        cert::found(&options, false)?;
+        cert::create_ca(&options, false)?;
     }
     if is_missing(files.certificate.as_deref()) {
         cert::client(&options, cert::ROOT)?;

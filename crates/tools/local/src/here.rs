@@ -20,7 +20,7 @@ pub fn endpoints_here() -> Vec<String> {
 fn endpoints_in(root: &Path, user: u32) -> Vec<String> {
     let is_own = fs::metadata(root).is_ok_and(|folder| folder.uid() == user);
     let layout = Layout::standard(root, 0).ok();
-    let Some(mut layout) = layout.filter(|layout| is_own && layout.is_found()) else {
+    let Some(mut layout) = layout.filter(|layout| is_own && layout.is_discoverable()) else {
         return Vec::new();
     };
     layout.read_addresses();

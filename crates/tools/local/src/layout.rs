@@ -173,7 +173,7 @@ impl Layout {
 
     /// Whether commands may discover the cluster from its directory. That excludes a cluster that
     /// the first release created, where commands without endpoints used the default ports.
-    pub fn is_found(&self) -> bool {
+    pub fn is_discoverable(&self) -> bool {
         let text = |i| fs::read_to_string(self.config(i)).unwrap_or_default();
         self.numbers().all(|i| text(i).contains(DISCOVERY_MARKER))
     }

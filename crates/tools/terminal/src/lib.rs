@@ -6,7 +6,8 @@
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard
 //!   error.
-//! * The exit code distinguishes done, no, refused, failed and unknown.
+//! * The exit code distinguishes success, a negative result, a rejection, a failure and an unknown
+//!   outcome.
 
 pub mod arguments;
 pub mod exit;

@@ -55,19 +55,20 @@ pub fn verdict(form: Output, document: &Value, text: &str) {
 
 /// Writes a line to standard error in a single write, because other processes may share it.
 pub fn note(text: &str) {
-    let text = if is_followed() { Cow::Owned(terminal_safe(text.as_bytes())) } else { text.into() };
+    let text =
+        if is_stderr_terminal() { Cow::Owned(terminal_safe(text.as_bytes())) } else { text.into() };
     // There is no other place to report a failure.
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 /// Whether standard error is a terminal, so that progress is worth reporting.
-pub fn is_followed() -> bool {
+pub fn is_stderr_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
 /// Whether progress bars and colours may be shown on standard error.
 pub fn decorated() -> bool {
-    is_followed() && !forbids_colour(std::env::var_os("NO_COLOR").as_deref())
+    is_stderr_terminal() && !forbids_colour(std::env::var_os("NO_COLOR").as_deref())
 }
 
 /// Whether `NO_COLOR` forbids colour: an empty value does not (no-color.org).
@@ -158,7 +159,7 @@ pub fn word(text: impl std::fmt::Display) -> String {
 ///
 /// # Errors
 /// `is_escaped` is set, and `text` has an invalid escape sequence.
-pub fn given(text: &str, is_escaped: bool) -> Result<Bytes> {
+pub fn parse_key(text: &str, is_escaped: bool) -> Result<Bytes> {
     if !is_escaped {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     }
@@ -306,11 +307,11 @@ mod tests {
             (&all, &escaped(&all)),
         ] {
             assert_eq!(escaped(bytes), text);
-            assert_eq!(given(text, true).unwrap(), bytes);
-            assert_eq!(given(text, false).unwrap(), text);
+            assert_eq!(parse_key(text, true).unwrap(), bytes);
+            assert_eq!(parse_key(text, false).unwrap(), text);
         }
         for wrong in ["\\", "\\q", "\\x", "\\x4", "\\xzz"] {
-            assert!(given(wrong, true).is_err(), "{wrong}");
+            assert!(parse_key(wrong, true).is_err(), "{wrong}");
         }
     }
 }

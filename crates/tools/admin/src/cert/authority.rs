@@ -72,7 +72,7 @@ fn name_of(key: &KeyPair) -> String {
 ///
 /// # Errors
 /// The system has no random numbers.
-pub fn found(days: u32) -> Result<Pair> {
+pub fn create_ca(days: u32) -> Result<Pair> {
     let end_s = now_s() + u64::from(days) * DAY_S;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut authority = blank(&name_of(&key), end_s);
@@ -84,6 +84,7 @@ pub fn found(days: u32) -> Result<Pair> {
 /// A CA with its private key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    /// Its subject name, exactly as it is encoded in its certificate.
     name: Name,
     /// The expiry time, in seconds since the Unix epoch.
     pub end_s: u64,
@@ -137,10 +138,11 @@ impl Authority {
     }
 
     /// Returns the CA among `trusted` that `key` belongs to. It may have expired.
-    pub fn of(trusted: &[files::Whole], key: KeyPair) -> Option<Self> {
+    pub fn of(trusted: &[files::ParsedCertificate], key: KeyPair) -> Option<Self> {
         let public_key = key.public_key_raw();
-        let named =
-            |(one, der): &files::Whole| Some((one.not_after_s, Name::read(der, public_key)?));
+        let named = |(one, der): &files::ParsedCertificate| {
+            Some((one.not_after_s, Name::read(der, public_key)?))
+        };
         let (end_s, name) = trusted.iter().find_map(named)?;
         let mut parameters = CertificateParams::default();
         if let Some(id) = &name.key_id {
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn no_certificate_outlives_its_authority() {
         let dir = tempfile::tempdir().unwrap();
-        let new = found(10).unwrap();
+        let new = create_ca(10).unwrap();
         let end_s = new.end_s;
         let texts = [(CA, new.certificate), (CA_KEY, new.key)];
         files::write(dir.path(), &texts, false).unwrap();
@@ -305,7 +307,7 @@ tDOySZQJ5qCZD+wQ8/Itc5C0i11Nc+9D9O5GtndjywZIvKaM82mig9o+
     fn an_authority_of_another_program_signs_too() {
         let dir = tempfile::tempdir().unwrap();
         // Another CA may precede it.
-        let trusted = found(10).unwrap().certificate + OTHER;
+        let trusted = create_ca(10).unwrap().certificate + OTHER;
         let texts = [(CA, trusted), (CA_KEY, OTHER_KEY.to_owned())];
         files::write(dir.path(), &texts, false).unwrap();
         let authority = Authority::open(dir.path()).unwrap();

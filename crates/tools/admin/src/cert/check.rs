@@ -15,7 +15,7 @@ use rustls_pki_types::CertificateDer;
 use serde_json::json;
 
 use crate::cert::authority::{Authority, CA, CA_KEY, DAY_S, LOCAL_NAMES, now_s};
-use crate::cert::files::{self, Whole, cause};
+use crate::cert::files::{self, ParsedCertificate, cause};
 
 /// A certificate should be replaced when less than this, or less than a third of its lifetime, is
 /// left.
@@ -111,7 +111,7 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     path.extension().is_some_and(|end| extensions.iter().any(|one| end == *one))
 }
 
-fn encoded(certificates: &[Whole]) -> Vec<CertificateDer<'static>> {
+fn encoded(certificates: &[ParsedCertificate]) -> Vec<CertificateDer<'static>> {
     certificates.iter().map(|(_, der)| der.clone()).collect()
 }
 
@@ -169,7 +169,7 @@ impl Checker<'_> {
     }
 
     /// Checks the trusted CAs in a `ca.crt`: the top-level one, or the copy of a node or user.
-    fn check_trust_bundle(&self, path: &Path, trusted: &[Whole]) -> Vec<Finding> {
+    fn check_trust_bundle(&self, path: &Path, trusted: &[ParsedCertificate]) -> Vec<Finding> {
         let here = self.dir.join(CA);
         let remedy = if path == here {
             self.remedy(["ca", "--keep-old"])
@@ -187,7 +187,7 @@ impl Checker<'_> {
         let mut lack = is_lacking.then(|| {
             format!("is missing a CA certificate that the top-level {CA} contains; {remedy}")
         });
-        let check = |(one, der): &Whole| {
+        let check = |(one, der): &ParsedCertificate| {
             let is_old = trusted.iter().any(|(other, _)| other.not_after_s > one.not_after_s);
             let remedy = if is_old {
                 "remove this CA from the file, which also has a newer one"
@@ -204,7 +204,12 @@ impl Checker<'_> {
     }
 
     /// Returns the problem of the certificate of a node or a user.
-    fn problem(&self, path: &Path, own: &Certificate, chain: &[Whole]) -> Option<String> {
+    fn problem(
+        &self,
+        path: &Path,
+        own: &Certificate,
+        chain: &[ParsedCertificate],
+    ) -> Option<String> {
         let names = own.names.iter().map(String::as_str);
         let mut given: Vec<&str> = names.filter(|name| !LOCAL_NAMES.contains(name)).collect();
         if given.is_empty() {
@@ -304,14 +309,14 @@ impl Checker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cert::authority::found;
+    use crate::cert::authority::create_ca;
 
     #[test]
     fn an_authority_that_ends_is_replaced_unless_another_one_lasts_longer() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(CA);
         let folder = Checker { dir: dir.path(), now_s: now_s() + 9 * DAY_S };
-        let [old, new] = [10, 1_000].map(|days| found(days).unwrap().certificate);
+        let [old, new] = [10, 1_000].map(|days| create_ca(days).unwrap().certificate);
         for (content, problems) in
             [(old.clone(), vec!["cert ca --keep-old"]), (new + &old, vec!["", "remove this CA"])]
         {

@@ -38,19 +38,19 @@ pub const ELSEWHERE: &str =
     "the CA key is needed to sign certificates, so copy it from where it is kept";
 
 /// A parsed certificate with its DER encoding.
-pub type Whole = (Certificate, CertificateDer<'static>);
+pub type ParsedCertificate = (Certificate, CertificateDer<'static>);
 
 /// Reads the certificates in `path`. In a chain, the first is the leaf, and the others lead to the
 /// CA.
 ///
 /// # Errors
 /// A message to follow the file name: why the file cannot be read, or what is corrupt.
-pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
+pub fn read(path: &Path) -> Result<Vec<ParsedCertificate>, String> {
     certificates_in(path, &text(path)?)
 }
 
 /// Does the same as [`read`] with the content of the file.
-pub fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<Whole>, String> {
+pub fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<ParsedCertificate>, String> {
     let mut certificates = Vec::new();
     for der in sections::<CertificateDer<'static>>(text, "CERTIFICATE")? {
         let facts = Certificate::read(&der).ok_or("contains a corrupt certificate")?;
@@ -124,7 +124,7 @@ pub fn pem(kind: &str, der: &[u8]) -> String {
 }
 
 /// Encodes certificates as one PEM bundle.
-pub fn bundle(certificates: &[Whole]) -> String {
+pub fn bundle(certificates: &[ParsedCertificate]) -> String {
     certificates.iter().map(|(_, der)| pem("CERTIFICATE", der)).collect()
 }
 

@@ -45,7 +45,7 @@ pub fn run(form: Output, command: &Cert) -> Result<Exit> {
     let (paths, end_s) = match command {
         Cert::Ca { keep_old, made: options } => {
             let is_replaced = !keep_old && options.dir.join(CA).exists();
-            let end_s = found(options, *keep_old)?;
+            let end_s = create_ca(options, *keep_old)?;
             if is_replaced {
                 output::note(
                     "nodes and clients with this ca.crt no longer trust certificates signed by \
@@ -78,7 +78,7 @@ pub fn run(form: Output, command: &Cert) -> Result<Exit> {
 ///
 /// # Errors
 /// A CA exists and `--force` is not set, or the directory cannot be written.
-pub fn found(options: &CertArgs, keep_old: bool) -> Result<u64> {
+pub fn create_ca(options: &CertArgs, keep_old: bool) -> Result<u64> {
     let path = options.dir.join(CA);
     if path.exists() && !options.force {
         let folder = word(options.dir.display());
@@ -89,7 +89,7 @@ pub fn found(options: &CertArgs, keep_old: bool) -> Result<u64> {
             path.display()
         )));
     }
-    let mut new = authority::found(options.days.unwrap_or(CA_DAYS))?;
+    let mut new = authority::create_ca(options.days.unwrap_or(CA_DAYS))?;
     if keep_old {
         let old = files::read(&path);
         let old = old.map_err(|problem| refused(format!("{} {problem}", path.display())))?;

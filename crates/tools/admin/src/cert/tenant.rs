@@ -17,7 +17,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateRevocationListDer, PrivateKeyDer};
 
 use crate::cert::authority::{self, Authority, CA, CA_KEY};
-use crate::cert::files::{self, FILE_BYTES_MAX, Whole};
+use crate::cert::files::{self, FILE_BYTES_MAX, ParsedCertificate};
 use crate::cert::{CA_DAYS, DAYS, NAME_BYTES_MAX, ROOT, issuer};
 
 pub use crate::cert::authority::Pair;
@@ -202,7 +202,8 @@ impl Directory {
         let read = |name| PemFile::read(&path.join(name));
         let mut unsaved = Vec::new();
         let signer = if found.is_empty() {
-            let Pair { certificate, key, .. } = authority::found(CA_DAYS.max(days.unwrap_or(0)))?;
+            let Pair { certificate, key, .. } =
+                authority::create_ca(CA_DAYS.max(days.unwrap_or(0)))?;
             unsaved.extend([(CA_KEY, key.clone()), (CA, certificate.clone())]);
             let key = PemFile { path: path.join(CA_KEY), text: key.into(), is_verbatim: true };
             Signer::new(certificate.as_bytes(), &key)?
@@ -264,7 +265,7 @@ impl Directory {
 pub fn has_issuer(bundle: &[u8], chain: &[u8]) -> bool {
     let parsed = |text| files::certificates_in(Path::new(CA), text).unwrap_or_default();
     let own = parsed(bundle);
-    let is_issued = |(_, der): &Whole| own.iter().any(|(_, ca)| issuer::names(der, ca));
+    let is_issued = |(_, der): &ParsedCertificate| own.iter().any(|(_, ca)| issuer::names(der, ca));
     parsed(chain).iter().any(is_issued)
 }
 

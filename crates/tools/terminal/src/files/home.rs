@@ -7,7 +7,8 @@ pub fn home() -> Option<PathBuf> {
     std::env::home_dir().filter(|home| !home.as_os_str().is_empty())
 }
 
-/// Returns the directory of the profile; `None` if the user has no home directory.
+/// Returns the directory of the user's configuration file; `None` if the user has no home
+/// directory.
 pub fn config_directory() -> Option<PathBuf> {
     directory("XDG_CONFIG_HOME", ".config")
 }

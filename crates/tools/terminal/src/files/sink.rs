@@ -34,6 +34,7 @@ pub enum Target {
 pub struct Sink(Kind);
 
 enum Kind {
+    /// A temporary file, which gets its final name at the commit.
     File(Pending),
     Stream(Stream),
 }
@@ -41,6 +42,7 @@ enum Kind {
 /// A stream that a thread writes, so that a stalled reader cannot make the command ignore signals.
 struct Stream {
     file: File,
+    /// The last byte so far, which is held back until the commit.
     last: Option<u8>,
     chunks: SyncSender<Vec<u8>>,
     results: Receiver<io::Result<()>>,

@@ -1,11 +1,15 @@
 //! A dedicated session for one step of a prefix deletion, used while ranges are splitting.
 //!
-//! A deletion without a `{tag}` reaches all ranges, so it needs one client id that has a session in
-//! all of them. The client's regular id changes with the first write to the child of a split.
-//! During a series of splits, there may never be enough time to open it everywhere.
+//! A *session* lets a range (shard) deduplicate writes by client id and sequence number. A range
+//! owns a *span* of key hashes. A split gives half of it to a *child*, and raises the range's
+//! *epoch*.
 //!
-//! A dedicated id has only one window of sequence numbers in flight. The child of a split can
-//! therefore inherit its session, which stays valid in a span of hashes however often that splits.
+//! A deletion usually reaches all ranges, so it needs one client id that has a session in all of
+//! them. The client's regular id changes with the first write to the child of a split. During a
+//! series of splits, there may never be enough time to open it everywhere.
+//!
+//! A dedicated id is used for this one step only, so a child can safely inherit its session. Once
+//! opened, the session is therefore valid in the whole span, however often that splits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,16 +28,16 @@ use crate::session::{RangeSession, Ticket};
 type Covered = BTreeMap<u64, Span>;
 
 impl Client {
-    /// Opens a new session in all ranges of `keyspace`, and numbers one operation in it.
+    /// Opens a new session in all ranges of `keyspace`, and returns one sequence number in it.
     ///
     /// # Errors
     /// As [`crate::client::Inner::session`].
-    pub(super) async fn number_apart(
+    pub(super) async fn number_in_dedicated_session(
         &self,
         keyspace: KeyspaceId,
         limit: Limit,
     ) -> Result<Ticket, Error> {
-        let session = self.inner.sessions.apart(keyspace);
+        let session = self.inner.sessions.dedicated(keyspace);
         let mut covered = Covered::new();
         // Each round handles the ranges that have split during the previous one.
         for _ in 0..ATTEMPTS_MAX {
@@ -44,7 +48,7 @@ impl Client {
             }
             let missing = ranges.iter().filter(|range| !covers(&covered, range.descriptor.span));
             let opening: Vec<_> =
-                missing.map(|range| self.open_apart(&session, range.clone(), limit)).collect();
+                missing.map(|range| self.open_dedicated(&session, range.clone(), limit)).collect();
             if !opening.is_empty() {
                 let opened: Vec<Option<Span>> =
                     stream::iter(opening).buffer_unordered(OPENS_AT_ONCE).try_collect().await?;
@@ -52,7 +56,8 @@ impl Client {
                 continue;
             }
             let Some(ticket) = self.inner.sessions.begin_now(&session, 1) else { break };
-            // If the deletion is abandoned, each range fences this session before the next write.
+            // If the client gives up on the deletion, its next write to each range first makes that
+            // range reject this sequence number.
             ranges.iter().for_each(|range| range.state.session.adopt(&session));
             if ranges.iter().all(|range| range.is_current()) {
                 return Ok(ticket);
@@ -64,7 +69,7 @@ impl Client {
     }
 
     /// Opens `session` in `range`, and returns its span; `None` if it has split.
-    async fn open_apart(
+    async fn open_dedicated(
         &self,
         session: &RangeSession,
         range: Arc<Range>,

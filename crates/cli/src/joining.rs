@@ -1,8 +1,8 @@
 //! Starts a drain (`holdfast cluster drain`), waiting for a replacement node that is still joining.
 //!
 //! A drain moves all replicas off a node. The cluster rejects it until another node can take them,
-//! because otherwise the system range (range 0) would shrink to the remaining nodes. The command
-//! therefore retries the request while a node is joining.
+//! because otherwise the system range (range 0, which stores the cluster's metadata) would shrink
+//! to the remaining nodes. The command therefore retries the request while a node is joining.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -28,14 +28,14 @@ const JOIN_LIMIT: Duration = Duration::from_secs(120);
 
 /// A node that is joining the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Arrival {
+enum JoiningNode {
     /// It has this ID.
     Joining(NodeId),
     /// It has no ID yet, and responds at the address of this node.
     InPlaceOf(NodeId),
 }
 
-impl fmt::Display for Arrival {
+impl fmt::Display for JoiningNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Joining(NodeId(node)) => write!(f, "node {node}"),
@@ -59,14 +59,15 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
         let is_late = Instant::now() >= end;
         let refusal = match started {
             Err(Error::FailedPrecondition(refusal)) => refusal,
-            // The old node may have led range 0 a moment ago. A drain can be requested twice.
+            // The old node may have led range 0 a moment ago, so there may be an election.
+            // Repeating the request is harmless.
             Err(error) if waits && !is_late && (error.is_retryable() || error.is_unknown()) => {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
             started => return started.map_err(crate::recover::with_remedy),
         };
-        match find_arrival(cli, &cluster, node).await {
+        match find_joining_node(cli, &cluster, node).await {
             Some(arrival) if !waits => {
                 let text =
                     format!("{arrival} has not joined yet; add --wait to wait for it ({refusal})");
@@ -94,9 +95,10 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
 }
 
 /// Looks for a node that may soon take the replicas of `node`.
-async fn find_arrival(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
+async fn find_joining_node(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<JoiningNode> {
     let nodes = moves::current(cli, cluster).await.ok()?.nodes;
     let limit = STATUS_LIMIT.min(cli.timeout());
+    // The occupant is the node that now runs at the address of `node`.
     let (occupant, health) =
         tokio::join!(Occupant::of(&cli.endpoints, node, limit), health(&cli.endpoints, limit));
     let down = health.assessment.nodes.iter().filter(|(_, one)| one.presence == Presence::Down);
@@ -109,17 +111,17 @@ fn arrival(
     down: &[NodeId],
     node: NodeId,
     occupant: Occupant,
-) -> Option<Arrival> {
+) -> Option<JoiningNode> {
     // A node that is not a member cannot be drained, whichever node joins.
     nodes.iter().find(|known| known.node == node && known.state != "removed")?;
     let mut others = nodes.iter().filter(|other| other.node != node && !down.contains(&other.node));
     let joining = others.rfind(|other| other.state == "joining");
     match (joining, occupant) {
         (_, Occupant::Member(new)) if nodes.iter().all(|known| known.node != new) => {
-            Some(Arrival::Joining(new))
+            Some(JoiningNode::Joining(new))
         }
-        (Some(joining), _) => Some(Arrival::Joining(joining.node)),
-        (None, Occupant::Empty | Occupant::Starting) => Some(Arrival::InPlaceOf(node)),
+        (Some(joining), _) => Some(JoiningNode::Joining(joining.node)),
+        (None, Occupant::Empty | Occupant::Starting) => Some(JoiningNode::InPlaceOf(node)),
         (None, _) => None,
     }
 }
@@ -144,10 +146,10 @@ mod tests {
                 occupant,
             )
         };
-        let joining = Some(Arrival::Joining(new));
+        let joining = Some(JoiningNode::Joining(new));
         assert_eq!(found(&["active"], Occupant::Unknown), None);
-        assert_eq!(found(&["active"], Occupant::Starting), Some(Arrival::InPlaceOf(old)));
-        assert_eq!(found(&["active"], Occupant::Empty), Some(Arrival::InPlaceOf(old)));
+        assert_eq!(found(&["active"], Occupant::Starting), Some(JoiningNode::InPlaceOf(old)));
+        assert_eq!(found(&["active"], Occupant::Empty), Some(JoiningNode::InPlaceOf(old)));
         assert_eq!(found(&["active"], Occupant::Member(new)), joining, "the list is older");
         assert_eq!(found(&["active", "joining"], Occupant::Member(new)), joining);
         assert_eq!(found(&["active", "joining"], Occupant::Itself), joining, "another machine");
