@@ -35,9 +35,12 @@ pub struct Catalog {
     cluster: String,
     backups: Vec<Backup>,
     unreadable: Vec<Unreadable>,
+    /// The IDs of the directories without a manifest: backups in progress, or failed ones.
     incomplete: Vec<String>,
+    /// The IDs of the backups that were checked once, and have no manifest now.
     vanished: Vec<String>,
     damaged: BTreeSet<String>,
+    /// Whether an older backup may be used if the newest one is damaged or unreadable.
     allows_partial: bool,
     /// Manifests by ID, and their size. Locked because manifests are loaded concurrently.
     cache: Mutex<(BTreeMap<String, Arc<Manifest>>, usize)>,

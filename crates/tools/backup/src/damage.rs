@@ -1,6 +1,7 @@
 //! Stores the results of verifications, as `.verified` and `.damaged` objects next to each backup.
 //!
-//! An increment depends on all earlier backups of its chain, so their damage counts as its own.
+//! An increment depends on all earlier backups back to its full backup, so their damage counts as
+//! its own. A [`Catalog`] lists one cluster's backups in a *store*, a directory or bucket.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +78,7 @@ impl Catalog {
     }
 
     async fn mark_damaged(&self, id: &str, error: &Error) -> Result<()> {
+        // `defect!` is true only if a test enables the seeded bug: damage is not recorded.
         if !self.damaged().contains(id) && !defect!(DAMAGE_FORGOTTEN) {
             let content = Bytes::from(format!("{error}\n"));
             self.archive().store().put(&self.damage_record(id), content).await?;
@@ -89,8 +91,9 @@ impl Catalog {
     }
 }
 
-/// Records the damage in `report`. With the time of a complete verification, it also records the
-/// backups whose digests were computed, and clears the damage record of repaired backups.
+/// Records the damage in `report`. `complete_at_ms` is set if the verification has read all data.
+/// Then the sound backups whose content was hashed are recorded as verified, and the damage records
+/// of repaired backups are deleted.
 ///
 /// # Errors
 /// The store cannot be written.
@@ -102,6 +105,7 @@ pub async fn record_verdicts(
     for fault in report.faults.iter().filter(|fault| fault.error.is_damage()) {
         for id in &fault.backups {
             let backup = catalog.backup(id).ok();
+            // Only the first affected backup of a chain is recorded. Later ones inherit the damage.
             if backup.is_none_or(|backup| !fault.backups.contains(&backup.summary.previous)) {
                 catalog.mark_damaged(id, &fault.error).await?;
             }

@@ -1,4 +1,5 @@
-//! The errors of backups and restores.
+//! The errors of backups and restores. An *object* is a file in the *store*, the directory or
+//! bucket that holds the backups.
 
 use crate::format::KeyId;
 use crate::store::StoreError;
@@ -27,7 +28,7 @@ pub enum Error {
     TooNew { object: String, version: u32 },
 
     // Errors of the environment.
-    /// Another process runs the schedule.
+    /// Another process is creating the backups of this schedule.
     #[error("schedule {schedule} is run by {runner}; stop that process, or choose another --name")]
     Busy {
         schedule: String,

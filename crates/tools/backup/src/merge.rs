@@ -65,6 +65,7 @@ impl MemoryBudget {
 pub(crate) struct Merge<'a> {
     span: Span,
     prefix: &'a [u8],
+    /// The cut: the revision to restore for each span, in ring order.
     points: &'a [SpanPoint],
     /// By layer, oldest first.
     inputs: Vec<Input<'a>>,
@@ -72,7 +73,9 @@ pub(crate) struct Merge<'a> {
     /// key, in the newest input.
     heads: BinaryHeap<(Reverse<Bytes>, usize)>,
     checks_all_values: bool,
+    /// The number of keys so far.
     keys: u64,
+    /// The number of versions that were read since the last progress report.
     versions: u64,
 }
 
@@ -80,6 +83,7 @@ pub(crate) struct Merge<'a> {
 pub(crate) struct Merged {
     /// It shares the memory of a frame.
     pub version: KeyVersion,
+    /// The hash of the key, which is its position on the ring.
     pub position: u64,
     /// The revision and clock of the cut at that position on the ring.
     pub point: SpanPoint,
@@ -146,6 +150,7 @@ impl<'a> Merge<'a> {
             if self.keys.is_multiple_of(YIELD_KEYS) {
                 holdfast_runtime::yield_now().await;
             }
+            // Version 0 is a deletion.
             if let Some(version) = newest.filter(|version| version.version != 0) {
                 return Ok(Some(Merged { version, position, point }));
             }

@@ -6,10 +6,10 @@
 //! chain's keyspaces. Salvages (backups taken without a quorum) are never deleted, nor is anything
 //! that cannot be read or has an unknown name.
 //!
-//! If a lifecycle rule of the store has archived that full backup, a later one must be intact
+//! If a lifecycle rule of the bucket has archived that full backup, a later one must be intact
 //! instead. The retention period is counted back from the earlier of the local clock and the last
-//! *cut* (the last time that can be restored), so one clock that is ahead does not shorten it. A
-//! schedule also checks the cluster's clock.
+//! *cut* (the last time that can be restored), so one clock that is ahead does not shorten it. When
+//! a backup schedule prunes, it also checks the cluster's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +29,7 @@ use crate::{Error, Result, verdict};
 /// still in progress then fails its check of the objects.
 const LEFTOVER_AGE_MS: u64 = 24 * 3600 * 1000;
 const DELETES_IN_FLIGHT: usize = 16;
+/// The reason for keeping an expired chain if no newer full backup could be read back.
 const HELD_BACK: &str = "no sound successor";
 
 /// The chains and objects that [`carry_out`] deletes, and the chains that it keeps.
@@ -119,6 +120,7 @@ pub async fn plan(
     }
     plan.faults = verifier.faults;
     plan.chains.sort_by(|a, b| a.id.cmp(&b.id));
+    // Directories without a manifest, and backups that were checked once and have since lost it.
     let ids = catalog.incomplete().iter().chain(catalog.vanished());
     for id in ids.collect::<BTreeSet<_>>() {
         // Verification must report a lost backup for as long as the retention period needs it.
@@ -246,6 +248,8 @@ impl<'a> Verifier<'a> {
 
     async fn read_back(&mut self, id: &str) -> Result<State> {
         let mut report = verify(self.catalog, &[id], Depth::Quick, &()).await?;
+        // `defect!` is true only if a test enables the seeded bug: older backups are pruned without
+        // reading this one.
         if report.faults.is_empty() && !defect!(DAMAGE_FORGOTTEN) {
             report = match verify(self.catalog, &[id], Depth::Complete, &()).await {
                 Err(Error::Store(StoreError::Archived { .. })) => return Ok(State::Archived),

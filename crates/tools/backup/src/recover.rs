@@ -1,14 +1,15 @@
 //! Plans how backups are used when a cluster recovers from the loss of a majority of its nodes.
 //!
-//! A *survivor* is the remaining replica from which a range is rebuilt. This module *offers* the
-//! cluster the revision that the store has for each *span* (the arc of the hash ring that a range
-//! owns). The cluster compares its survivors with the offer, and deletes the survivors that are
-//! older. Their ranges are then *filled* from the store. Range 0, the system range, holds the users
-//! and the keyspace settings.
+//! A *survivor* is the remaining replica from which a range is rebuilt, and the *store* is the
+//! directory or bucket with the backups. This module *offers* the cluster the revision that the
+//! store has for each *span* (the arc of the hash ring that a range owns). The cluster compares its
+//! survivors with the offer, and deletes the survivors that are older. Their ranges are then
+//! *filled*: their data is imported from the store. Range 0, the system range, holds the users and
+//! the keyspace settings.
 //!
 //! Invariants:
 //! * A backup is offered only after it was read back.
-//! * Newer data that a plan does not restore is reported as a gap in [`Plan::verdict`].
+//! * Newer data that a plan does not restore is reported as a *gap* in [`Plan::verdict`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,8 @@ pub struct Plan {
     pub is_newer: BTreeMap<RangeId, bool>,
     /// The data that is lost, or that is or may be newer in a store.
     pub verdict: Verdict,
-    /// The time of the backup whose users and settings range 0 gets, if it is older than that.
+    /// The time of the backup from which range 0 gets its users and settings. It is set only if
+    /// that backup is newer than the surviving range 0.
     pub system_backup_ms: Option<u64>,
     /// The time of the last backup in the store or, without one, that the cluster has recorded.
     pub backup_ms: Option<u64>,
@@ -49,7 +51,8 @@ pub struct Plan {
 /// The rule by which a recovery chooses between the store and the survivors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preference {
-    /// The store fills every range of which it has newer data, and restores forgotten keyspaces.
+    /// The store fills every range of which it has newer data, and restores the keyspaces that the
+    /// surviving cluster map lacks.
     Newest,
     /// The store fills only the ranges that have no survivor.
     Survivors,
@@ -75,8 +78,9 @@ impl From<RecoveryPlan> for Plan {
     }
 }
 
-/// Completes the plan of a recovery without a store. A loss cannot be compared then, which is a gap
-/// if the cluster knows of a backup, or if it is `assumed` that there may be one.
+/// Completes the plan of a recovery without a store. The survivors cannot be compared with backups
+/// then. If a range may lose data, that is reported as a gap, provided that the cluster has
+/// recorded a backup or that one is `assumed` to exist.
 ///
 /// # Errors
 /// A request to the cluster failed.
@@ -117,6 +121,7 @@ pub async fn plan(
     let mut planner =
         Planner { catalog, preference, offer, read: BTreeMap::new(), skipped: Vec::new() };
     let users_ms = planner.offer_system_range().await;
+    // A first plan shows which ranges need an offer.
     let needs = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
     for range in &needs.ranges {
         planner.offer(range).await;
@@ -139,12 +144,14 @@ pub async fn plan(
     state.skipped.extend(planner.skipped);
     let is_behind = planner.offer.users_revision > state.system_revision;
     plan.system_backup_ms = users_ms.filter(|_| is_behind && cluster.fills_system_range());
+    // The maximum revision means that range 0 has lost nothing.
     if plan.system_backup_ms.is_none() && state.system_revision < u64::MAX {
         let own = ExportUsersRequest { salvage: true, private_keys: false };
         let own = client.backups().export_users(own).await.map(|users| users.content);
         state.users = Some(own.unwrap_or_else(|_| "unknown".into()));
     }
     let mut schedules = schedules(client, &map, lost).await;
+    // The time up to which every range that may lose data has kept it; `None` if that is unknown.
     let kept_ms = cluster.ranges.iter().filter(|range| may_lose(range)).map(|range| {
         range.survivor.filter(|_| !lacks_data(range)).and_then(|survivor| survivor.kept_until_ms)
     });

@@ -2,7 +2,8 @@
 //!
 //! A *cut* is a consistent state with one *point* (revision and clock) for each *span*, the arc of
 //! the hash ring that a range owns. The keys are merged from *layers*: a base backup and its
-//! increments. A *salvage* is a backup taken without a quorum, which can lack spans.
+//! increments. A *salvage* is a backup taken without a quorum, which can lack spans. A [`Moment`]
+//! is a cut together with the backup that records it.
 
 use std::collections::BTreeSet;
 
@@ -23,11 +24,13 @@ use crate::{Digest, Error, Result};
 ///
 /// A key is *live* if it exists at the cut and has not expired by then.
 pub struct Snapshot {
+    /// The settings, points and layers of the keyspace.
     resolved: Resolved,
     prefix: Bytes,
-    /// The number of last layers whose leases can have existed at the cut.
+    /// The number of layers, counted from the newest, whose leases are read. A backup lists only
+    /// the leases at its own cut, so a cut between two backups needs both.
     lease_layers: usize,
-    /// The width of the widest range that keys and leases are taken from.
+    /// The width on the hash ring of the widest range that keys and leases are taken from.
     width_max: u128,
 }
 
@@ -108,6 +111,7 @@ impl Snapshot {
                 ranges = count;
                 continue;
             };
+            // The backup has the revisions from `since` to `upto`.
             if span.upto < revision {
                 below = below.max(Some(span.upto));
             } else if span.since > revision {

@@ -1,8 +1,11 @@
 //! Combines several backed-up states of one keyspace, taking each *span* (arc of the hash ring)
-//! from one of them. A restore needs this if a salvage has newer data of some ranges.
+//! from one of them. A restore needs this if a *salvage*, a backup taken without a quorum, has
+//! newer data of some ranges.
 //!
-//! Each state is a list of *layers*: a base backup and its increments. Every layer is narrowed to
-//! the spans chosen from its state, so that all layers can be merged as if they were one chain.
+//! Each state, a [`Resolved`], is a list of *layers*: a base backup and its increments. It also has
+//! *points*, the revision and clock to restore for each span. Every layer is narrowed to the spans
+//! chosen from its state, so that all layers can be merged as if they were one base with
+//! increments.
 
 use holdfast_model::Span;
 
@@ -51,6 +54,8 @@ fn narrowed(layer: &Layer, parts: &[(Span, usize)], source: usize, is_last: bool
                 (kept.leases, kept.auth) = (Run::default(), Run::default());
             }
             if span != whole.span() {
+                // The stored records cover the whole span, so readers must skip those outside this
+                // part.
                 kept.versions.shared_records = kept.versions.records;
                 kept.leases.shared_records = kept.leases.records;
             }

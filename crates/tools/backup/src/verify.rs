@@ -2,8 +2,8 @@
 //!
 //! A *chain* is a full backup with its increments, and a *cut* is a point in time that it can
 //! restore. A schedule ends a chain with an increment and starts the next with a full backup of the
-//! same cut. Such *twins* must have the same digest, which checks the whole chain. A *salvage* is a
-//! backup taken without a quorum.
+//! same cut. Such *twins* must have the same *digest* (a hash of all keys and values), which checks
+//! the whole chain. A *salvage* is a backup taken without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,6 +120,7 @@ pub async fn verify(
         }
         for backup in &backups {
             if check.is_sound(backup) {
+                // Read the records that no digest has covered.
                 let checked = check.other_runs(backup).await;
                 check.record_result(&[&backup.summary.id], checked)?;
             }

@@ -106,7 +106,7 @@ impl Kv for Echo {
     }
 }
 
-/// Runs the closed loop against the echo server, with messages of a put or of a get.
+/// Sends puts or gets to the echo server for `duration`, with one request in flight per client.
 ///
 /// # Errors
 /// The echo server cannot be reached.
@@ -131,6 +131,7 @@ pub async fn load(
             let key = key.clone();
             let value = value.clone();
             seq += 1;
+            // Real puts carry this tag to deduplicate retries. Here it only adds to their size.
             let session = v1::SessionTag {
                 client_id: Bytes::from_static(&[3; 16]),
                 seq: seq * 4096 + u64::from(i),

@@ -38,6 +38,8 @@ async fn measure_requests(
 ) -> Result<()> {
     let plain_pids = plain.pids();
     let encrypted_pids = encrypted.pids();
+    // A `Plan` has the client, keys and values of a measurement. It first writes all keys, without
+    // TTLs.
     let plain = Plan::new(&plain.endpoints(), KEYSPACE, arguments).await?;
     let encrypted = Plan::new(&encrypted.endpoints(), KEYSPACE, arguments).await?;
     for plan in [&plain, &encrypted] {

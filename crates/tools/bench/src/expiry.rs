@@ -23,7 +23,7 @@ const RANGES: u32 = 8;
 /// Small memtables, so that the keys are flushed to table files, as in a large store.
 const SETTINGS: [&str; 2] =
     ["engine.memtable_bytes=8388608", "engine.memtable_budget_bytes=67108864"];
-/// Retention of the keyspace's history; it contains the expired keys for this long.
+/// The time for which the keyspace retains old versions, and so the expired keys.
 const HISTORY: Duration = Duration::from_secs(10);
 /// Operations per second of the concurrent clients; low enough to leave the machine some capacity.
 const RATE: u32 = 2_000;
@@ -39,7 +39,7 @@ const SLOWER_MAX: f64 = 2.0;
 /// Interval at which the removed keys are counted, also before the expiry: counting takes a batch
 /// of puts, which affects the latencies of the clients.
 const METER_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum size of the remaining files, in per cent.
+/// Target for the size of the files afterwards, in per cent of their size before the expiry.
 const LEFT_PERCENT_MAX: f64 = 10.0;
 
 /// Runs the measurement.
@@ -55,8 +55,10 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let plan = Plan::new(&endpoints, KEYSPACE, arguments).await?;
     let quiet_time = Duration::from_secs(arguments.seconds);
     let filling = Duration::from_secs(arguments.keys / FILL_RATE_MIN + 1);
+    // The time at which the keys begin to expire.
     let due = Instant::now() + filling + SETTLE + quiet_time + SETTLE;
     output::note(&format!("writing {} keys", arguments.keys));
+    // Spreads the expiry times over one second.
     let second = |i: u64| Duration::from_millis(i.wrapping_mul(7_919) % 1_000);
     plan.fill_in_bulk(|i| Some(due.duration_since(Instant::now()) + second(i))).await?;
     if Instant::now() + SETTLE + quiet_time >= due {
@@ -68,8 +70,9 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let initial_bytes = nodes.range_bytes_max();
     let quiet = background.run(metered(&background, quiet_time)).await?;
     sleep_until(due - Duration::from_millis(100)).await;
+    // Each expired key is one change that the background clients did not make.
     let before = background.changes_of_others().await?;
-    let storm = background.run(removed(&background, before + arguments.keys, due)).await?;
+    let expiring = background.run(removed(&background, before + arguments.keys, due)).await?;
     removed(&background, before + arguments.keys, due).await;
     let gone = background.changes_of_others().await? - before;
     let removed = due.elapsed();
@@ -77,7 +80,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
         bail!("{gone} keys had been removed {removed:?} after their expiry time");
     }
     let (left, reclaimed) = reclaimed(&nodes, initial_bytes).await;
-    let mut findings = findings(&quiet, &storm);
+    let mut findings = findings(&quiet, &expiring);
     findings.extend([
         observed("keys that expired", gone as f64, "keys"),
         observed("from the first due to the last removed", removed.as_secs_f64(), "s"),
@@ -95,17 +98,17 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
 }
 
 /// Returns the effect on the latencies of the concurrent clients.
-fn findings(quiet: &Results, storm: &Results) -> Vec<Finding> {
+fn findings(quiet: &Results, expiring: &Results) -> Vec<Finding> {
     let p99 = |latency: &Histogram<u64>| latency.value_at_quantile(0.99) as f64 / 1e3;
-    let slower = |storm, quiet| p99(storm) / p99(quiet);
-    let puts = slower(&storm.puts, &quiet.puts);
-    let gets = slower(&storm.gets, &quiet.gets);
+    let slower = |expiring, quiet| p99(expiring) / p99(quiet);
+    let puts = slower(&expiring.puts, &quiet.puts);
+    let gets = slower(&expiring.gets, &quiet.gets);
     vec![
         observed("put p99, quiet", p99(&quiet.puts), "ms"),
         bound("put p99 while they expire", puts, "x quiet", SLOWER_MAX),
         observed("get p99, quiet", p99(&quiet.gets), "ms"),
         bound("get p99 while they expire", gets, "x quiet", SLOWER_MAX),
-        bound("failed operations", (quiet.errors + storm.errors) as f64, "operations", 0.0),
+        bound("failed operations", (quiet.errors + expiring.errors) as f64, "operations", 0.0),
     ]
 }
 

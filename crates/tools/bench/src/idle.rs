@@ -18,16 +18,17 @@ use crate::workload;
 
 /// The unused keyspace.
 const KEYSPACE: &str = "idle";
-/// Number of ranges of a new cluster: range 0, eight of `default`, and that of `etcd`.
+/// Number of ranges of a new cluster: one for its metadata, eight of the keyspace `default`, and
+/// one of the keyspace `etcd`.
 const RANGES_FRESH: u32 = 10;
 /// Numbers of ranges of the unused keyspace, which is first created large and then smaller.
-const RANGES_MORE: u32 = 256;
-const RANGES_SOME: u32 = 64;
+const RANGES_LARGE: u32 = 256;
+const RANGES_SMALL: u32 = 64;
 /// Targets for a node's CPU usage, in per cent of a core: in a new cluster, and with the large and
 /// the smaller unused keyspace.
 const PERCENT_FRESH_MAX: f64 = 1.0;
-const PERCENT_MORE_MAX: f64 = 2.0;
-const PERCENT_SOME_MAX: f64 = 7.0;
+const PERCENT_LARGE_MAX: f64 = 2.0;
+const PERCENT_SMALL_MAX: f64 = 7.0;
 /// Maximum memory that a node of a new cluster should use, in megabytes.
 const FRESH_MB_MAX: f64 = 50.0;
 /// Maximum memory that another empty range should cost a node, in kilobytes.
@@ -41,7 +42,7 @@ const FIRST_REQUESTS_LIMIT: Duration = Duration::from_secs(60);
 /// Number of reads of other ranges that open the connections to all nodes.
 const CONNECTING_READS: u32 = 64;
 /// Number of keys that are tried to find one for each range.
-const KEYS_TRIED: u32 = 20 * RANGES_MORE;
+const KEYS_TRIED: u32 = 20 * RANGES_LARGE;
 
 /// The resource usage of an idle node.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +58,7 @@ struct IdleUsage {
 struct Results {
     /// The nodes of a new cluster.
     fresh: Vec<IdleUsage>,
-    /// The same nodes with [`RANGES_MORE`] more ranges.
+    /// The same nodes with [`RANGES_LARGE`] more ranges.
     more: Vec<IdleUsage>,
     first: FirstRequests,
 }
@@ -68,13 +69,13 @@ impl Results {
         let percent = |nodes: &[IdleUsage]| nodes.iter().map(|node| node.percent).collect();
         let fresh_mb = self.fresh.iter().map(|node| node.bytes / 1e6).collect();
         let grown = self.more.iter().zip(&self.fresh).map(|(more, fresh)| more.bytes - fresh.bytes);
-        let range_kb = grown.map(|bytes| bytes / f64::from(RANGES_MORE) / 1e3).collect();
+        let range_kb = grown.map(|bytes| bytes / f64::from(RANGES_LARGE) / 1e3).collect();
         let fresh = RANGES_FRESH;
-        let more = RANGES_FRESH + RANGES_MORE;
+        let more = RANGES_FRESH + RANGES_LARGE;
         let highest = Figure::highest;
         let of_nodes = [
             highest("idle node", fresh, percent(&self.fresh), "% of a core", PERCENT_FRESH_MAX),
-            highest("idle node", more, percent(&self.more), "% of a core", PERCENT_MORE_MAX),
+            highest("idle node", more, percent(&self.more), "% of a core", PERCENT_LARGE_MAX),
             highest("memory of a new node", fresh, fresh_mb, "MB", FRESH_MB_MAX),
             highest("memory of another empty range", more, range_kb, "KB", RANGE_KB_MAX),
         ];
@@ -128,7 +129,7 @@ pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) 
     let done = measure_new(nodes, seconds, &mut results).await;
     report.figures.extend(results.figures());
     done?;
-    report.idle = Some(measure_some(nodes, seconds).await?);
+    report.idle = Some(measure_small(nodes, seconds).await?);
     Ok(())
 }
 
@@ -137,18 +138,19 @@ async fn measure_new(nodes: &Nodes, seconds: u64, results: &mut Results) -> Resu
     let endpoints = nodes.endpoints();
     results.fresh = measure_idle(nodes, RANGES_FRESH, seconds).await;
     let work = async {
-        results.more = measure_idle(nodes, RANGES_FRESH + RANGES_MORE, seconds).await;
-        results.first.measure(&endpoints, KEYSPACE, RANGES_MORE).await
+        results.more = measure_idle(nodes, RANGES_FRESH + RANGES_LARGE, seconds).await;
+        results.first.measure(&endpoints, KEYSPACE, RANGES_LARGE).await
     };
-    workload::in_keyspace(&endpoints, KEYSPACE, RANGES_MORE, work).await
+    workload::in_keyspace(&endpoints, KEYSPACE, RANGES_LARGE, work).await
 }
 
 /// Measures the nodes with a smaller unused keyspace.
-async fn measure_some(nodes: &Nodes, seconds: u64) -> Result<Idle> {
-    let work = async { anyhow::Ok(measure_idle(nodes, RANGES_FRESH + RANGES_SOME, seconds).await) };
-    let usage = workload::in_keyspace(&nodes.endpoints(), KEYSPACE, RANGES_SOME, work).await?;
+async fn measure_small(nodes: &Nodes, seconds: u64) -> Result<Idle> {
+    let work =
+        async { anyhow::Ok(measure_idle(nodes, RANGES_FRESH + RANGES_SMALL, seconds).await) };
+    let usage = workload::in_keyspace(&nodes.endpoints(), KEYSPACE, RANGES_SMALL, work).await?;
     let percent = usage.iter().map(|node| node.percent).collect();
-    Ok(Idle { percent, ranges: RANGES_SOME, seconds, percent_max: PERCENT_SOME_MAX })
+    Ok(Idle { percent, ranges: RANGES_SMALL, seconds, percent_max: PERCENT_SMALL_MAX })
 }
 
 /// Waits for the nodes to become idle, then measures each for `seconds`.
@@ -257,12 +259,12 @@ mod tests {
         let record = KeyspaceDescriptor {
             id: KeyspaceId(1),
             name: KEYSPACE.into(),
-            ranges: RANGES_MORE,
+            ranges: RANGES_LARGE,
             replication_factor: 3,
             ..Default::default()
         };
         map.keyspaces.insert(KEYSPACE.into(), record);
-        for (id, span) in (1..).zip(Span::split_ring(RANGES_MORE)) {
+        for (id, span) in (1..).zip(Span::split_ring(RANGES_LARGE)) {
             map.put_range(RangeDescriptor {
                 id: RangeId(id),
                 keyspace: KeyspaceId(1),
@@ -274,7 +276,7 @@ mod tests {
                 child: None,
             });
         }
-        assert_eq!(keys(&map, KEYSPACE, RANGES_MORE).unwrap().len(), RANGES_MORE as usize);
-        assert!(keys(&map, KEYSPACE, 2 * RANGES_MORE).is_err());
+        assert_eq!(keys(&map, KEYSPACE, RANGES_LARGE).unwrap().len(), RANGES_LARGE as usize);
+        assert!(keys(&map, KEYSPACE, 2 * RANGES_LARGE).is_err());
     }
 }

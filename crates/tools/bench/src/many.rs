@@ -39,6 +39,7 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(60);
 /// The results; empty lists are missing measurements.
 #[derive(Debug, Default)]
 struct Results {
+    /// The latencies of the first request to each idle range.
     first: FirstRequests,
     /// Times from the kill until the ranges that the node led were led again, in milliseconds.
     failover_ms: Vec<f64>,

@@ -21,7 +21,8 @@ const ENCRYPTED_DIRECTORY: &str = "target/bench-cluster-tls";
 /// Longest wait for the status of a node.
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
-/// The nodes; dropping this stops them and deletes their data.
+/// The nodes, with their addresses and directories. Dropping this stops them and deletes their
+/// data.
 pub struct Nodes(Layout);
 
 impl Nodes {
@@ -67,7 +68,7 @@ impl Nodes {
         let mut layout = Layout::standard(&PathBuf::from(folder), 3)?;
         layout.address = address.into();
         layout.port_base = PORT_BASE;
-        // The figures of idle nodes count eight ranges for `default`.
+        // The idle benchmark assumes that the keyspace `default` keeps its eight ranges.
         layout.splits = Splits::Never;
         lifecycle::stop_all(&layout);
         let _ = std::fs::remove_dir_all(folder);

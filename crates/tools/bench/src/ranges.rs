@@ -27,7 +27,7 @@ use crate::workload::{self, Plan};
 const RANGES: [u32; 4] = [1, 8, 64, 256];
 /// Number of records in a load.
 const RECORDS: u64 = 64_000;
-/// Number of rounds for ten seconds of `--seconds`.
+/// Number of rounds for each ten seconds of `--seconds`.
 const ROUNDS: u64 = 3;
 /// Duration of the puts in a round, unless `--seconds` is less.
 const PUTS_TIME: Duration = Duration::from_secs(2);

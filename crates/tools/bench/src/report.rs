@@ -22,7 +22,7 @@ pub struct Row {
     pub p999_ms: f64,
     /// CPU time of all server processes per operation, in microseconds.
     pub cpu_us: Option<f64>,
-    /// The same as a multiple of the echo server's.
+    /// The same as a multiple of that of the *echo server*, a gRPC server that does no work.
     pub times_echo: Option<f64>,
     /// Target for `times_echo`, an upper limit.
     pub target: Option<f64>,

@@ -1,5 +1,5 @@
 //! Measures the CPU cost of the REST API: puts and gets over HTTP, compared with the same requests
-//! through the gRPC SDK.
+//! through the gRPC SDK. A [`Plan`] has the SDK client, the keys and the values of a measurement.
 
 use std::sync::Arc;
 use std::time::Duration;

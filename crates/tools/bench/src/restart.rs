@@ -1,5 +1,6 @@
 //! `holdfast bench restart`: writes many records to three replicas, and kills all nodes at once.
 //! Measures the time until all ranges (shards) serve again, and the memory that the nodes use.
+//! A [`Plan`] has the client, the keys and the values of the measurement.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
 //! Runs one workload on a user's cluster, under an unused key prefix that is deleted afterwards.
+//! A [`Plan`] has the client, the keys and the values of the workload.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;

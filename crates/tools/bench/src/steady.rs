@@ -88,6 +88,7 @@ impl Steady {
     /// # Errors
     /// A write that fails.
     pub async fn changes_of_others(&self) -> Result<u64> {
+        // Each change raises the revision of its range by one, so the sum counts all changes.
         let revisions: u64 = self.write(0..PROBES).await?.values().sum();
         Ok(revisions - self.puts.load(Ordering::Relaxed).min(revisions))
     }

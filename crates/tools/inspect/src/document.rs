@@ -11,6 +11,7 @@ use holdfast_terminal::output::Table;
 #[derive(Debug, Default)]
 pub struct Document {
     sections: Vec<Section>,
+    /// The path, offset and description of each damage.
     problems: Vec<[String; 3]>,
 }
 

@@ -1,5 +1,8 @@
 //! Inspects the journal, a node's write-ahead log: its files (segments), the log of each replica
 //! (group), and the records. The witness is the file that records which segments must exist.
+//!
+//! Records are written in numbered *batches*. The *claim* of a batch states that all batches below
+//! that number were durable when it was written. The findings go into a [`Document`], the report.
 
 use std::path::Path;
 
@@ -68,6 +71,7 @@ pub fn journal(
     for (path, offset) in &found.recovery.damage {
         document.problem(path, *offset, "durable batches are corrupt or missing here");
     }
+    // These groups have lost durable records.
     for group in &found.recovery.retired {
         document.problem(path, 0, &format!("the log of {group} is incomplete"));
     }
@@ -125,6 +129,7 @@ fn segment(
     document.list(list);
     document.list(records);
     let mut expected = header.first_number;
+    // Only the batches below the highest claim are known to have been durable.
     for (offset, number, whole) in batches.into_iter().filter(|(_, number, _)| *number < claim) {
         if number < expected {
             continue;

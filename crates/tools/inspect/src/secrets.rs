@@ -5,13 +5,14 @@ use holdfast_lsm::Family;
 
 /// The text shown instead of a secret.
 pub const SECRET: &str = "(secret)";
-/// Path of protobuf fields to a change of users in a log entry: the entry's commands,
-/// their items, the operation.
+/// The protobuf field numbers that lead to a change of users in a Raft log entry: the entry's
+/// commands, their items, and the operation.
 const USERS: [u64; 3] = [3, 2, 21];
-/// The prefix of all keys of the users of the cluster, in range 0.
+/// The prefix of the keys under which the cluster stores its users in its metadata range.
 const USERS_OF_CLUSTER: &[u8] = b"sys/auth";
 
-/// Whether a record of an engine contains a secret.
+/// Whether a record of the storage engine contains a secret. Its column `family` is `Data` for
+/// ordinary keys, and `Meta` for a range's own state, which includes the users of an etcd keyspace.
 pub fn is_secret_record(family: Family, key: &[u8]) -> bool {
     match family {
         Family::Meta => key == b"etcd/auth" || key.starts_with(b"etcd/auth/user/"),

@@ -1,5 +1,9 @@
 //! Inspects the files of the storage engine (an LSM tree): tables, blob files, manifests and whole
-//! directories.
+//! directories. The findings go into a [`Document`], the report.
+//!
+//! A *family* is a column family, and a *blob file* holds large values. A file's *birth* is its
+//! unique ID. The *watermark* (`floor`) is the oldest revision that can be read, and the *span
+//! epoch* increases when the range (shard) splits.
 
 use std::path::Path;
 

@@ -14,17 +14,19 @@ use crate::{Error, Etcd, Result};
 /// The two sides of a comparison.
 pub struct Sides<'a, E, D> {
     pub etcd: &'a E,
+    /// The client of Holdfast, and the keyspace that is the copy.
     pub destination: &'a D,
     pub keyspace_ref: KeyspaceRef,
 }
 
 impl<E: Etcd, D: Destination> Sides<'_, E, D> {
-    /// Compares all keys.
+    /// Compares all keys, and returns their number and size.
     ///
     /// The pages of the copy determine the intervals that are requested from etcd, because etcd
     /// counts all keys up to the end of an interval, whatever the limit is.
     pub async fn compare_all(&self, revision: u64) -> Result<Usage> {
         let mut pages = Pages::live(self.destination, &self.keyspace_ref, Some(revision));
+        // `ALL_KEYS` is the lowest key. As the end of an interval, it means that there is no end.
         let (mut start, mut usage) = (ALL_KEYS, Usage::default());
         while let Some(page) = pages.next().await? {
             let Some(last) = page.last() else { continue };
@@ -58,6 +60,7 @@ impl<E: Etcd, D: Destination> Sides<'_, E, D> {
 
     async fn compare_keys(&self, newest: &[KeyVersion], revision: u64) -> Result<()> {
         let compared = stream::iter(newest).map(async |version| {
+            // Version 0 is a deletion. An empty `end` selects a single key.
             let expected = if version.version > 0 { std::slice::from_ref(version) } else { &[] };
             self.compare(&version.key, &Bytes::new(), revision, expected).await
         });

@@ -4,15 +4,17 @@
 //! The copy is *suspended*, so it rejects clients, until it is *resumed*. Its only range stores a
 //! *cursor* with the state of the migration. Every import is a compare-and-swap on that cursor.
 //!
-//! A keyspace that is empty but has revisions, or whose copy must start over, is *exchanged*. A
-//! suspended keyspace `migration-<hash>-<ID>` is created with the same settings, unless a crash has
-//! left an unused one. `ReplaceKeyspace` with `discard_id` then swaps the names and starts to drop
-//! the old keyspace, in one transaction. `abort` does the same, and resumes the new keyspace only
-//! if the copy was that of a file.
+//! Filling needs an unused keyspace. So one that is empty but has revisions, or whose copy must
+//! start over, is *exchanged* for a new one. A suspended keyspace `migration-<hash>-<ID>` is
+//! created with the same settings, unless a crash has left an unused one. The request
+//! `ReplaceKeyspace` with `discard_id` then swaps the names and starts to drop the old keyspace, in
+//! one transaction. `holdfast etcd abort` does the same, and resumes the new keyspace only if the
+//! copy was imported from a snapshot file.
 //!
-//! Besides its range, the keyspace has a suspension flag (its *mark*) in the cluster map.
-//! `Backup.Suspend` sets the mark of an empty etcd keyspace, or of a copy that has lost it.
-//! `Backup.Resume` clears the mark first, so no keyspace serves clients while backups leave it out.
+//! Suspension is recorded twice: in the range, and as a flag (the *mark*) in the cluster map.
+//! Backups leave out a marked keyspace. The request `Backup.Suspend` sets the mark of an empty etcd
+//! keyspace, or of a copy that has lost it. `Backup.Resume` clears the mark first, so no keyspace
+//! serves clients while backups leave it out.
 
 use std::time::Duration;
 
@@ -51,13 +53,14 @@ pub enum Existing {
 /// The state of the keyspace.
 pub enum State<'a, D> {
     Missing,
-    /// It has no cursor of a migration.
+    /// It has no cursor of a migration. The response has the status of its range.
     Other(KeyspaceRef, FillResponse),
     Copy(Copy<'a, D>),
 }
 
 /// A keyspace with the cursor of a migration.
 pub struct Copy<'a, D> {
+    /// The client of the Holdfast cluster.
     pub destination: &'a D,
     pub keyspace_ref: KeyspaceRef,
     pub cursor: Cursor,
@@ -101,7 +104,8 @@ impl<'a, D: Destination> State<'a, D> {
         }
     }
 
-    /// Reads instead of suspending, which would end the watches of a keyspace that is in use.
+    /// Classifies the keyspace. It checks for emptiness by reading, because suspending would end
+    /// the watches of a keyspace that is in use.
     async fn existing(&self, destination: &D) -> Result<Existing> {
         let (keyspace_ref, status) = match self {
             Self::Missing => return Ok(Existing::None),
@@ -125,6 +129,7 @@ impl<'a, D: Destination> State<'a, D> {
     /// Returns the keyspace if it is suspended and has never been used, as after an exchange.
     pub async fn unused(&self, destination: &D) -> Result<Option<KeyspaceRef>> {
         let Self::Other(keyspace_ref, status) = self else { return Ok(None) };
+        // Only a keyspace that has been renamed has an `original_name`.
         let is_new = revision_of(status) <= 1 && keyspace_ref.keyspace.original_name.is_empty();
         let is_unused =
             status.suspended && is_new && self.existing(destination).await? == Existing::Empty;

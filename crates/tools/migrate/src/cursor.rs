@@ -2,7 +2,8 @@
 //!
 //! The range of the *copy* (the keyspace that is being filled) stores the cursor atomically with
 //! each import, so any process can continue. The *owner* is the process that maintains the copy. A
-//! *cut-over* blocks etcd's writes with an alarm, and then its *switch* stops etcd.
+//! *cut-over* blocks etcd's writes with an alarm, and then its *switch* stops etcd. The copy
+//! rejects clients until it is *resumed*.
 //!
 //! ```text
 //! magic     "etcd", version 1                       5 bytes
@@ -49,7 +50,7 @@ pub enum Stage {
     Switching = 2,
     /// No member of etcd responds, so the keyspace is to be resumed.
     Switched = 3,
-    /// The keyspace is to be exchanged for an unused one.
+    /// The copy is abandoned, so the keyspace is to be replaced with an unused one.
     Discarded = 4,
     /// A file is imported and verified, so the keyspace is to be resumed.
     Verified = 5,
@@ -57,16 +58,19 @@ pub enum Stage {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
+    /// The number of imports, which makes each cursor higher than the previous one.
     pub sequence: u64,
     pub origin: Origin,
     pub stage: Stage,
+    /// Whether the owner is a `cut-over` command.
     pub is_cut_over: bool,
     /// The process that wrote the cursor, or [`NO_OWNER`].
     pub owner: u64,
     /// The last revision that is stored completely.
     pub revision: u64,
     /// The number of processed versions of the snapshot, or of the revision after `revision`. At
-    /// [`Stage::Switched`], the range time until which the copy confirms lease renewals.
+    /// [`Stage::Switched`], it is instead the time on the range's clock until which the copy
+    /// confirms lease renewals.
     pub position: u64,
     /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
     pub check: u64,

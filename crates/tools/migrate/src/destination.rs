@@ -46,7 +46,8 @@ pub struct ClusterFacts {
     pub has_users: bool,
 }
 
-/// The ways in which the clients of a tenant reach its keyspace, besides a port of its own.
+/// The ways in which clients reach the keyspace of a *tenant* (an etcd keyspace with its own CA),
+/// besides a port of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenancy {
     /// The server names that select the tenant, each with an optional port.
@@ -66,12 +67,13 @@ pub trait Destination {
     async fn find(&self) -> Result<Option<KeyspaceRef>>;
     /// Creates an etcd keyspace with the settings of `like`.
     async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()>;
-    /// Replaces the keyspace, which must be marked as suspended, with an unused, suspended one that
-    /// has the same settings. Returns [`Error::Overtaken`] if the name has another keyspace.
+    /// Replaces the keyspace, which the cluster map must list as suspended, with an unused,
+    /// suspended one that has the same settings. Returns [`Error::Overtaken`] if the name has
+    /// another keyspace.
     async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()>;
     /// Returns the properties of the cluster.
     async fn cluster(&self) -> Result<ClusterFacts>;
-    /// Makes the keyspace reject clients.
+    /// Makes the keyspace reject clients. Like the next three, it returns the status of the range.
     async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
     /// Makes the keyspace serve clients.
     async fn resume(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
@@ -81,9 +83,9 @@ pub trait Destination {
     async fn import(&self, request: ImportRequest) -> Result<FillResponse>;
     /// Reads a page.
     async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse>;
-    /// Keeps the current revision readable for `holder`, and returns it.
+    /// Sets a mark named `holder` that keeps the current revision readable, and returns that.
     async fn keep(&self, holder: &str) -> Result<u64>;
-    /// Releases the revision of `holder`.
+    /// Releases the mark named `holder`.
     async fn release(&self, holder: &str) -> Result<()>;
     /// Returns the free disk space of each node, if it is known. Returns [`Error::Invalid`] if the
     /// cluster version is too low for a migration.

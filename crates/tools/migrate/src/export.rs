@@ -21,7 +21,8 @@ const BATCH: Batch = Batch { keys_max: 1_024, bytes_max: 4 << 20 };
 /// The options of an export.
 #[derive(Clone, Copy, Debug)]
 pub struct ExportOptions {
-    /// Whether to suspend the keyspace first. It stays suspended if the export succeeds.
+    /// Whether to *suspend* the keyspace first, so that it rejects clients. It stays suspended if
+    /// the export succeeds.
     pub suspend: bool,
     /// A random number, which distinguishes the revisions that concurrent exports retain.
     pub runner: u64,
@@ -58,9 +59,11 @@ pub async fn export<W: Write>(
     interrupt: impl Future<Output = ()>,
     observer: &dyn Observer,
 ) -> Result<Exported> {
+    // This fails if the keyspace is missing, or if a migration or a restore is still filling it.
     let (keyspace_ref, before) = State::of(source).await?.complete(source).await?;
     let is_suspended = options.suspend || before.suspended;
     let holder = format!("etcd-export-{:016x}", options.runner);
+    // Fix the revision to export: either stop all writes, or make the range retain it for `holder`.
     // An interruption must not cancel this request, or it could take effect after the cleanup.
     let revision = if is_suspended {
         source.suspend(&keyspace_ref).await.map(|status| revision_of(&status))

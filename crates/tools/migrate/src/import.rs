@@ -24,6 +24,7 @@ pub struct ImportPlan {
     /// The ways in which the keyspace's settings fall short of what the data shows of etcd's.
     pub warnings: Vec<String>,
     snapshot: Snapshot,
+    /// The result of the first pass over the snapshot, which selects the versions to import.
     survey: Survey,
 }
 
@@ -43,6 +44,7 @@ pub async fn plan_import(
     let state = State::of(destination).await?;
     observer.step(Step::Check);
     let survey = Survey::of(&snapshot, is_exact, &state.settings()).await?;
+    // Refuses a keyspace with data of its own, or with a copy of another source.
     let existing = state.admit(destination, Origin::File(survey.fingerprint)).await?;
     if existing != Existing::Copy {
         check_disks(survey.contents.bytes, &state.settings(), &free_bytes)?;
@@ -52,7 +54,8 @@ pub async fn plan_import(
 }
 
 /// Executes the plan, or continues an interrupted import of the same data. Returns the revision at
-/// which the keyspace serves. `runner` is a random number other than 0.
+/// which the keyspace serves. `runner` is a random number other than 0 that identifies this
+/// process.
 ///
 /// # Errors
 /// The error describes the state of the keyspace. Clients have seen none of the data, unless it is
@@ -99,6 +102,7 @@ async fn fill<D: Destination>(
         copy.set(copy.cursor.at(Stage::Verified)).await?;
     }
     let revision = copy.cursor.revision;
+    // An exact import keeps its revision. Any other one jumps ahead.
     if survey.history.is_some() {
         return Ok(revision);
     }

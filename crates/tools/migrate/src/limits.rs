@@ -73,6 +73,7 @@ impl Violations {
         self.at_most(lease.ttl_ms.div_ceil(1_000), LEASE_TTL_MAX.as_secs(), what);
     }
 
+    /// Checks the number of keys of a lease.
     pub fn attachments(&mut self, lease_id: u64, keys: usize) {
         self.at_most(keys, RANGE_DELETE_KEYS_MAX, || {
             format!("number of keys of lease {lease_id:x}")

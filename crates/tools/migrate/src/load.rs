@@ -57,6 +57,8 @@ pub async fn load<D: Destination>(
 ) -> Result<()> {
     let start = copy.cursor.position;
     if start == 0 {
+        // A version can be imported only if its lease exists. So leases that the snapshot lacks get
+        // placeholders. Those that only old versions need are removed again below.
         let absent = survey.past_leases.iter().chain(&survey.missing_leases);
         let leases = ttls(survey).into_iter().chain(absent.map(|id| (*id, UNKNOWN_TTL_MS)));
         store_leases(copy, &leases.map(|(id, ttl_ms)| lease(id, ttl_ms)).collect::<Vec<_>>())

@@ -38,7 +38,7 @@ pub struct SourceSettings {
 type Difference = Option<(String, String)>;
 
 impl SourceSettings {
-    /// Returns the warnings for the keyspace `name`, whose settings have no ID if it is missing.
+    /// Returns the warnings for the keyspace `name`. `keyspace.id` is 0 if it does not exist yet.
     pub(crate) fn warnings(&self, name: &str, keyspace: &Keyspace) -> Vec<String> {
         let when = if keyspace.id == 0 { " once the keyspace exists" } else { "" };
         let checks =

@@ -40,7 +40,7 @@ pub struct Contents {
     pub roles: u64,
     /// Whether authentication is enabled.
     pub has_auth: bool,
-    /// The number of changes that are left out because their revision changes the key again.
+    /// The number of changes that are left out, because the same revision changes the key again.
     pub superseded: u64,
     /// The number of live keys whose lease is not in the snapshot.
     pub orphans: u64,
@@ -49,7 +49,7 @@ pub struct Contents {
 /// The result of the first pass.
 pub struct Survey {
     pub contents: Contents,
-    /// The settings that the data shows.
+    /// Those of etcd's limits and settings that can be inferred from the data.
     pub settings: SourceSettings,
     /// Identifies the data and the selection.
     pub fingerprint: u64,
@@ -61,7 +61,7 @@ pub struct Survey {
     /// The leases that live keys refer to, and that the snapshot lacks.
     pub missing_leases: Vec<u64>,
     pub auth: EtcdAuth,
-    /// The digest of the live keys.
+    /// The *digest* (sum of hashes) of the live keys.
     pub live: u64,
     /// The digest of the puts after the compacted revision, if history is imported.
     pub history: Option<u64>,
@@ -69,6 +69,7 @@ pub struct Survey {
 
 /// The newest version of a key so far.
 struct Newest {
+    /// Its index among the versions of the snapshot.
     position: usize,
     revision: u64,
     lease_id: u64,
@@ -77,6 +78,7 @@ struct Newest {
     bytes: usize,
 }
 
+/// The state of the first pass.
 #[derive(Default)]
 struct Pass {
     /// By the hash of the key.

@@ -45,13 +45,15 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     let state = if let Some(etcd) = etcd {
         let identity = etcd.identify().await?;
         etcd.pin(&identity);
+        // The part of an alarm's ID that identifies this keyspace.
         let tag = Tag::of(&destination.cluster().await?, destination.name());
         // The alarms are listed before and after the state is read. If no alarm was added, the
         // state shows every cut-over that relies on one of them, and that cut-over's alarm is
         // listed.
         let listed = alarm::of_cut_overs(etcd).await?;
         let state = State::of(destination).await?;
-        // An etcd that a keyspace in service has replaced must not accept writes again.
+        // Refuses a keyspace with data of its own: if it has replaced etcd, then etcd must not
+        // accept writes again.
         state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
         if alarm::of_cut_overs(etcd).await?.iter().any(|id| !listed.contains(id)) {
             return Err(Error::Overtaken);
@@ -72,9 +74,10 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
         alarm::disarm(etcd, &alarms).await?;
     }
     if let Some(copy) = &copy {
+        // Replaces the keyspace with an empty, suspended one.
         copy.exchange().await?;
     }
-    // An earlier run may have stopped after its exchange.
+    // An earlier run may have stopped right after that replacement.
     let unused = State::of(destination).await?.unused(destination).await?;
     let has_discarded = copy.is_some();
     let is_import = copy.is_some_and(|copy| matches!(copy.cursor.origin, Origin::File(_)));
@@ -108,6 +111,7 @@ async fn discard<D: Destination>(
             "a cut-over has reached its switch, so this copy may be the only one; complete it \
              with `holdfast etcd cut-over`, or pass the URLs of an etcd that still runs"
         }
+        // etcd was stopped, and has come back with the alarm and without further writes.
         (Stage::Switched, Some(etcd))
             if alarms.contains(&copy.cursor.alarm)
                 && etcd.revision().await? <= copy.cursor.revision =>

@@ -124,6 +124,7 @@ impl Cloud {
         Ok(())
     }
 
+    /// Returns the time for which a request is retried.
     fn patience(&self) -> Duration {
         let has_responded = self.has_responded.load(Ordering::Relaxed);
         if has_responded { self.retry_for } else { self.retry_for.min(FIRST_CONTACT_TIME) }

@@ -13,7 +13,9 @@ pub(crate) struct Connection(Mutex<Arc<Client>>);
 
 /// A client with the inputs from which it was built.
 pub(crate) struct Client {
+    /// The client of the `object_store` crate.
     pub(crate) objects: Objects,
+    /// The URL of the server, unless the name of the bucket implies it.
     pub(crate) server: Option<String>,
     setup: Setup,
 }
@@ -39,8 +41,9 @@ impl Connection {
         self.lock().clone()
     }
 
-    /// Reads the credentials again, and returns whether they differ from those of `refused`. After
-    /// an error, such as for a half-written file, the previous ones remain in use.
+    /// Reads the credentials again, and returns whether they differ from those of the client that
+    /// the store has `refused`. After an error, such as for a half-written file, the previous ones
+    /// remain in use.
     pub(crate) fn renew(&self, refused: &Arc<Client>) -> Result<bool, Error> {
         let current = self.client();
         let secrets = current.setup.secrets.read_again()?;

@@ -122,6 +122,7 @@ fn put(root: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
     let mut partial = name.to_owned();
     partial.push(format!(".{}-{number}{PARTIAL_SUFFIX}", std::process::id()));
     let open = || {
+        // The directories on the way to `path`, which are created if necessary.
         let parents = Parents::open(root, path, Access::Write)?;
         parents.create(&partial).map(|file| (parents, file))
     };

@@ -27,6 +27,7 @@ pub(crate) struct Secrets {
 /// A file with its content.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Text {
+    /// The flag or description by which error messages refer to it.
     option: &'static str,
     pub(crate) path: PathBuf,
     pub(crate) text: String,

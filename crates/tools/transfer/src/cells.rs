@@ -49,6 +49,7 @@ struct State {
 struct Cell {
     first: Option<u8>,
     last: Option<u8>,
+    /// The numbers of quotes in the input and in the parsed text of the cell.
     quotes_read: usize,
     quotes_kept: usize,
 }

@@ -44,15 +44,19 @@ struct Sampled {
     /// Number of its last line.
     line: u64,
     cells: Vec<Vec<u8>>,
+    /// Number of its cells.
     width: usize,
+    /// Whether all its quotes are as RFC 4180 demands.
     is_clean: bool,
 }
 
 impl Sampled {
+    /// Returns the indexes of the cells that could name the key column and the value column.
     fn names(&self) -> Option<[Vec<usize>; 2]> {
         column_names(self.cells.iter().map(Vec::as_slice))
     }
 
+    /// Returns the number of cells without the empty ones at the end.
     fn used(&self) -> usize {
         self.cells.iter().rposition(|cell| !cell.trim_ascii().is_empty()).map_or(0, |last| last + 1)
     }

@@ -1,7 +1,8 @@
 //! Reads the records of a CSV file (RFC 4180), with any delimiter and any line endings.
 //!
 //! The [`Plan`] comes from format detection, and gives the delimiter, the header, and the columns
-//! with keys and values.
+//! with keys and values. A *rejected* row is reported and skipped. A *refused* row, or a [`Stop`],
+//! makes the whole file invalid.
 
 use bytes::Bytes;
 
@@ -20,8 +21,11 @@ const ROW_NOT_UTF8: &str = "is not valid UTF-8; convert the file first, for exam
 /// The warnings about single rows. Only the first row of each kind is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Warning {
+    /// The row repeats the column names.
     Repeated,
+    /// The first record looks like more column names.
     Names,
+    /// A key or value has spaces around it.
     Spaces,
 }
 
@@ -64,6 +68,7 @@ impl Csv {
 
     /// Returns the record of the row last read.
     fn record(&self) -> Result<Record, String> {
+        // `width` is the number of columns, and `used` that without the empty ones at the end.
         let Plan { width, used, columns, delimiter, .. } = self.plan;
         let count = self.row.delimiters() + 1;
         let delimiter = char::from(delimiter);

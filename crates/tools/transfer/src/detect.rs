@@ -3,6 +3,7 @@
 //!
 //! Lines are read until the format is *evident*, which means that more input would not change it.
 //! If the input ends or the sample is full before that, the format is *inferred* with heuristics.
+//! A [`Text`] is the decoded input, and its `head` is the part that has been read.
 //!
 //! Invariants:
 //! * A text whose lines are all TSV or JSON records is read as such, whatever else it could be.
@@ -124,6 +125,7 @@ impl<'a> Head<'a> {
     /// Returns the layout if more lines would not change it.
     fn evident(&self) -> Option<Result<Layout, String>> {
         let lines = Ok(Layout::Lines(self.ends));
+        // Whether all lines other than comments are records.
         let is_all = self.records > 0 && self.others.is_empty();
         match self.options.format {
             Some(InputFormat::Json | InputFormat::Consul | InputFormat::Etcd) => {
@@ -137,6 +139,8 @@ impl<'a> Head<'a> {
                 let sample = Sample::of(self.whole, self.options).ok()?;
                 let is_specified =
                     self.options.delimiter.is_some() && self.options.has_header == Some(false);
+                // A CSV file *announces* itself with column names, or with a line that declares the
+                // delimiter.
                 let is_evident = sample.is_announced() || is_specified;
                 (is_evident && sample.has_columns()).then(|| sample.plan().map(Layout::Csv))
             }

@@ -75,7 +75,9 @@ pub struct Document {
     /// `Some(false)` while all etcd keys so far lack a value. The output of `--keys-only` looks
     /// like keys with empty values, and loading it would erase the stored values.
     has_value: Option<bool>,
+    /// Whether a record of Consul had flags, which are not stored.
     has_flags: bool,
+    /// Number of the record last returned.
     number: u64,
     warnings: Vec<String>,
 }

@@ -47,6 +47,7 @@ pub struct Record {
     pub lease: Option<String>,
 }
 
+/// A line of JSON as `dump` writes it.
 #[derive(Serialize, Default)]
 struct Written<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

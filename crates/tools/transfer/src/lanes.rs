@@ -9,16 +9,17 @@
 //! lane, however many ranges there are. Beyond 256 ranges, adjacent ranges share a lane, as do the
 //! halves of a range that splits during the load. The SDK divides their batches.
 //!
-//! A range accepts about one batch per client session at a time. If there are few ranges, several
-//! *writers*, each a client with its own sessions, keep them busy.
+//! A client *session* is the state with which a range recognizes retried writes. A range accepts
+//! about one batch per session at a time. If there are few ranges, several *writers*, each a client
+//! with its own sessions, keep them busy.
 //!
 //! A line is *settled* once its record is written or rejected. For example, if lines 1 and 3 go to
 //! range A and line 2 to range B, and only A has responded, the load is settled up to line 1.
 //!
 //! Invariants:
 //! * Records of one key are written in the order of their lines: a key is in flight at most once.
-//! * A writer has at most one batch of a range in flight. When it repeats records, the range thus
-//!   rejects delayed copies of the earlier attempts from then on.
+//! * A writer has at most one batch of a range in flight. So once the writer retries records, the
+//!   range rejects delayed copies of the earlier attempts.
 //! * Buffered and in-flight records are bounded in number and size, provided that the caller adds
 //!   at most the rest of one chunk of the file while [`Lanes::is_full`].
 //! * After two calls of [`Lanes::tick`], a record no longer waits for its batch to fill.

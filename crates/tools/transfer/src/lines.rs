@@ -24,7 +24,8 @@ use crate::text::{BOM, Reader, Text};
 const LINE_NOT_UTF8: &str = "is not UTF-8 and is loaded byte for byte; if the file uses another \
                              text encoding, convert it, for example with `iconv -f WINDOWS-1252 \
                              -t UTF-8 FILE | holdfast load -`";
-/// Message about a file that may be a dump whose values all end in CR.
+/// Message about a file with CR LF that may also be the output of `holdfast dump`, with values that
+/// all end in CR.
 const CRLF: &str = "lines end in CR LF: the CR is treated as part of the line ending; --no-crlf \
                     keeps it in the values";
 
@@ -49,6 +50,7 @@ impl LineLayout {
         let has_end = last.is_none();
         lines.extend(last.filter(|_| text.is_whole));
         check_quoting(&lines, options)?;
+        // Finds the titles and column names at the top of the file.
         let mut table = Table::new(options.has_header, options.line_format());
         let mut header_end = 0;
         // Quotes may join lines, so that their numbers are not those of rows.
@@ -86,6 +88,7 @@ impl LineLayout {
 pub fn check_quoting(lines: &[&[u8]], options: FormatOptions) -> Result<(), String> {
     let Some(mut quote_detector) = options.quote_detector() else { return Ok(()) };
     for (number, line) in (1..).zip(lines) {
+        // The quotes join several lines, or enclose text that is no record with them.
         if quote_detector.take(number, line) == Some(Finding::Row) {
             return Err(format!("line {number} {AMBIGUOUS_QUOTES}"));
         }

@@ -22,7 +22,8 @@ impl Checkpoint {
     pub(super) fn of(file: &Path, target: &str) -> Self {
         let input = if files::is_stdin(file) { None } else { fs::canonicalize(file).ok() };
         let path = files::state_directory().zip(input).map(|(state, file)| {
-            // Remove braces, since `position` would hash only the {tag} of a name that has one.
+            // `position` is the hash function for keys, which hashes only the part in braces if
+            // there is one. So remove the braces.
             let name = format!("{}\n{target}", file.display()).replace('{', "");
             state.join(format!("load-{:016x}", holdfast_model::position(name.as_bytes())))
         });

@@ -84,11 +84,11 @@ fn has_quoted_cell(line: &[u8]) -> bool {
 /// Quoting that almost certainly comes from a spreadsheet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The line is a valid record even if its quotes are data. Only the first such line is
-    /// reported.
+    /// The line is a valid record even if its quotes are data, so it is loaded with a warning. Only
+    /// the first such line is reported.
     Record,
-    /// The quotes enclose text that is not a record with them, or join lines of which one is not a
-    /// record.
+    /// The file is refused. Either the line is a record only without its quotes, or the quotes join
+    /// several lines, one of which is not a record on its own.
     Row,
 }
 

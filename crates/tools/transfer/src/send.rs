@@ -27,12 +27,14 @@ pub(super) fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Invalid(_) | Error::TooLarge { .. } | Error::FailedPrecondition(_))
 }
 
-/// A finished batch.
+/// A finished batch. All its records belong to one range (shard).
 pub(super) struct Sent {
     pub(super) range: RangeId,
+    /// The index of the client that sent it.
     pub(super) writer: usize,
     /// Number of its records.
     pub(super) records: usize,
+    /// The line numbers of the records that failed, with their errors.
     pub(super) failures: Vec<(u64, Error)>,
     /// Number of records that expired before they could be written.
     pub(super) expired: u64,
@@ -67,8 +69,8 @@ impl Attempts {
 }
 
 /// Returns the put of a record with its remaining TTL, or `None` if the record has expired. A
-/// record that `is_in_doubt` is sent even then: only a retry prevents a delayed copy of the earlier
-/// attempt from overwriting later lines.
+/// record that `is_in_doubt` is sent even then: the retry makes the range reject a delayed copy of
+/// the earlier attempt, which could otherwise overwrite later lines.
 fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
     let put = Operation::put(record.key.clone(), record.value.clone());
     let Some(end) = record.expires_at_ms else { return Some(put) };
@@ -133,6 +135,7 @@ impl Sending {
     /// attempt, if one is needed.
     fn handle_results(&mut self, results: Vec<(Numbered, Option<Error>)>) -> Option<Duration> {
         let is_alone = results.len() == 1;
+        // `suspects` were rejected together, and are bisected to find the invalid ones.
         let (mut retries, mut suspects, mut pause) = (Vec::new(), Vec::new(), None);
         let (mut has_failed, mut was_throttled) = (false, false);
         for ((line, record), error) in results {

@@ -134,6 +134,7 @@ enum Kind {
 /// An open input file.
 pub struct Source {
     kind: Kind,
+    /// The shell commands that decode the file, for the advice in error messages.
     decoders: Decoders,
     /// Whether it can be read only once, and so has not been checked.
     is_pipe: bool,

@@ -36,12 +36,13 @@ pub struct Table {
     lines: u64,
     /// Number of the first line.
     first: u64,
-    /// A line with column names that `--header` does not cover: they are below a row of group
-    /// names, or in another order.
+    /// A line with column names that `--header` would not skip: they are below another row of
+    /// headings, or are not in the order key, value.
     names: Option<u64>,
-    /// Whether the first line names the value column, and has an unknown name or a key before it.
+    /// Whether the second cell of the first line is a name such as `value`, although the line was
+    /// not recognized as column names.
     is_half_named: bool,
-    /// Whether the next line may still name columns: no line so far has a value.
+    /// Whether the next line may still be the column names, because no line so far has a value.
     is_above: bool,
     /// The last line with a key and no value above the first record.
     title: Option<Title>,
@@ -54,7 +55,8 @@ pub struct Table {
 #[derive(Clone, Copy, Debug)]
 struct Title {
     line: u64,
-    /// Whether it has the name of a column, or a blank line below it.
+    /// Whether it begins with the name of a column, or has a blank line below it. Both suggest a
+    /// title.
     is_marked: bool,
     /// The number of records below it; `None` if one of them has no value either.
     values: Option<u64>,

@@ -2,8 +2,8 @@
 //! (the *runner*) that creates its backups. It is renewed while work is in progress.
 //!
 //! The claim only keeps two runners from wasting each other's work. If it expires unnoticed, both
-//! backups are still correct: a range never returns fewer versions than were requested, even if the
-//! other process has released the marks that made the range retain them.
+//! backups are still correct: a range that no longer retains the requested versions fails the read,
+//! instead of returning fewer.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use tokio::sync::watch;
 use super::{Job, condition};
 use crate::{Error, Result};
 
-/// The time for which a claim is valid, and thus the time that a standby needs to take over.
+/// The time for which a claim is valid, and thus the time that a waiting process (a *standby*)
+/// needs to take over.
 pub const HOLD: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
 /// The time between the attempts of a process that waits for the claim.
@@ -30,6 +31,7 @@ pub const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 pub struct ScheduleClaim<'a> {
     job: &'a Job,
     runner_id: Bytes,
+    /// The time between backups that the cluster should expect. `None` leaves it unchanged.
     interval: Option<Duration>,
     /// The reason why the work under the claim must stop, once there is one.
     halted: watch::Sender<Option<Error>>,
@@ -70,8 +72,8 @@ impl<'a> ScheduleClaim<'a> {
         let _ = timeout(CLEANUP_LIMIT, self.send(Duration::ZERO, None)).await;
     }
 
-    /// Renews the claim while `work` runs. If the claim is lost or `stop` completes, the guarded
-    /// steps of `work` fail, and `work` can clean up.
+    /// Renews the claim while `work` runs. If the claim is lost or `stop` completes, the steps that
+    /// `work` runs through [`Self::guard`] fail, and `work` can clean up.
     pub async fn hold<T>(
         &self,
         stop: impl Future<Output = ()>,
@@ -118,6 +120,7 @@ impl<'a> ScheduleClaim<'a> {
         if !response.granted {
             return Err(self.job.busy(&schedule));
         }
+        // On-demand requests are numbered. `served` and `failed` are the last with that outcome.
         let current = condition::of(&schedule);
         let is_pending = current.requested > current.served.max(current.failed);
         self.request.send_replace(if is_pending { current.requested } else { 0 });

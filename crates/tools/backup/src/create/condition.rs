@@ -1,6 +1,7 @@
-//! Updates the *condition* of a backup schedule in the cluster: damage, verifications and failures.
-//! The cluster cannot observe these itself; the *runner*, the process that creates the backups,
-//! can.
+//! Updates the *condition* of a backup schedule: the cluster's record of its last failure, of
+//! damaged and verified backups, and of on-demand backup requests. The cluster cannot observe the
+//! store (the backup directory or bucket) itself, so the *runner*, the process that creates the
+//! backups, reports to it.
 //!
 //! The records in the store are authoritative, and the cluster keeps a copy for its status and
 //! metrics. A lost report is repeated with the next backup, so it never makes a backup fail.
@@ -31,6 +32,7 @@ pub async fn report_store(source: &dyn Source, catalog: &Catalog) -> Result<()> 
         let newest = backups_of(catalog, &schedule.name).next_back();
         let scope = newest.map_or_else(Scope::default, |one| one.summary.scope.clone());
         let address = address(&**catalog.archive().store(), &scope);
+        // If the schedule has recorded no store address, a backup of it here counts as a match.
         if is_at(&schedule, &address).unwrap_or(newest.is_some()) {
             let updated = source.update_schedule(findings(catalog, &schedule.name)).await;
             reported = reported.and(updated.map(drop));
@@ -39,8 +41,9 @@ pub async fn report_store(source: &dyn Source, catalog: &Catalog) -> Result<()> 
     Ok(reported?)
 }
 
-/// Makes a cluster that was restored from `backup` expect the backups of its schedule. It changes
-/// nothing in the cluster that the backup was taken of, or if the cluster expects backups already.
+/// Sets the backup interval of a cluster that was restored from `backup`, so that the cluster
+/// reports late backups. It changes nothing in the cluster that the backup was taken of, or if a
+/// schedule has an interval already.
 ///
 /// # Errors
 /// A request to the cluster failed. It is safe to retry.
@@ -86,6 +89,7 @@ impl Job {
             },
             Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
         };
+        // On-demand requests are numbered. The outcome applies to all up to `previous.requested`.
         if !outcome.as_ref().is_ok_and(|created| created.is_recorded) {
             request.failed = previous.requested;
         } else if previous.failure == failure

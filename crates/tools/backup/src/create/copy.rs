@@ -36,7 +36,9 @@ pub struct Copier<'a> {
 #[derive(Clone, Copy)]
 pub struct Origin {
     pub keyspace_id: u64,
+    /// Whether all current keys are copied, and not the versions since the previous backup.
     pub is_base: bool,
+    /// Whether the keyspace has etcd's users and roles.
     pub has_auth: bool,
     /// The node to salvage the span from, or 0.
     pub salvage_node_id: u64,
@@ -68,8 +70,9 @@ impl<'a> Copier<'a> {
         Self { job, writer: writer.with_object_bytes(job.object_bytes), progress: Mutex::default() }
     }
 
-    /// Fills the runs of `keyspaces`. Returns the IDs of the keyspaces whose history since the
-    /// previous backup was compacted. The caller must copy those again as bases.
+    /// Copies the records of `keyspaces` to the store, and notes their locations in each span.
+    /// Returns the IDs of the keyspaces whose history since the previous backup was compacted. The
+    /// caller must copy those again as bases.
     pub async fn keyspaces(
         &self,
         mut keyspaces: Vec<&mut KeyspaceBackup>,
@@ -95,7 +98,7 @@ impl<'a> Copier<'a> {
         Ok(std::mem::take(&mut *lost.lock()))
     }
 
-    /// Fills the runs of `span`. It is returned in several parts if its range has split.
+    /// Copies the records of `span`. It is returned in several pieces if its range has split.
     pub async fn span(&self, origin: Origin, span: SpanBackup) -> Result<Vec<SpanBackup>> {
         let parts = [
             (BackupPart::Auth, origin.has_auth),

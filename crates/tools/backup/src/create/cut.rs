@@ -29,12 +29,16 @@ pub struct Cut {
     pub cluster: String,
     pub id: u64,
     pub wall_ms: u64,
+    /// The revision of the system range at the cut.
     pub system_revision: u64,
+    /// The number of times that the cluster has recovered from the loss of a quorum.
     pub recoveries: u64,
-    /// As in [`crate::format::Summary`].
+    /// The number of times that the operator has accepted a rollback of the cluster to a state
+    /// older than its backups.
     pub setbacks: u64,
+    /// Whether the cluster has recorded the time of the cut, so that a later rollback is noticed.
     pub is_announced: bool,
-    /// The keyspaces that were left out.
+    /// The keyspaces that were left out, because they were unavailable.
     pub unavailable: Vec<Keyspace>,
     /// Sorted by name.
     pub keyspaces: Vec<CutKeyspace>,
@@ -94,8 +98,9 @@ impl Cut {
         Some(&found.points)
     }
 
-    /// Returns the state of the cluster at the cut. Its users and settings are the newest, unless
-    /// its `schedules` show that it has lost some.
+    /// Describes the live cluster at the cut, for the check that no backup in `catalog` has newer
+    /// data. The highest `system_revision` states that users and settings count as current; only
+    /// the history in `schedules` can show that some were lost.
     pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> State {
         let Self { recoveries, system_revision, .. } = *self;
         let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
@@ -121,6 +126,7 @@ impl Cut {
             })
     }
 
+    /// Estimates the memory of the cut, in points.
     fn weight(&self) -> usize {
         self.keyspaces.iter().map(|keyspace| POINTS_PER_KEYSPACE + keyspace.points.len()).sum()
     }

@@ -1,5 +1,6 @@
-//! Finds the *schedule* (the cluster's record of a series of backups) that belongs to a store, and
-//! detects a store that has been emptied.
+//! Finds the *schedule* (the cluster's record of a series of backups) that belongs to a *store* (a
+//! backup directory or bucket), and detects a store that has been emptied. A [`Job`] holds the
+//! settings of the backup command.
 //!
 //! The ID of a store is the name of its default schedule. It is derived from the address at which
 //! the store is first used, and is kept in the name of an empty object:
@@ -49,6 +50,7 @@ impl Job {
         }
         // Fetched before the store is listed, so that the listing includes their last backups.
         let schedules = self.source.list_schedules().await?.schedules;
+        // A schedule's `condition` is its status record, with the address of its last backup.
         let known = schedules.iter().find(|one| condition::of(one).store == address);
         let known = known.map(|one| one.name.clone());
         let stored = match self.stored_name(&cluster, &address, &schedules).await {
@@ -65,6 +67,7 @@ impl Job {
         };
         let numbered = (2..=schedules.len() + 1).map(|number| format!("{address}-{number}"));
         let unused = std::iter::once(address.clone()).chain(numbered).find(|name| !is_taken(name));
+        // Prefer the ID in the store, then the schedule last seen at this address, then a new name.
         let schedule = stored.or(known).or(unused).expect("there are more names than schedules");
         self.observer.event(Event::Named(schedule.clone()));
         Ok((Self { schedule, ..self.clone() }, Destination { cluster, address }))
@@ -78,9 +81,11 @@ impl Job {
         schedules: &[BackupSchedule],
     ) -> Result<Option<String>> {
         let listing = self.archive.store().list(cluster).await?;
+        // `None`: there is no such schedule. `Some(None)`: it has no successful backup yet.
         let last_of = |name: &String| {
             schedules.iter().find(|one| one.name == *name).map(|one| one.last.as_ref())
         };
+        // Whether this store has the schedule's last backup; `None` if there is no such backup.
         let has_last = |name: &String| {
             last_of(name).flatten().map(|last| listing.directories.contains(&last.backup))
         };

@@ -90,7 +90,7 @@ pub struct Created {
     pub tenants: Vec<String>,
     /// The tenants for whose server certificate the backup has no private key.
     pub tenants_without_key: Vec<String>,
-    /// The requested data that the backup lacks.
+    /// The list of the requested data that the backup lacks. It is empty if the backup is complete.
     pub verdict: Verdict,
 }
 

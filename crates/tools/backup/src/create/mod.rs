@@ -1,6 +1,7 @@
 //! Creates backups: once, on a schedule, or as a salvage (a backup without a quorum).
 //!
 //! Terms:
+//! * A *store* is a directory or bucket that holds backups.
 //! * A *schedule* is the cluster's record of a series of backups. The process that holds its
 //!   *claim*, an expiring lock, is its *runner*.
 //! * A *cut* is one revision of each range, which together form a consistent state.
@@ -66,7 +67,8 @@ pub struct Job {
     pub archive: Archive,
     /// The keys to back up.
     pub scope: Scope,
-    /// The name of the schedule. The default stands for the schedule whose ID the store has.
+    /// The name of the schedule. If it is left at the default, the job looks up the name that
+    /// earlier backups have recorded in the store.
     pub schedule: String,
     /// The description of this process for operators, up to 255 bytes.
     pub runner: String,
@@ -92,7 +94,8 @@ pub struct Options {
     pub full_every: Option<Duration>,
     /// Whether the store may be empty although the last backup was written to it.
     pub new_store: bool,
-    /// Whether the backup may supersede those that have changes which the cluster has lost.
+    /// Whether to back up a cluster that has lost changes which earlier backups have. The new
+    /// backup then counts as newer than those.
     pub allow_partial: bool,
     /// The time after which the cluster expects the next backup. `None` leaves it unchanged.
     pub interval: Option<Duration>,
@@ -142,7 +145,9 @@ impl Job {
         if !matches!(created, Err(Error::Busy { .. })) {
             return created;
         }
-        // A copy of a store is recognized only once the original has received another backup.
+        // Another process runs the schedule. This store may be a copy of that process's store,
+        // which needs a schedule of its own. That shows only once the original has received another
+        // backup, so look the name up again.
         let (own, destination) = self.locate(None).await?;
         if own.schedule == job.schedule {
             created

@@ -4,6 +4,9 @@
 //! Only the last success that the cluster has recorded can be the parent. No other backup is
 //! certain to belong to the cluster's own history, and only for this one do the ranges retain all
 //! later versions. If the parent or its chain cannot be read, the next backup is a full one.
+//!
+//! The *store* is the directory or bucket with the backups, and its [`Catalog`] lists them. The
+//! *schedule* is the cluster's record of the series of backups.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
@@ -39,7 +42,9 @@ impl Job {
         let reason = match last.filter(|last| backup_time_ms(last).is_some()) {
             None => format!("it is the first backup of schedule {}", self.schedule),
             Some(last) if !listing.directories.contains(last) => {
-                // The caller deals with a store that is known to have been emptied.
+                // `is_here`: whether the last backup was written to this store's address, if that
+                // is known. The caller reports such a store if it is empty, so no warning is needed
+                // then.
                 let is_here = is_at(schedule, &destination.address);
                 if is_here.is_none_or(|is_here| is_here && *listing != Listing::default()) {
                     self.warn(format!("the last backup, {last}, is missing from the store"));
@@ -78,6 +83,7 @@ impl Job {
         let first = if manifest.summary.has_lineage { manifest.summary.chain.as_str() } else { "" };
         let catalog = Catalog::load_from(&self.archive, cluster, first).await?;
         catalog.damage(last).map_or(Ok(()), Err)?;
+        // `last` and all backups before it in its chain.
         let needed = catalog.lineage(last)?;
         let checks: Vec<_> = needed.iter().map(|one| self.check_objects(&one.summary)).collect();
         stream::iter(checks).buffered(LISTINGS_IN_FLIGHT).try_collect::<()>().await?;
@@ -125,9 +131,11 @@ impl Job {
         listing: &Listing,
         chain: &Catalog,
     ) -> Result<()> {
+        // The cluster's record of the schedule's damage and verifications.
         let Some(known) = &schedule.condition else { return Ok(()) };
         let has_damage = listing.objects.iter().any(|one| one.name.ends_with(DAMAGED_SUFFIX));
         let verified_ms = condition::verified_ms(chain, &self.schedule);
+        // True if only one of the store and the cluster records damage.
         if has_damage == known.damage.is_empty() {
             let all = Catalog::load(&self.archive, chain.cluster()).await?;
             self.report(condition::findings(&all, &self.schedule)).await;

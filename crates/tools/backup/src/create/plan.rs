@@ -4,6 +4,9 @@
 //! A *cut* is a consistent state with one revision for each *span*, the arc of the hash ring that a
 //! range owns. For each keyspace, a backup has either a *base* (all keys at the cut) or an
 //! *increment* (all versions since the parent). A *salvage* is a backup taken without a quorum.
+//!
+//! A backup also stores the cuts that were taken since its parent, so that those times can be
+//! restored too. A *point* is the revision of one span at a cut.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +32,8 @@ pub fn obstacle(
         (summary.is_salvage, "the last backup is a salvage"),
         (summary.depth >= INCREMENTS_MAX, "the chain has reached its maximum length"),
         (cut.recoveries != summary.recoveries, "the cluster was recovered"),
+        // `setbacks` counts the accepted rollbacks of the cluster to a state older than its
+        // backups.
         (cut.setbacks != summary.setbacks, "the cluster was set back"),
         (cut.wall_ms <= summary.wall_ms(), "the wall clock was set back"),
     ]
@@ -36,8 +41,9 @@ pub fn obstacle(
     .find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-/// Returns whether the chain of `parent` has lasted `full_every` at `cut`. Jobs never start exactly
-/// on time, and one that is a little early must not extend the chain by a whole interval.
+/// Returns whether the chain of `parent` (its full backup and the increments since) is `full_every`
+/// old at `cut`. Jobs never start exactly on time, and one that is a little early must not extend
+/// the chain by a whole interval.
 pub fn is_old(parent: &Summary, cut: &Cut, full_every: Duration) -> bool {
     let since = |time_ms: u64| Duration::from_millis(cut.wall_ms.saturating_sub(time_ms));
     let tolerance = (since(parent.wall_ms()) / 2).min(full_every / 20);
@@ -69,9 +75,9 @@ pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBa
     Some(KeyspaceBackup { settings, is_base: false, spans, cuts: Vec::new() })
 }
 
-/// Stores in `keyspaces` the cuts that they can be restored to, and returns their summaries. These
-/// are `cut` itself, and each cut of `recorded` after `after_ms` whose revisions lie within those
-/// that the increments cover.
+/// Stores in each of `keyspaces` the cuts that it can be restored to, and returns their summaries.
+/// These are the backup's own `cut`, and the `recorded` cuts between `after_ms` and it. A recorded
+/// cut is dropped if one of its revisions lies outside those that the increments cover.
 pub fn attach_cuts(
     keyspaces: &mut [KeyspaceBackup],
     cut: &Cut,
@@ -96,6 +102,7 @@ pub fn attach_cuts(
             pack_cuts(cuts.filter_map(|one| Some((one.wall_ms, one.points(&keyspace.settings)?))));
     }
     let summary = |one: &Cut| {
+        // A base has no earlier versions, so it can be restored only to the backup's own cut.
         let restorable = keyspaces.iter().filter(|own| !own.is_base || one.wall_ms == cut.wall_ms);
         let (had, others): (Vec<_>, Vec<_>) =
             restorable.map(|own| &own.settings).partition(|own| one.points(own).is_some());

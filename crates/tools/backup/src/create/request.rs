@@ -4,6 +4,10 @@
 //! Requests are numbered. The runner reads the latest number before it takes its cut (the
 //! consistent state to back up), and reports that number with the outcome. So the backup has every
 //! write that was acknowledged before the request.
+//!
+//! The schedule's status record, its *condition*, has the number of the last request that was made
+//! (`requested`), that the runner has seen (`accepted`), and whose backup has succeeded (`served`)
+//! or failed (`failed`).
 
 use std::time::Duration;
 
@@ -38,6 +42,7 @@ impl Job {
             None => Event::Standby { runner },
         });
         let is_reached = |count: u64| number.is_some_and(|number| count >= number);
+        // `HOLD` is the lifetime of a claim that is not renewed.
         let accepted_by = Deadline::after(HOLD + POLL_EVERY);
         let served_by = Deadline::after(WAIT_MAX);
         loop {

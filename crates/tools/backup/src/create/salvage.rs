@@ -109,6 +109,7 @@ impl Job {
     ) -> Result<Manifest> {
         let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
         chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
+            // Keep a keyspace that was replaced, but not one that a restore is still filling.
             [] if keyspace.suspended => !keyspace.original_name.is_empty(),
             [] => keyspace.name != SYSTEM_KEYSPACE,
             names => names.contains(&keyspace.name),
@@ -127,7 +128,8 @@ impl Job {
         }
         let mut summary = self.summary(id, &survey.cut);
         summary.is_salvage = true;
-        // A salvage is often older than the backups in the store. That counts as no rollback.
+        // `setbacks` counts the accepted rollbacks of the cluster. A salvage is often older than
+        // the existing backups, but that is no rollback, so the count stays the same.
         let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
         summary.recoveries = survey.map.recoveries;
         summary.setbacks = catalog.lineage_of(summary.recoveries).setbacks;

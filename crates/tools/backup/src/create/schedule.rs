@@ -28,7 +28,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The number of consecutive failed backups after which the claim is released for a standby.
 const FAILURES_MAX: u32 = 8;
-/// The time between a standby's checks that its store is that of the runner, and no copy of it.
+/// The time between a standby's checks that its store (backup directory or bucket) is the one that
+/// the runner writes to. A copy of that store needs a schedule of its own.
 const LOCATE_EVERY: Duration = Duration::from_secs(30);
 /// The shortest time between backups, and between cuts.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -58,10 +59,11 @@ pub(super) struct Runner<'a> {
     pub needs_full: AtomicBool,
     /// Notified when a chain has begun.
     pub new_chain: Notify,
-    /// The last success of the schedule. Locked because the upkeep reads it.
+    /// The last success of the schedule. Locked because background pruning reads it.
     pub last: Mutex<Option<LastSuccess>>,
     destination: &'a Destination,
     claim: ScheduleClaim<'a>,
+    /// The cuts that were taken since the last backup, and will be stored with the next one.
     recorded: PendingCuts,
 }
 
@@ -118,16 +120,19 @@ impl Job {
             };
             match ended {
                 Error::Interrupted => return Ok(()),
+                // The store may now belong to another schedule, so look it up again.
                 Error::Busy { .. } => {}
                 error => return Err(error),
             }
         }
     }
 
+    /// Determines the name of the store's schedule, and retries after temporary failures.
     async fn locate_with_retries(&self, interval: Duration) -> Result<(Self, Destination)> {
         let mut failures = 0;
         loop {
             match self.locate(Some(interval)).await {
+                // The request itself is at fault, so a retry cannot help.
                 Err(Error::Cluster(error)) if error.is_callers() => return Err(error.into()),
                 Err(error) if !is_final(&error) => {
                     sleep(self.failed("claim the schedule", error, &mut failures)).await;

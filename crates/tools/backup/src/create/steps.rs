@@ -3,7 +3,10 @@
 //! A *cut* is a consistent state with one revision for each range. Its *marks* make the ranges
 //! retain the versions from that cut on. The *parent* is the previous backup, which an increment
 //! builds on; its marks are released last. The steps run under the schedule's *claim*, an expiring
-//! lock, and are abandoned if that is lost.
+//! lock; a step inside `claim.guard` is abandoned if that is lost.
+//!
+//! The *schedule* is the cluster's record of the series of backups, and the *store* is the
+//! directory or bucket that holds them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +53,7 @@ struct Draft<'a> {
     cut: &'a Cut,
     /// The backup that it follows, or the reason why there is none.
     parent: Result<&'a Manifest, String>,
+    /// The cuts that were taken since the parent, so that those times can be restored too.
     recorded: Vec<Arc<Cut>>,
     interval_ms: u64,
 }
@@ -83,6 +87,8 @@ impl Job {
             self.report(UpdateScheduleRequest { damage, ..Default::default() }).await;
         }
         let parent_cut_id = parent.as_ref().map_or(0, |parent| parent.summary.cut_id);
+        // `defect!` is true only if a test enables the seeded bug: the parent's marks are released
+        // before this backup is complete.
         let retain_cut_id = if defect!(MARKS_RELEASED_EARLY) { 0 } else { parent_cut_id };
         let mut cuts_left = CUTS_MAX;
         loop {
@@ -117,14 +123,17 @@ impl Job {
         }
     }
 
-    /// Rejects a cut that lacks changes which the store has, unless the operator accepts the loss.
-    /// Then records the cut's time in the cluster, so that a later loss of its changes is detected.
+    /// Rejects a cut that lacks changes which an earlier backup has, as after a rollback of the
+    /// cluster's disks, unless the operator accepts the loss. Then records the cut's time in the
+    /// cluster, so that a later loss of its changes is detected.
     async fn admit(&self, catalog: &Catalog, cut: &mut Cut, options: Options) -> Result<()> {
         catalog.admit(cut.recoveries, cut.system_revision)?;
         let state = cut.state(catalog, self.source.list_schedules().await?);
+        // Seeded bug: no keyspace is compared, so a rollback is accepted without consent.
         let is_wanted = &|_: &str| !defect!(SETBACK_ACCEPTED);
         let evidence =
             Evidence { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
+        // Each *gap* of the verdict is data that the cut lacks, or may lack.
         let mut verdict = judge(&state, &evidence).await;
         // An unreadable backup must not block this one: it is a reason to create another.
         verdict.gaps.retain(|gap| gap.backup.is_some());
@@ -143,6 +152,7 @@ impl Job {
         let updated = self.source.update_schedule(request).await.unwrap_or_default().schedule;
         cut.is_announced =
             updated.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
+        // The number of accepted rollbacks, which orders this backup after those that are ahead.
         cut.setbacks =
             state.lineage.setbacks + u64::from(ahead.is_some() || is_set_back(catalog, cut));
         let whole = if may_accept { "" } else { " for the whole cluster" };

@@ -1,8 +1,9 @@
 //! Background maintenance of a schedule: verifies each new *chain* (a full backup with its
 //! increments), and prunes the chains that have expired.
 //!
-//! All decisions are derived from the store. So if another process takes over the schedule, it
-//! continues where the previous one has stopped.
+//! It runs in the [`Runner`], the process that creates the schedule's backups. All decisions are
+//! derived from the *store*, the directory or bucket with the backups. So if another process takes
+//! over the schedule, it continues where the previous one has stopped.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,6 +40,7 @@ impl Runner<'_> {
     async fn verify_and_prune(&self, cluster: &str, checked: &mut String) -> Result<()> {
         let job = self.job;
         let mut catalog = Catalog::load(&job.archive, cluster).await?;
+        // The last successful backup, with a reading of the cluster's clock.
         let last = self.last.lock().clone();
         let is_own_full = |one: &&Backup| {
             // A backup from a time when the cluster's clock was ahead would stay the newest.
@@ -79,6 +81,7 @@ impl Runner<'_> {
         Ok(())
     }
 
+    /// Reports the damaged and the verified backups to the cluster.
     async fn report(&self, catalog: &Catalog) {
         // An empty store may just be unmounted, so it is no evidence about the backups.
         if !catalog.backups().is_empty() {
@@ -88,6 +91,7 @@ impl Runner<'_> {
 
     /// Verifies a full backup, and compares it with the chain that ends at the same point in time.
     async fn verify(&self, catalog: &Catalog, full: &Backup) -> Result<()> {
+        // A *cut* is the consistent state that was backed up.
         let same_cut = catalog.backups().iter().map(|one| &one.summary);
         let same_cut = same_cut.filter(|one| one.cut_id == full.summary.cut_id);
         let ids: Vec<&str> = same_cut.map(|one| one.id.as_str()).collect();

@@ -3,6 +3,9 @@
 //! A *cut* is a consistent state that can be restored. It consists of a revision and a clock
 //! reading for each *span*, the arc of the hash ring that a range owns. A cut is stored as its
 //! difference from the previous one, which takes two to four bytes per span.
+//!
+//! A *range* is a shard of the keyspace. It counts its own revisions, and has its own clock for
+//! TTLs.
 
 use holdfast_model::Span;
 

@@ -90,7 +90,7 @@ pub struct Summary {
     /// The number of spans that a salvage found on no node.
     #[prost(uint32, tag = "15")]
     pub missing_spans: u32,
-    /// The cluster's count of recoveries at the cut.
+    /// The number of times that the cluster had recovered from the loss of a quorum, at the cut.
     #[prost(uint64, tag = "16")]
     pub recoveries: u64,
     /// The number of times that the operator has accepted a rollback of the cluster to a state
@@ -103,7 +103,8 @@ pub struct Summary {
     /// Whether `recoveries` and `setbacks` were recorded. Version 0.2.0 does not record them.
     #[prost(bool, tag = "19")]
     pub has_lineage: bool,
-    /// Whether the cluster had recorded the time of the cut before this manifest was written.
+    /// Whether the cluster had recorded the time of the cut before this manifest was written. If
+    /// so, a cluster without that record has been rolled back.
     #[prost(bool, tag = "20")]
     pub is_announced: bool,
 }
@@ -143,7 +144,8 @@ pub struct KeyspaceSummary {
     /// Its name at the backup's own cut.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// As in [`KeyspaceBackup`].
+    /// Whether the backup has all keys of the keyspace, and not just the changes since the previous
+    /// backup.
     #[prost(bool, tag = "3")]
     pub is_base: bool,
     /// Whether it was suspended (rejecting clients) at that cut, as a replaced keyspace is.

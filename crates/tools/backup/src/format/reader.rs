@@ -37,12 +37,14 @@ pub struct Objects {
 pub struct RunReader<R> {
     frames: Frames,
     span: Span,
-    /// The numbers of records that are yet to be decoded: all, and those shared with other spans.
+    /// The number of records that are yet to be decoded.
     records_left: u64,
+    /// The number of leading records among those that may belong to another span, after a split.
     shared_left: u64,
     /// The rest of the current frame, and whether a value follows it.
     plain: Bytes,
     is_before_value: bool,
+    /// The next record, which is decoded ahead.
     head: Option<R>,
     /// Whether the next frame is the value of the last record that was decoded.
     is_value_next: bool,

@@ -49,6 +49,7 @@ struct Filling {
 struct OpenObject {
     index: usize,
     salt: [u8; SALT_BYTES],
+    /// Encrypts and checksums the frames of this object.
     seal: Seal,
     content: Vec<u8>,
 }

@@ -12,6 +12,9 @@
 //! A manifest of version 0.2.0 has no lineage, and inherits that of an earlier one whose revision
 //! it reaches. A recovery that was not counted still shows in the jump of the revision. If the
 //! times and revisions of such manifests disagree otherwise, the operator must choose.
+//!
+//! A *store* is a directory or bucket with backups, which a [`Catalog`] lists. A [`Moment`] is a
+//! cut together with the backup that records it.
 
 mod search;
 mod sources;
@@ -26,16 +29,17 @@ use crate::format::{Summary, backup_time_ms};
 use crate::{Error, Result};
 
 /// A recovery of the system range raises its revision to the wall time in microseconds. Ordinary
-/// writes reach neither such a revision nor such a step.
+/// writes reach neither a revision of `FLOOR_MIN` nor a jump of `FLOOR_STEP_MIN`.
 const FLOOR_MIN: u64 = 1_000_000_000_000_000;
 const FLOOR_STEP_MIN: u64 = 10_000_000;
 
 /// One branch of a cluster's history. A higher lineage has replaced the end of a lower one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lineage {
-    /// As in [`Summary::recoveries`].
+    /// The number of times that the cluster has recovered from the loss of a quorum.
     pub recoveries: u64,
-    /// As in [`Summary::setbacks`].
+    /// The number of times that the operator has accepted a rollback of the cluster to a state
+    /// older than its backups.
     pub setbacks: u64,
 }
 
@@ -134,6 +138,8 @@ impl Catalog {
                 next => next.map_or(u64::MAX, Summary::wall_ms),
             };
         }
+        // Without a recorded lineage, a later backup with a lower revision makes the order
+        // ambiguous.
         let rival = series.rfind(|other| {
             !own.has_lineage
                 && other.lineage() == own.lineage()

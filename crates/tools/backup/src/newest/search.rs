@@ -1,7 +1,8 @@
 //! Searches a store for the newest undamaged data of some keys, and records which backups it skips.
 //!
 //! The result is a *cut* (a consistent state that a backup has recorded), possibly combined with
-//! newer *salvages* (backups taken without a quorum). A *span* is an arc of the hash ring.
+//! newer *salvages* (backups taken without a quorum). A [`Moment`] is a cut together with its
+//! backup. A *span* is an arc of the hash ring, and the [`Catalog`] lists the backups.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,7 @@ impl<'a> Search<'a, '_> {
         Ok(())
     }
 
-    /// Returns the newest sound backup, or a salvage if there is none.
+    /// Returns the *base* of a restore: the newest undamaged cut, or a salvage if there is none.
     pub async fn base(&mut self, is_suitable: Suitable<'_>) -> Result<Option<Moment<'a>>> {
         let catalog = self.catalog;
         let mut skipped: BTreeSet<&str> = BTreeSet::new();
@@ -53,6 +54,8 @@ impl<'a> Search<'a, '_> {
             let salvage =
                 self.salvages().filter(is_candidate).max_by_key(|s| s.backup.summary.rank());
             let found = catalog.newest_readable(self.at_ms, is_candidate).or(salvage);
+            // `defect!` is true only if a test enables the seeded bug: a salvage is preferred to a
+            // cut just because it was taken later.
             if defect!(SALVAGE_WINS_BY_TIME) && salvage.is_some() {
                 return Ok(found.into_iter().chain(salvage).max_by_key(|one| one.cut.wall_ms));
             }
@@ -65,6 +68,7 @@ impl<'a> Search<'a, '_> {
             let Some(found) = found else { return Ok(None) };
             let Err(error) = self.check(found).await else { return Ok(Some(found)) };
             skipped.insert(&found.backup.summary.id);
+            // Also skip the backup with the faulty object, and the increments that build on it.
             skipped.extend(catalog.dependents(catalog.culprit(&error)));
             failed = Some((found, error));
         }
@@ -75,6 +79,7 @@ impl<'a> Search<'a, '_> {
         let mut salvages: Vec<Moment<'a>> = self.salvages().collect();
         salvages.retain(|Moment { backup, .. }| {
             backup.summary.id != base.backup.summary.id
+                // Skip a salvage from before a recovery or rollback that the base has seen.
                 && backup.summary.lineage() >= base.backup.summary.lineage()
                 && prefix.starts_with(&backup.summary.scope.prefix)
         });

@@ -1,8 +1,9 @@
 //! The set of backups that a restore reads from, and the choice among them for each span.
 //!
-//! The base is usually a *cut*, a consistent state that a backup has recorded. *Salvages*, backups
-//! taken without a quorum, can have newer data of some *spans* (arcs of the hash ring). Each span
-//! is read from the source that has its highest revision.
+//! The *base* is the main source. It is usually a *cut*, a consistent state that a backup has
+//! recorded; a [`Moment`] is a cut together with its backup. *Salvages*, backups taken without a
+//! quorum, can have newer data of some *spans* (arcs of the hash ring). Each span is read from the
+//! source that has its highest revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +53,7 @@ impl<'a> Sources<'a> {
         let all: Vec<Moment<'a>> = all.take(SALVAGES_MAX).copied().collect();
         let bases = moments.iter().map(|one| (cut_hash(one) >> EARLIER_BITS, *one));
         let bases: BTreeMap<_, _> = bases.collect();
+        // Try each subset of the salvages. The rest of the hash must then be that of a base.
         (0..1_u32 << all.len()).find_map(|subset| {
             let chosen = all.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
             let salvages: Vec<_> = chosen.map(|(_, salvage)| *salvage).collect();
@@ -60,14 +62,15 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// Returns a hash of the cuts and their backups. Cursors and temporary names store it.
+    /// Returns a hash of the cuts and their backups. A restore stores it in the cluster, so that it
+    /// can continue from the same sources after an interruption.
     pub fn hash(&self) -> u64 {
         let earlier = self.earlier.iter().map(|(_, moment)| cut_hash(moment));
         let earlier = earlier.fold(0, u64::wrapping_add) % (1 << EARLIER_BITS);
         cut_hash(&self.base) ^ salvages_hash(&self.salvages) ^ earlier
     }
 
-    /// Returns the cut and the salvages, from the oldest copy of the system range to the newest.
+    /// Returns the cut and the salvages, from the oldest cluster metadata to the newest.
     pub fn by_rank(&self) -> Vec<Moment<'a>> {
         let mut moments: Vec<_> = self.salvages.iter().copied().chain([self.base]).collect();
         moments.sort_by_key(|one| (one.backup.summary.rank(), &one.backup.summary.id));

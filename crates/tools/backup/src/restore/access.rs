@@ -3,8 +3,8 @@
 //! A *tenant* is an etcd keyspace with its own CA, and gets access to the keyspace of its name. A
 //! keyspace records which tenant is its *owner*, because a name can be reused by another tenant.
 //!
-//! Invariant: a tenant gets the data of another owner only if the operator names its keyspace as
-//! the new name of another one.
+//! Invariant: a tenant gets the data of another owner only if the operator explicitly restores that
+//! data under the name of the tenant's keyspace, with `--as`.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
@@ -32,7 +32,8 @@ pub(super) struct TargetCluster<'a> {
     pub backups: &'a Backups,
     pub map: &'a MapResponse,
     pub version: u32,
-    /// Its recorded history, if the backups are its own and show that it has lost changes.
+    /// The cluster's record of its recoveries and backups. It is set only if the backups are of
+    /// this cluster, and show that it has lost changes.
     pub loss: Option<&'a ClusterHistory>,
 }
 
@@ -54,11 +55,13 @@ impl TargetCluster<'_> {
         let Some(saved) = saved else { return Ok(import) };
         let imported =
             |mode| Users::Imported { count: saved.users, is_enabled: saved.enabled, mode };
+        // The cluster's current users; `None` if the caller may not read them.
         let present = match self.backups.export_users(<_>::default()).await {
             Err(PermissionDenied(_)) if self.map.has_users => None,
             present => Some(present?),
         };
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
+        // Whether the backup has changes that the cluster has lost.
         let is_newer = self.loss.is_some_and(|past| past.has_forgotten(&manifest.summary));
         import.users = Users::Kept;
         match present {
@@ -70,6 +73,8 @@ impl TargetCluster<'_> {
             {
                 import.users = imported(ImportMode::Unspecified);
             }
+            // Keep the current users. `defect!` is true only if a test enables the seeded bug: the
+            // backup's users are silently left out whenever the cluster has some.
             _ if is_own && !is_newer || defect!(RESTORE_SKIPS_USERS) => {}
             Some(_) if self.version >= OWNERS_VERSION => {
                 let mode = if is_own { ImportMode::Replace } else { ImportMode::Merge };
@@ -124,8 +129,10 @@ impl TargetCluster<'_> {
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
         let saved = manifest.saved_tenants();
         for mut keyspace in std::mem::take(&mut plan.keyspaces) {
+            // The keyspace that has the name now.
             let occupant = self.map.keyspaces.iter().find(|one| one.name == keyspace.name);
             let tenant = present.iter().flatten().find(|one| one.name == keyspace.name);
+            // The tenant that will have access under this name, if any.
             let receiver = match &present {
                 Some(_) => tenant.map(Tenant::as_owner),
                 None => occupant.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),

@@ -1,8 +1,9 @@
 //! The progress of a restore as it is stored in the cluster, so that any process can continue it.
 //!
-//! A restore fills each keyspace under a temporary name, and then swaps names with the keyspace
-//! that it replaces. The temporary name identifies the restore. Each range stores a *cursor*, the
-//! position of the last record that it has imported. `cut` identifies the backed-up state.
+//! A restore *fills* each keyspace (imports its data) under a temporary name, and then swaps names
+//! with the keyspace that it replaces. The temporary name identifies the restore. Each range stores
+//! a *cursor*, the position of the last record that it has imported. The *cut* is the backed-up
+//! state that is restored.
 //!
 //! ```text
 //! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>

@@ -30,9 +30,12 @@ const READS_IN_FLIGHT: usize = 4;
 
 /// The inputs for filling the ranges of one keyspace.
 pub(super) struct Fill<'a> {
+    /// The client for requests to the ranges.
     pub ranges: &'a dyn Ranges,
+    /// The keyspace as the backup has it.
     pub snapshot: &'a Snapshot,
     pub restore: RestoreId,
+    /// Whether TTLs count from the import, and not from the time that was backed up.
     pub shift_ttls: bool,
     pub batch: BatchLimits,
     /// The name of the keyspace for the observer.
@@ -40,7 +43,7 @@ pub(super) struct Fill<'a> {
     pub observer: &'a dyn Observer,
 }
 
-/// The numbers of keys of a complete fill, by all processes that have worked on it.
+/// The numbers of keys of a complete import, by all processes that have worked on it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Filled {
     pub keys: u64,
@@ -51,12 +54,15 @@ pub(super) struct Filled {
 /// The memory that all groups share.
 struct Budget {
     merges: MemoryBudget,
+    /// One permit for each byte of the batches that are queued or in flight.
     queues: Semaphore,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Group {
+    /// The spans of the backup.
     sources: Vec<Span>,
+    /// The ranges of the cluster that they overlap.
     targets: Vec<Target>,
 }
 
@@ -112,6 +118,8 @@ impl Fill<'_> {
         Ok(try_join(packing, try_join_all(senders)).await?.0)
     }
 
+    /// Reads the leases, keys and etcd users of `sources`, and passes each to the [`Packer`] that
+    /// builds the batches of its range.
     async fn pack(
         &self,
         sources: &[Span],
@@ -130,6 +138,7 @@ impl Fill<'_> {
             }
             self.observer.advanced(unread);
         }
+        // Only an etcd keyspace has users, and it has a single range.
         if let [packer] = packers.as_mut_slice() {
             let mut records = self.snapshot.auth();
             while let Some(record) = records.next().await? {

@@ -29,7 +29,7 @@ pub(super) struct BatchLimits {
 /// The origin from which the remaining time of a key is counted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TtlOrigin {
-    /// This wall time.
+    /// The wall time of the cut, in milliseconds since the Unix epoch.
     Cut(u64),
     /// The time of the import.
     Import,
@@ -37,11 +37,13 @@ pub(super) enum TtlOrigin {
 
 /// Packs the records of one range. They must come in the order of its cursor.
 pub(super) struct Packer<'a> {
+    /// The range that receives the records.
     pub target: Target,
     /// The cursor after the last record that was added, or else that of the range.
     pub cursor: Cursor,
-    /// The number of keys after the cursor that were left out. A process that continues at the
-    /// cursor counts them again, so they are added to the cursor only with the next record.
+    /// The number of keys after the cursor that were skipped, because their lease had ended. A
+    /// process that continues at the cursor counts them again, so they are added to the cursor only
+    /// with the next record.
     pub left_out: u64,
     request: ImportRequest,
     records: u64,
@@ -103,7 +105,8 @@ impl Packer<'_> {
         }
     }
 
-    /// Adds a key of the span that starts at `source`. The range must not have it.
+    /// Adds a key, which the range must not have yet. `source` is the hash position at which the
+    /// key's shard in the backup starts.
     pub async fn key(&mut self, source: u64, version: KeyVersion) {
         assert!(!self.cursor.covers(Stage::Keys, source, &version.key));
         self.cursor.digest.add_restored(&version);

@@ -1,4 +1,5 @@
-//! Restores keyspaces from a store into a cluster: first a [`plan`], and then its [`run`].
+//! Restores keyspaces from a backup directory or bucket into a cluster: first a [`plan`], and then
+//! its [`run`].
 //!
 //! Each keyspace is created under a temporary name and is *suspended*, so it rejects clients. Its
 //! ranges are filled from the backup, and read back. Only when all keyspaces match the digest of
@@ -44,8 +45,9 @@ pub struct Options {
     pub point: Point,
     /// One keyspace, or `None` for all keyspaces and the users.
     pub selection: Option<Selection>,
-    /// The number of ranges of each native keyspace, or `None` for as many as it had. One that has
-    /// split gets ranges as wide as its widest one, and at most 256.
+    /// The number of ranges of each keyspace other than those for etcd, or `None` for as many as it
+    /// had. If a keyspace has split, `None` gives it equal ranges, each as wide as its widest one
+    /// was, and at most 256.
     pub ranges: Option<u32>,
     /// Whether keyspaces that have data are replaced. They are kept under another name.
     pub replace: bool,

@@ -28,7 +28,7 @@ use crate::{Error, Result, Snapshot};
 
 /// The first cluster version that supports restores.
 const CLUSTER_VERSION: u32 = 5;
-/// The cluster version that ends the leases whose keys a restore changes.
+/// The first cluster version that ends a lease when a restore changes its keys.
 const STALE_LEASES_VERSION: u32 = 6;
 /// The cluster version from which all nodes are known to reject imports while disk space is low.
 const GUARDED_DISKS_VERSION: u32 = 7;
@@ -52,7 +52,7 @@ pub struct Plan {
     pub keyspaces: Vec<KeyspacePlan>,
     /// The effect on the users of the cluster.
     pub users: Users,
-    /// The effect on the tenants of the backup.
+    /// The effect on the backup's tenants (etcd keyspaces with their own CA).
     pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
@@ -90,7 +90,7 @@ pub struct KeyspacePlan {
     pub(super) is_granted: bool,
     /// The ID of the keyspace that is filled, once it is known.
     pub(super) id: Option<u64>,
-    /// The highest revision that the store knows of.
+    /// Its highest revision in the restored or the newest backup. New revisions are higher.
     pub(super) above: u64,
 }
 
@@ -141,6 +141,7 @@ pub async fn plan(
 ) -> Result<Plan> {
     check_options(options)?;
     let backups = client.backups();
+    // Reads the progress of earlier restores from the cluster.
     let survey = Survey { ranges: &backups, map: backups.current_map().await? };
     let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
     check_version(version)?;
@@ -188,6 +189,8 @@ pub async fn plan(
     history.schedules.schedules.retain(|schedule| catalog.has_schedule(&schedule.name));
     let evidence = Evidence {
         catalog,
+        // `defect!` is true only if a test enables the seeded bug: an interrupted restore is
+        // continued although there are newer backups by now.
         at_ms: at_ms.filter(|_| !plan.is_continued || !defect!(RESTORE_CONTINUES_OUTDATED)),
         is_wanted: &|name| selection.is_none_or(|selection| selection.keyspace == name),
         prefix: selection.map_or(b"", |selection| &selection.prefix),

@@ -1,8 +1,10 @@
-//! Refills one range after a recovery, from the newest data that the store has of its *span* (the
-//! arc of the hash ring that it owns).
+//! Refills one range after a recovery from the loss of a quorum. It imports the newest data that
+//! the *store* (the backup directory or bucket) has of the range's *span*, the arc of the hash ring
+//! that it owns.
 //!
 //! The data comes from a *cut*, a consistent state that a backup has recorded, and possibly from
-//! newer *salvages*, backups taken without a quorum. The range is suspended until it is verified.
+//! newer *salvages*, backups taken without a quorum. The range is *suspended*, so it rejects
+//! clients, until it is verified.
 
 use holdfast_client::Client;
 use holdfast_model::Span;
@@ -124,6 +126,7 @@ pub async fn fill_range(
     if !state.suspended {
         return Ok(None);
     }
+    // The range stores its import position. That has the hash of the sources of an earlier attempt.
     let begun = Cursor::decode(state.cursor).map(|cursor| cursor.restore.cut);
     if let Some((hash, chosen)) = begun.zip(chosen).filter(|(hash, chosen)| *hash != chosen.hash)
         && !is_as_good(catalog, hash, target, chosen).await

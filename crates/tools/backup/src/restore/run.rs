@@ -1,8 +1,9 @@
-//! Executes a restore plan: creates all keyspaces under temporary names, fills and verifies them,
-//! puts them into service under their final names, and imports the users.
+//! Executes a restore plan: creates all keyspaces under temporary names, *fills* them (imports
+//! their data), verifies them, puts them into service under their final names, and imports the
+//! users.
 //!
 //! Until then the keyspaces are *suspended*, so they reject clients. The *occupant* is the keyspace
-//! that has the final name before the restore.
+//! that has the final name before the restore. The *cut* is the point in time that is restored.
 
 use std::fmt;
 use std::time::Duration;
@@ -107,6 +108,7 @@ struct Run<'a> {
     backups: &'a Backups,
     catalog: &'a Catalog,
     observer: &'a dyn Observer,
+    /// Whether clients may already see a restored keyspace.
     is_visible: bool,
 }
 
@@ -136,6 +138,8 @@ impl Run<'_> {
                 keyspace.occupant = Occupant::Restored;
             }
         }
+        // Each replaced keyspace now has the temporary name. Record in its first range that the
+        // restore is complete, so that repeating the command starts a new one.
         let survey = self.survey().await?;
         for (keyspace, restored) in plan.keyspaces.iter().zip(&mut keyspaces) {
             let replaced = survey.keyspace(&keyspace.temporary);

@@ -1,7 +1,8 @@
 //! Chooses the backups that a restore reads, given its options.
 //!
-//! The base is a *cut*, a consistent state that a backup has recorded; a [`Moment`] is a cut with
-//! its backup. With `--salvage`, newer *salvages* (backups taken without a quorum) are added.
+//! The main source, the *base*, is a *cut*: a consistent state that a backup has recorded. A
+//! [`Moment`] is a cut with its backup, and the [`Catalog`] lists the backups. With `--salvage`,
+//! newer *salvages* (backups taken without a quorum) are added.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::{Error, Result, Snapshot, When};
 const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 
 /// Returns the sources for `options` up to the time `at_ms`, and the reasons why newer ones were
-/// skipped. The objects of the cut and of the salvages exist.
+/// skipped. It checks that the files of the cut and of the salvages exist.
 pub(super) async fn choose<'a>(
     catalog: &'a Catalog,
     options: &Options,
@@ -152,6 +153,8 @@ pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
 fn has_all(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
     let scope = &moment.backup.summary.scope;
     match selection {
+        // `defect!` is true only if a test enables the seeded bug: a cut that lacks a keyspace is
+        // silently skipped.
         None if defect!(RESTORE_SKIPS_CUTS) && !moment.cut.lacking.is_empty() => false,
         None => scope.keyspaces.is_empty() && scope.prefix.is_empty(),
         Some(Selection { keyspace, prefix, .. }) => {

@@ -4,6 +4,10 @@
 //! A restore fills a keyspace under a temporary name, and then swaps names with the keyspace that
 //! it replaces. So a temporary name can belong to either of them. The replaced keyspace holds data
 //! that may exist nowhere else, so it must never be mistaken for the one that is being filled.
+//!
+//! The temporary name encodes a [`RestoreId`]. Its `command` is a hash of the options, and its
+//! `base` is the highest keyspace ID from before the restore. A *suspended* keyspace rejects
+//! clients, and a keyspace's `original_name` is the name that it had before its first swap.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
@@ -25,7 +29,7 @@ pub(super) enum Temporary {
     Absent,
     /// The restore has created it, and it has this ID.
     Pending(u64),
-    /// It was in service.
+    /// It is the keyspace that was in service before the swap.
     Retired {
         /// Whether the restore has reported its success.
         is_complete: bool,
@@ -43,7 +47,7 @@ impl Survey<'_> {
     }
 
     /// Returns [`RestoreId::base`] for a new restore by `command`. Every keyspace that is created
-    /// from now on has a higher ID.
+    /// from now on has a higher ID than that.
     pub fn next_base(&self, command: u32) -> u64 {
         let base = |keyspace: &Keyspace| {
             let earlier = RestoreId::of_name(&keyspace.name).filter(|id| id.command == command);
@@ -84,6 +88,7 @@ impl Survey<'_> {
         // A keyspace that was in service can have ranges that were never written.
         for range in Target::all(&self.map, keyspace.id) {
             let state = range.probe(self.ranges).await?;
+            // Whether the range looks like one that this restore fills.
             let is_own = if state.cursor.is_empty() {
                 // A replacement resumes the ranges, which clears their cursors, before the swap.
                 revision(&state) <= 1 || !state.suspended

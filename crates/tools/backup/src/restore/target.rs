@@ -1,9 +1,9 @@
-//! Requests to one range that a restore fills: reads and advances its cursor, and verifies its
-//! data.
+//! Requests to one range that a restore imports into: reads and advances its cursor, and verifies
+//! its data.
 //!
 //! The *cursor* is the import position that the range stores. An import is a compare-and-swap on
 //! it: the range applies the request only if `after` equals its cursor, and responds with its
-//! state.
+//! state, a [`FillResponse`]. Only a *suspended* range, which rejects clients, accepts imports.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -36,7 +36,7 @@ impl Ranges for Backups {
     }
 }
 
-/// A range of the cluster.
+/// A range of the cluster, with the arc of the hash ring that it owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub id: u64,
@@ -61,6 +61,7 @@ impl Target {
 
     /// Returns the state of the range without changing it, even if it is in service.
     pub async fn probe(self, ranges: &dyn Ranges) -> Result<FillResponse> {
+        // The compare-and-swap always fails, but the response has the state.
         let cursor = [NO_CURSOR, NO_CURSOR].concat().into();
         self.move_cursor(ranges, Bytes::from_static(NO_CURSOR), cursor).await
     }

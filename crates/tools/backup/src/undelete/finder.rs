@@ -3,7 +3,8 @@
 //! A *source* is an interval of revisions, read from a backup or from the range's own history. The
 //! finder merges the sources by key, replays the versions of each key, and keeps its last deletion
 //! that the user has *selected*. Between two sources there can be a *gap* of missing revisions. A
-//! key that exists before a gap and not after it was deleted in the gap.
+//! key that exists before a gap and not after it was deleted in the gap. A source's [`Join`] says
+//! how it follows the previous one: as an increment, with an overlap, or after a gap.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -18,7 +19,7 @@ use super::timeline::{TimeBounds, Verdict};
 use crate::format::RunReader;
 use crate::{Error, Result};
 
-/// The read-ahead that the runs of one range share.
+/// The read-ahead that all backup readers of one range share.
 const READ_AHEAD_BYTES: usize = 8 << 20;
 
 /// A key with the value that its last selected deletion removed.
@@ -27,6 +28,7 @@ pub(super) struct Deleted {
     /// The revision of the deletion, or the last one of the gap that has it.
     pub revision: u64,
     pub time: TimeBounds,
+    /// Whether the deletion is certainly or only possibly among the selected ones.
     pub verdict: Verdict,
 }
 
@@ -59,6 +61,7 @@ struct Input<'a> {
     source: &'a Source,
     client: &'a Client,
     prefix: Bytes,
+    /// The reader of the versions, if the source is a backup.
     run: Option<RunReader<KeyVersion>>,
     /// The reads of the history, of which there are several after a split. The first one has the
     /// next version.
@@ -115,6 +118,7 @@ impl<'a> Finder<'a> {
 impl KeyState {
     /// Adopts `base` as the state of the key at the start of `source`.
     fn join(&mut self, source: &Source, base: Option<Value>) -> Result<()> {
+        // Keys with a TTL are not compared.
         let lasting = |value: &Option<Value>| {
             let version = value.as_ref().map(|value| &value.version);
             version.filter(|of| of.expires_at_ms == 0).map(|of| (of.revision, of.value.clone()))
@@ -137,6 +141,7 @@ impl KeyState {
         Ok(())
     }
 
+    /// Records a deletion, unless it is unselected or less certain than the recorded one.
     fn delete(&mut self, revision: u64, time: TimeBounds, verdict: Verdict) {
         let needed = self.deleted.as_ref().map_or(Verdict::Uncertain, |earlier| earlier.verdict);
         if let Some(last) = self.value.take().filter(|_| verdict >= needed) {

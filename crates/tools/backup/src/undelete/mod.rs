@@ -39,7 +39,7 @@ pub use timeline::TimeBounds;
 pub enum Selection {
     /// Those at these revisions of these ranges.
     At(BTreeMap<RangeId, BTreeSet<u64>>),
-    /// The steps of a deletion of the whole prefix, which had these revisions.
+    /// Those at these revisions of these ranges, which together deleted all keys with the prefix.
     Steps(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Those at this revision of any range.
     AtEverywhere(u64),
@@ -79,6 +79,7 @@ pub struct Undelete<'a> {
     prefix: Bytes,
     map: &'a ClusterMap,
     counts: Mutex<Counts>,
+    /// Returns the time since the Unix epoch on the client's clock.
     wall: &'a (dyn Fn() -> Duration + Sync),
     progress: &'a (dyn Fn(Counts) + Sync),
 }
@@ -93,7 +94,8 @@ pub async fn current_points(client: &Client, prefix: &[u8]) -> Result<Vec<ReadPo
     Ok(scan.next_page().await?.map(|page| page.points).unwrap_or_default())
 }
 
-/// Returns a scan of the same ranges as one of `prefix`, which would step over all deleted keys.
+/// Returns a scan that reaches the same ranges as a scan of `prefix`, but finds nothing. A scan of
+/// `prefix` itself would have to step over all deleted keys.
 fn empty_scan(client: &Client, prefix: &[u8]) -> ScanBuilder {
     let mut unused = [prefix, &[u8::MAX; 8]].concat();
     unused.truncate(KEY_BYTES_MAX);

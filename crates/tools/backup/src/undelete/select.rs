@@ -3,6 +3,10 @@
 //! Each range is probed for its *timeline* (the known times of its revisions) and for the extent of
 //! its history. A [`Track`] collects these, and the backups of the range. An *incarnation* of a
 //! keyspace lasts until a restore or a recovery; revisions are comparable only within one.
+//!
+//! A *source* is an interval of revisions, read from a backup or from the range's history. A *gap*
+//! is an interval that no source has. A backup's *lineage* counts the cluster's recoveries and
+//! rollbacks before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +26,7 @@ const PROBES_AT_ONCE: usize = 16;
 
 /// The sources of a selection.
 pub(super) struct Selected {
+    /// The sources of each range.
     pub parts: Vec<RangeSources>,
     /// The start of the period on the cluster's clock, if the selection is one.
     pub since_wall_ms: Option<u64>,
@@ -65,6 +70,7 @@ impl Undelete<'_> {
             None => Vec::new(),
         };
         for (range, track) in ranges.into_iter().zip(tracks) {
+            // Sources from the previous incarnation come first, and a gap always follows them.
             let earlier = earlier.iter().filter(|earlier| track.span.contains(earlier.span.start));
             let mut sources: Vec<_> = earlier.flat_map(Track::stored).collect();
             let mut own = track.sources(matches!(selection, Selection::Steps(_)));
@@ -109,10 +115,12 @@ impl Undelete<'_> {
             .retain(|one| one.summary.lineage() == last.summary.lineage() && has(one, keyspace_id));
         let previous = Incarnation { catalog, keyspace_id, backups: others };
         let is_other = !is_own_store || keyspace_id != self.keyspace.0;
+        // Whether the selection consists of revisions of the current keyspace.
         let is_noted = matches!(selection, Selection::Steps(_) | Selection::After(_));
         // A keyspace that was created again has a complete history of its own.
         let is_replaced = is_other
             && selected.since_wall_ms.is_some_and(|start_ms| start_ms < last.summary.wall_ms());
+        // The tracks for which the current incarnation does not reach back far enough.
         let open: Vec<_> = tracks.iter().filter(|one| is_replaced || one.lacks_start()).collect();
         if open.is_empty() || is_other && is_noted {
             return Ok(Vec::new());

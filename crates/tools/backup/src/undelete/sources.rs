@@ -9,6 +9,7 @@
 //!
 //! A *span* is the arc of the hash ring that a range owns, and a *run* is its data in one backup. A
 //! *cut* is a state that a backup has recorded. It yields a *mark*, a revision with a known time.
+//! A run is a *base* if it has all keys at its cut, and not just the changes since the last backup.
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ const SKEW_MS_MAX: u64 = 1_000;
 /// The timeline, history and backups that are available for one span of one incarnation.
 pub(super) struct Track {
     pub span: Span,
+    /// The selected deletions and the marks.
     pub timeline: Timeline,
     /// The history has the state at `oldest`, and the versions from there up to `newest`.
     pub oldest: u64,
@@ -118,8 +120,8 @@ impl Incarnation<'_> {
         Ok(earlier)
     }
 
-    /// Adds runs and cuts to `tracks`, until each has a base from before its selection. Returns the
-    /// damage of a backup that was skipped.
+    /// Adds runs and cuts to `tracks`, newest first, until each track has a base that is older than
+    /// its selected deletions. Returns the damage of a backup that was skipped.
     pub async fn add_backups(&self, tracks: &mut [Track]) -> Result<Option<Error>> {
         let mut damage = None;
         for Backup { summary, .. } in &self.backups {

@@ -2,8 +2,8 @@
 //! deletions can be undone.
 //!
 //! The *sources* are the history of each range and the backups. A *gap* is an interval of revisions
-//! that no source has. A gap or an uncertain deletion is an *obstacle* unless the options accept
-//! it.
+//! that no source has. A deletion is *uncertain* if too little is known of its time or revision to
+//! decide whether it is selected. Either is an *obstacle* unless the options accept it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use crate::{Error, Result};
 const RANGES_AT_ONCE: usize = 4;
 /// Number of the largest deletions that a survey keeps track of.
 const DELETIONS_MAX: usize = 5_000;
-/// Maximum size of the frames of backups that are in memory at the same time.
+/// Maximum size of the frames (blocks of backup files) that are in memory at the same time.
 const FRAMES_BYTES_MAX: u64 = 512 << 20;
 
 /// The deleted keys that the sources have.
@@ -49,6 +49,7 @@ pub struct Survey {
     pub cut_wall_ms: Option<u64>,
     /// The options that it was made with.
     pub options: Options,
+    /// The sources of each range that has keys to put back.
     pub(super) parts: Vec<RangeSources>,
 }
 
@@ -127,6 +128,8 @@ impl Undelete<'_> {
             options,
             parts: Vec::new(),
         };
+        // `defect!` is true only if a test enables the seeded bug: the configured length of the
+        // history is trusted, instead of what the ranges really retain.
         if defect!(UNDELETE_TRUSTS_SETTING) && self.is_within_setting(selection) {
             survey.gaps.clear();
         }

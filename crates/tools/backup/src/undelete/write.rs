@@ -72,6 +72,7 @@ impl Undelete<'_> {
         Ok(())
     }
 
+    /// Puts back the keys of one range, which it reads from the backups and the history in `part`.
     async fn restore_part(&self, part: &RangeSources, options: Options) -> Result<()> {
         // The clock of a range can lag behind the wall time. A scan finds out by how much.
         let mut clocks = empty_scan(&self.client, &self.prefix).range_id(part.range).start()?;
@@ -80,9 +81,12 @@ impl Undelete<'_> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(deleted) = finder.next().await? {
+            // It is unknown whether this deletion is among those that the user has selected.
             if deleted.verdict == Verdict::Uncertain && !options.include_uncertain {
                 continue;
             }
+            // `ahead_ms` is the offset of wall time from the range's clock, if a backup has
+            // recorded it.
             let Value { version, ahead_ms } = deleted.last;
             let expires_at_ms = Some(version.expires_at_ms).filter(|ms| *ms != 0);
             let entry = Entry { key: version.key.clone(), expires_at_ms, ..Entry::default() };

@@ -5,7 +5,8 @@
 //! restore whose cut has revision 7 of a span has a gap if a salvage has revision 9 of it.
 //!
 //! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
-//! revision for each span. A *salvage* is a backup taken without a quorum.
+//! revision for each span, and a [`Moment`] is a cut with the backup that records it. A *salvage*
+//! is a backup taken without a quorum. The *store* is the directory or bucket with the backups.
 //!
 //! Invariant: no other code decides whether a result is complete. [`Verdict::require`] refuses a
 //! gap that the operator has not accepted.
@@ -70,8 +71,8 @@ pub(crate) struct Evidence<'a> {
     pub schedules: &'a [BackupSchedule],
 }
 
-/// Compares `state` with all evidence. Cost: reads the manifest of the newest backup of each scope,
-/// and of the salvages since the last recovery.
+/// Compares `state` with all evidence. Cost: reads the manifest of the newest backup of each scope
+/// (set of keyspaces and prefix), and of the salvages since the last recovery.
 pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
     let mut verdict = state.own_gaps(evidence.is_wanted);
     let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
@@ -93,6 +94,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
             Err(error) => verdict.add(Gap::unreadable(error)),
         }
     }
+    // An unreadable backup may be newer than the newest readable one with these keys.
     for own_keyspace in state.keyspaces.iter().filter(|one| !one.spans.is_empty()) {
         let has_all = |moment: &Moment<'_>| {
             own_keyspace.prefix.starts_with(&moment.backup.summary.scope.prefix)
@@ -102,6 +104,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
         let uncertainty = catalog.uncertainty(catalog.newest_readable(at_ms, has_all), at_ms);
         uncertainty.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
     }
+    // The cluster may have recorded a backup that this store lacks.
     let unstored = evidence.schedules.iter().filter_map(|one| unstored(evidence, one, at_ms));
     unstored.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
     verdict
@@ -164,6 +167,8 @@ fn comparisons<'a>(
     let current = backups.filter(|backup| backup.summary.lineage() >= state.lineage);
     let moments = current.filter_map(|backup| {
         let mut cuts = backup.summary.cuts.iter().filter(|cut| cut.wall_ms <= at_ms);
+        // `defect!` is true only if a test enables the seeded bug: a cut that lacks a keyspace is
+        // silently skipped.
         let cut = cuts.rfind(|cut| cut.lacking.is_empty() || !defect!(RESTORE_SKIPS_CUTS))?;
         Some(Moment { backup, cut })
     });

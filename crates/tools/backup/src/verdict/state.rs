@@ -3,7 +3,8 @@
 //!
 //! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
 //! revision for each span. Range 0 holds the cluster's metadata. A *lineage* is one branch of the
-//! cluster's history, which a recovery or a rollback of the disks ends.
+//! cluster's history, which a recovery or a rollback of the disks ends. A [`Moment`] is a cut with
+//! the backup that records it, and a [`Verdict`] is a list of gaps.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub(crate) struct State {
     /// The revision of range 0 that its names, settings and users reflect; the maximum if range 0
     /// has lost nothing.
     pub system_revision: u64,
-    /// The time of its cut, if it has one. Cuts between backups have no revision of range 0.
+    /// The time of its cut, if that was taken between two backups. Such a cut has no revision of
+    /// range 0, so it is compared by time.
     pub cut_ms: Option<u64>,
     /// Whether it has every wanted keyspace that existed at that revision.
     pub is_whole: bool,
@@ -122,7 +124,7 @@ impl State {
         verdict
     }
 
-    /// Whether a source can have anything newer.
+    /// Whether it may be outdated, so that it must be compared with the backups.
     pub(super) fn is_at_risk(&self) -> bool {
         self.system_revision < u64::MAX
             || self.history.is_some()
@@ -133,7 +135,8 @@ impl State {
     pub(super) fn has_created_since(&self, keyspace: &KeyspaceState, moment: Moment<'_>) -> bool {
         let summary = &moment.backup.summary;
         let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&moment.cut.lacking_ids);
-        // A later state shows that it was not dropped before.
+        // IDs ascend. The backup must have all keyspaces, and must not be later than this state: a
+        // later one would also lack a keyspace that was dropped meanwhile.
         (summary.scope.keyspaces.is_empty() && !summary.is_salvage && !self.precedes(moment))
             && ids.max() < Some(&keyspace.settings.id)
     }
@@ -175,6 +178,7 @@ impl ClusterHistory {
             Some(it.lineage()) >= lineage
                 && (seen.insert((&it.schedule, it.is_salvage)) || self.has_noted_loss(it))
         });
+        // `defect!` is true only if a test enables the seeded bug: a rollback goes unreported.
         all.retain(|one| self.has_forgotten(one) && !defect!(SETBACK_ACCEPTED));
         all
     }

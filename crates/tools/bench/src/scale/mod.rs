@@ -1,9 +1,10 @@
 //! `holdfast bench scale`: measures reads, writes, memory, disk space and restarts as the data
 //! outgrows the caches.
 //!
-//! By default, keys are loaded in ascending order, which is the fastest. The load pauses at every
-//! checkpoint for random overwrites and reads. In the end the nodes restart three times: after
-//! SIGKILL, after a graceful stop, and with so little memory that filters and indexes do not fit.
+//! By default, keys are loaded in ascending order, which is the fastest. The load pauses at each
+//! *checkpoint*, a given number of keys, for random overwrites and reads. In the end the nodes
+//! restart three times: after SIGKILL, after a graceful stop, and with so little memory that
+//! filters and indexes do not fit.
 
 mod memory;
 mod meter;
@@ -48,6 +49,7 @@ struct Run<'a> {
     arguments: &'a BenchArgs,
     nodes: Nodes,
     memory: Memory,
+    /// The client, and the expected value of every key.
     data: Data,
     report: Report,
 }
@@ -106,6 +108,7 @@ impl Run<'_> {
             }
             before = costs;
         }
+        // Drops the nodes' data files from the page cache.
         self.nodes.evict_ranges();
         self.measure("get, page cache dropped", Kind::Get, false, self.timed()).await?;
         self.restarts().await?;

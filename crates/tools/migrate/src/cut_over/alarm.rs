@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::retry::{RETRY_LIMIT, Stopwatch, with_retries};
 use crate::{ClusterFacts, Error, Etcd, Result};
 
-/// The upper 32 bits of the member IDs: "HOLD".
+/// The upper 32 bits of the member IDs: "HOLD" in ASCII.
 const PREFIX: u64 = 0x484f_4c44;
 /// The time for which a request whose outcome is unknown may still be applied: etcd's request
 /// timeout with the default election timeout.
@@ -65,6 +65,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
+    /// Returns the alarm of the process with the random ID `runner`.
     pub fn of_runner(tag: Tag, runner: u64) -> Self {
         let id = (tag.0 << 16) | (runner & u64::from(u16::MAX));
         Self { id, raised: Cell::new(None), unconfirmed: Cell::new(0) }

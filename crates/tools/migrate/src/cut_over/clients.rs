@@ -1,4 +1,5 @@
-//! Checks that etcd's clients can reach their data in Holdfast, before and after the cut-over.
+//! Checks that etcd's clients can reach their data in Holdfast, before and after the *cut-over*, in
+//! which a Holdfast keyspace replaces etcd.
 //!
 //! Before, a *rehearsal* connects to each port of Holdfast with the clients' URL and certificates.
 //! Afterwards, the clients' URLs are probed until they lead to the keyspace. A keyspace is served
@@ -89,6 +90,7 @@ impl Route {
     pub async fn check(&self, etcd: &impl Etcd, has_auth: bool) -> Result<BTreeSet<String>> {
         let mut warnings = BTreeSet::new();
         let urls = self.dialed();
+        // `None` stands for the port's own address, if the clients' URLs are not known.
         let own = urls.is_empty().then_some(None);
         for url in urls.iter().map(Some).chain(own) {
             let dialed = url.map_or_else(String::new, |url| format!(" as {url}"));
@@ -144,6 +146,7 @@ impl Route {
         etcd: &impl Etcd,
         keyspace_ref: &KeyspaceRef,
     ) -> Result<Option<String>> {
+        // A probe reports `Other` with the cluster ID if something other than etcd responds.
         let target = Presence::Other(self.cluster_id(keyspace_ref));
         // A caller that the cluster's roles do not admit to a keyspace gets this ID instead.
         let hidden = Presence::Other(etcd_cluster_id(self.cluster, KeyspaceId(0)));

@@ -1,8 +1,12 @@
-//! The last wait of a cut-over: until etcd has exited, and so can renew no more leases.
+//! The last wait of a *cut-over* (the replacement of etcd by Holdfast): until etcd has exited, and
+//! so can renew no more leases.
 //!
-//! The leases' TTLs start to run in Holdfast when the *copy* (the migrated keyspace) is resumed. If
-//! etcd renewed a lease after that, the lease would expire in Holdfast while its client still
-//! relied on it, and a lock would have two holders.
+//! The leases' TTLs start to run in Holdfast when the *copy* (the migrated keyspace) is *resumed*,
+//! that is, starts to serve clients. If etcd renewed a lease after that, the lease would expire in
+//! Holdfast while its client still relied on it, and a lock would have two holders.
+//!
+//! During the wait, the copy already confirms lease renewals, up to a deadline. That deadline is
+//! the `position` of its *cursor*, the migration state that it stores.
 
 use std::time::Duration;
 
@@ -23,8 +27,8 @@ pub const SHUTDOWN_MAX: Duration = Duration::from_secs(15);
 const RENEWALS_MS: u64 = 5_000;
 const EXTENSION_PERIOD: Duration = Duration::from_secs(1);
 
-/// Waits until etcd has exited, and at least until `earliest`. The copy must be switched. Clients
-/// that have moved to it can renew their leases meanwhile.
+/// Waits until etcd has exited, and at least until `earliest`. etcd's addresses must already lead
+/// to the copy, so clients that have moved to it can renew their leases meanwhile.
 pub async fn drain<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
     copy: &mut Copy<'_, D>,
@@ -66,6 +70,6 @@ pub async fn drain<E: Etcd, D: Destination>(
     // A supervisor may have restarted a member meanwhile.
     let probes = ProbeResults::collect(migration.etcd, &copy.cursor.members).await;
     probes.check_still_stopped(copy.cursor.revision, true)?;
-    // No renewal may be confirmed after the time that the resume is stamped with.
+    // Stop confirming renewals, so that none is later than the time from which the TTLs run.
     copy.set(Cursor { position: 0, ..copy.cursor.clone() }).await
 }

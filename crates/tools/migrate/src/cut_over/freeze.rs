@@ -1,8 +1,12 @@
-//! The first half of a cut-over: makes the *copy* (the Holdfast keyspace) exactly equal to etcd.
+//! The first half of a *cut-over*, the replacement of etcd: makes the *copy* (the Holdfast
+//! keyspace) exactly equal to etcd.
 //!
 //! While etcd still serves, the copy catches up and is compared with it, in rounds, until little
 //! work remains. Then an alarm blocks etcd's writes, and the rest is copied and compared. The
 //! *switch*, which stops etcd, follows in the caller.
+//!
+//! A [`Follower`] imports etcd's changes into the copy. Only one process at a time *owns* the copy
+//! and may do so.
 
 use std::time::Duration;
 
@@ -23,7 +27,8 @@ use crate::{Error, Etcd, Migration, Result, Step};
 const LAG_MAX: Duration = Duration::from_secs(1);
 /// The number of rounds in which the remaining work must become small.
 const ROUNDS_MAX: usize = 30;
-/// The number of rounds after which only the lag counts, and no longer the length of the round.
+/// The number of rounds after which it is enough that catching up is fast. Before that, the whole
+/// round must be, including the comparison.
 const ROUNDS_OF_SHRINKING: usize = 3;
 /// The number of comparisons that a compaction of etcd may interrupt.
 const COMPARISONS_MAX: usize = 5;
@@ -59,8 +64,10 @@ async fn prepare<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
     plan: &CutOverPlan,
 ) -> Result<(Box<Follower<'a, E, D>>, u64)> {
-    // They are listed before the copy is taken over, so no cut-over can still rely on them.
+    // The alarms of earlier cut-overs. They are listed before this process takes the copy over, so
+    // no cut-over can still rely on them afterwards.
     let mut stale = alarm::of_cut_overs(migration.etcd).await?;
+    // Refuses the alarms of a cut-over to another keyspace.
     plan.tag.check(&stale)?;
     let mut session = Session::new(migration, plan.identity.cluster_id, true);
     loop {
@@ -87,6 +94,7 @@ async fn prepare<'a, E: Etcd, D: Destination>(
     }
 }
 
+/// Compares all keys, and then catches up in rounds. Returns the last compared revision.
 async fn converge<E: Etcd, D: Destination>(
     follower: &mut Follower<'_, E, D>,
     migration: Migration<'_, E, D>,
@@ -101,6 +109,7 @@ async fn converge<E: Etcd, D: Destination>(
     follower.copy_leases(true).await?;
     follower.copy_users().await?;
     if let Some(route) = &plan.route {
+        // Check again that etcd's clients will be able to connect to Holdfast.
         // The plan may be old, and only a snapshot shows whether etcd 3.4 enforces its users.
         let has_auth = destination::auth(sides.destination, &sides.keyspace_ref).await?.enabled;
         let warnings = follower.alongside(route.check(sides.etcd, has_auth)).await?;

@@ -80,8 +80,9 @@ pub struct CutOverPlan {
     pub is_continued: bool,
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
+    /// The part of an alarm's ID that identifies this keyspace.
     tag: Tag,
-    /// `None` if the clients' access is not checked.
+    /// The ports through which clients will reach the keyspace; `None` if that is not checked.
     route: Option<Route>,
 }
 
@@ -125,6 +126,7 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
     client_urls: Option<&[String]>,
 ) -> Result<CutOverPlan> {
     let Migration { etcd, destination, .. } = migration;
+    // The TLS server names and shared ports that select the keyspace, if it has any.
     let tenancy = destination.tenancy().await?.unwrap_or_default();
     if let Some(name) = tenancy.server_names.first() {
         etcd.expect_server_name(&clients::host_of(name));

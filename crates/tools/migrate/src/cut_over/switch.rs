@@ -1,7 +1,12 @@
-//! The *switch* of a cut-over: runs the operator's command that stops etcd and points its addresses
-//! at Holdfast, and then probes those addresses until no member of etcd responds.
+//! The *switch* of a cut-over from etcd to Holdfast: runs the operator's command that stops etcd
+//! and points its addresses at Holdfast, and then probes those addresses until no member of etcd
+//! responds.
 //!
 //! The outcome depends on the probes alone, not on the exit status of the command.
+//!
+//! A probe finds a [`Presence`]: a member of etcd with its revision, another cluster with its ID, a
+//! closed port, or an unclear failure. The *copy* is the keyspace that replaces etcd, and its
+//! [`Cursor`] has etcd's addresses and last revision.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -91,6 +96,7 @@ impl ProbeResults {
         self.0.iter().find(|(_, found)| is_wrong(found)).map(|(url, _)| url)
     }
 
+    /// Returns whether a member has accepted a write after `revision`.
     fn is_beyond(&self, revision: u64) -> bool {
         self.0
             .iter()

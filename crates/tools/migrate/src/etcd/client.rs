@@ -46,6 +46,7 @@ pub struct EtcdClient<F> {
     given: Vec<String>,
     members: RefCell<Vec<(Address, Channel)>>,
     current: Cell<usize>,
+    /// The ID that responses must have, or 0 for any.
     cluster_id: Cell<u64>,
     credentials: Option<Credentials>,
     token: RefCell<Option<MetadataValue<Ascii>>>,
@@ -53,8 +54,9 @@ pub struct EtcdClient<F> {
     login: Mutex<()>,
     /// The peer URLs in the last member list.
     peers: RefCell<Vec<String>>,
+    /// Watches the members during a cut-over, to detect when they have exited.
     monitor: OnceCell<Monitor>,
-    /// A server name of the tenant that replaces etcd.
+    /// A TLS server name under which Holdfast serves the keyspace that replaces etcd.
     server_name: OnceCell<String>,
     temporary_file: fn() -> io::Result<F>,
 }

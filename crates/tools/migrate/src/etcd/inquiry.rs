@@ -24,6 +24,7 @@ const EMPTY_KEY: &str = "key is not provided";
 pub async fn settings(link: &Link) -> Result<SourceSettings, Status> {
     let count = RangeRequest { key: ALL_KEYS, count_only: true, ..RangeRequest::default() };
     let all = link.range(RangeRequest { range_end: ALL_KEYS, ..count.clone() }).await?;
+    // Kubernetes writes this key when it compacts etcd.
     let compactor = link.range(RangeRequest { key: COMPACTOR_KEY.into(), ..count.clone() }).await?;
     let is_compacted = match link.range(RangeRequest { revision: 1, ..count }).await {
         Err(status) if status.message().contains("has been compacted") => true,
@@ -42,7 +43,8 @@ pub async fn settings(link: &Link) -> Result<SourceSettings, Status> {
     })
 }
 
-/// Returns `--max-txn-ops` by bisection, or one more than a keyspace can allow.
+/// Returns `--max-txn-ops` by bisection. The result is capped at one more than the highest limit
+/// that a Holdfast keyspace can have.
 async fn operations_max(link: &Link) -> Result<u64, Status> {
     let (mut allowed, mut refused) = (0, TRANSACTION_OPERATIONS_RAISED_MAX + 2);
     // The default takes two requests.

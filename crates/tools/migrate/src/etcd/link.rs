@@ -124,7 +124,8 @@ impl Link {
         request
     }
 
-    /// Rejects the response of another cluster: after a switch, the address may lead to Holdfast.
+    /// Rejects the response of another cluster: late in a migration, the address may lead to
+    /// Holdfast.
     pub fn check(&self, header: Option<&ResponseHeader>) -> Result<ResponseHeader, Status> {
         match header {
             Some(header) if self.cluster_id == 0 || header.cluster_id == self.cluster_id => {

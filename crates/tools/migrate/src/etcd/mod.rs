@@ -96,8 +96,8 @@ pub trait Etcd {
     async fn identify(&self) -> Result<Identity>;
     /// Accepts responses only from this cluster from now on, and adds its addresses.
     fn pin(&self, identity: &Identity);
-    /// Lets probes recognize Holdfast under this server name, at an address for which it has no
-    /// certificate of etcd's CA.
+    /// Gives probes a TLS server name of Holdfast. They try it if an address has no certificate
+    /// from etcd's CA, to find out whether Holdfast responds there.
     fn expect_server_name(&self, host: &str);
     /// Sends the next request to another member.
     fn rotate(&self);
@@ -139,8 +139,8 @@ pub trait Etcd {
     /// Returns the URLs at which an observed member has not exited, even if it refuses connections.
     /// A stream counts only if it has responded within `idle_max`.
     async fn running(&self, idle_max: Duration) -> Vec<String>;
-    /// Dials `url` with the certificates for etcd, but reaches `port` of Holdfast. Returns
-    /// [`crate::Error::Invalid`] if the URL is malformed.
+    /// Makes a trial connection to `port` of Holdfast, with the server name of `url` and the
+    /// certificates for etcd. Returns [`crate::Error::Invalid`] if the URL is malformed.
     async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception>;
 }
 

@@ -1,5 +1,6 @@
-//! Probes whether a member of etcd still responds at an address, so that a cut-over knows when etcd
-//! has stopped.
+//! Probes whether a member of etcd still responds at an address, so that a migration knows when
+//! etcd has stopped. The result is a [`Presence`]: `Member` with its revision, `Other` with the ID
+//! of another cluster (0 if either is unknown), `Closed` or `Unclear`.
 //!
 //! Each probe opens new connections, because an old one would not follow a change of DNS or of a
 //! forwarder. Only a refused or closed connection, or the response of another cluster, counts as
@@ -25,8 +26,9 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 /// The preface of an HTTP/2 client with empty settings, to which every server responds.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Probes `address`. If a member responds, its stream is offered to `monitor`. `alias` is the same
-/// port under the server name of a tenant, and is tried if the TLS handshake fails.
+/// Probes `address`. If a member responds, `monitor` may keep its stream to detect when it exits.
+/// `alias` is the same port under a TLS server name of Holdfast, and is tried if the TLS handshake
+/// fails.
 pub async fn probe(
     address: &Address,
     alias: Option<Address>,
@@ -41,7 +43,8 @@ pub async fn probe(
                 if let Some(alias) = alias.filter(|_| error.kind() == io::ErrorKind::InvalidData)
                     && let Presence::Other(_) = identify(&alias, cluster_id, None).await
                 {
-                    // The ID would suggest that clients of this address reach the keyspace.
+                    // Omit the ID: it would suggest that clients reach the keyspace, although their
+                    // handshake fails.
                     return Presence::Other(0);
                 }
                 Presence::Unclear(error.to_string())

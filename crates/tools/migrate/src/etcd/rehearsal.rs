@@ -1,6 +1,6 @@
 //! A *rehearsal*: a trial request to a port of Holdfast, with the URL and certificates that etcd's
-//! clients will use after the cut-over. It reveals TLS and permission problems while etcd still
-//! runs.
+//! clients will use once Holdfast has replaced etcd. It reveals TLS and permission problems while
+//! etcd still runs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,7 +39,7 @@ pub fn redirected(networks: &Networks, url: &str, port: &str) -> Result<Address>
     Networks { plain, ..networks.clone() }.address(url)
 }
 
-/// Implements [`crate::Etcd::rehearse`].
+/// Connects to `port` as a client that dials `url` would, and returns whether it is accepted.
 pub async fn rehearse(
     networks: &Networks,
     url: &str,

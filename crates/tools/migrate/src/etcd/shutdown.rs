@@ -41,7 +41,8 @@ impl Monitor {
         self.streams.borrow_mut().entry(url.to_owned()).or_insert((stream, Stopwatch::start()));
     }
 
-    /// Implements [`crate::Etcd::running`].
+    /// Returns the URLs at which a member has not exited. A stream counts only if it has responded
+    /// within `idle_max`. The peer ports are checked once all streams have closed.
     pub async fn running(&self, net: &dyn Net, idle_max: Duration) -> Vec<String> {
         self.forget_closed();
         self.streams.borrow_mut().retain(|_, (_, idle)| idle.elapsed() < idle_max);

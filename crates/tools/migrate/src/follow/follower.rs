@@ -44,9 +44,11 @@ pub struct Follower<'a, E, D> {
     /// Whether the watch is opened without fragments, because one with them has stalled. The time
     /// that etcd takes for a fragment grows with the square of its events.
     wants_whole: bool,
+    /// Assembles the events of the watch into whole revisions.
     revisions: Revisions,
     /// The revision up to which this process has compacted the copy, at least 1.
     compacted: u64,
+    /// Whether the user was warned that only the last change of a key in a revision is kept.
     has_reported_superseded: bool,
 }
 
@@ -97,6 +99,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
             let before = self.revision();
             let wait = if self.wants_whole { WHOLE_RESPONSE_MAX } else { WATCH_IDLE_MAX };
             let stepped = self.step(wait).await;
+            // After a stall, try the other kind of watch. After progress, go back to fragments.
             self.wants_whole = match stepped {
                 Ok(true) => self.wants_whole && self.revision() == before,
                 Ok(false) => !self.wants_whole,
@@ -146,6 +149,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
         let mut watch = match self.watch.take() {
             Some(watch) => watch,
             None => {
+                // The watch starts at the last copied revision, which must have the digest `check`.
                 self.revisions = Revisions::after(self.revision(), self.copy.cursor.check);
                 self.etcd.watch(self.revision(), !self.wants_whole).await?
             }

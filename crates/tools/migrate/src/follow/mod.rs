@@ -33,6 +33,7 @@ const LEASES_PERIOD: Duration = Duration::from_secs(10);
 pub struct Migration<'a, E, D> {
     /// The source.
     pub etcd: &'a E,
+    /// The client of the Holdfast keyspace.
     pub destination: &'a D,
     /// The receiver of progress reports.
     pub observer: &'a dyn Observer,
@@ -59,6 +60,7 @@ pub struct FollowPlan {
     pub existing: Existing,
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
+    /// The part of an etcd alarm's ID that identifies a cut-over to this keyspace.
     pub(crate) tag: Tag,
 }
 
@@ -82,6 +84,7 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     let state = State::of(destination).await?;
     let identity = etcd.identify().await?;
     etcd.pin(&identity);
+    // Refuses a keyspace with data of its own, or with a copy of another source.
     let existing = state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
     let cluster = destination.cluster().await?;
     let is_exposed = !cluster.has_users && etcd.auth_state().await?.may_be_enabled();
@@ -111,6 +114,7 @@ pub async fn follow<E: Etcd, D: Destination>(
     let mut session = Session::new(migration, plan.identity.cluster_id, false);
     let mut failing_until: Option<Deadline> = None;
     loop {
+        // Each variant other than `Own` has the revision of the copy.
         let result = match session.poll().await {
             Ok(Ownership::Resumed(revision)) => return Ok(Followed { revision, is_resumed: true }),
             Ok(Ownership::Wait(revision)) if is_once && revision >= plan.revision => {

@@ -28,18 +28,21 @@ pub struct Revision {
     pub changes: Vec<KeyVersion>,
     /// The number of changes that a later one of the same key replaces.
     pub superseded: u64,
-    /// The digest of the puts.
+    /// The sum of the hashes of the puts, its *digest*.
     pub check: u64,
 }
 
+/// The state of the assembly.
 #[derive(Debug, Default)]
 pub struct Revisions {
     /// The last complete revision.
     last: u64,
     /// The expected digest of the revision at which the watch starts, until it has been seen.
     overlap: Option<u64>,
+    /// The changes of the revision that is not complete yet.
     open: Vec<KeyVersion>,
     open_bytes: usize,
+    /// The complete revisions that have not been imported.
     pub ready: VecDeque<Revision>,
 }
 
@@ -87,6 +90,7 @@ impl Revisions {
         Ok(bytes)
     }
 
+    /// Completes the open revision, and checks that it directly follows the last one.
     fn close(&mut self) -> Result<()> {
         self.open_bytes = 0;
         let revision = Revision::of(std::mem::take(&mut self.open));

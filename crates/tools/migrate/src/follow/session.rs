@@ -1,9 +1,9 @@
 //! Decides which process maintains the *copy* (the Holdfast keyspace that follows etcd), and
 //! creates the copy from a snapshot if necessary.
 //!
-//! The *cursor*, the migration state that the copy stores, records the owner. A cut-over takes the
-//! copy from a follower at once, and so does a follower that has just started. Otherwise a process
-//! waits until the owner has stalled.
+//! The *cursor*, the migration state that the copy stores, records the *owner*: that process, by
+//! its random `runner` ID. A `cut-over` command takes the copy from a `follow` command at once, and
+//! so does a `follow` that has just started. Otherwise a process waits until the owner has stalled.
 
 use std::time::Duration;
 
@@ -36,16 +36,20 @@ pub enum Ownership<'a, E, D> {
     Resumed(u64),
 }
 
+/// One process's attempts to own the copy.
 pub struct Session<'a, E, D> {
     migration: Migration<'a, E, D>,
+    /// The etcd cluster that the copy must come from.
     origin: Origin,
     is_cut_over: bool,
     /// The ID of the keyspace in which a copy was last seen.
     seen: Option<u64>,
-    /// The keyspace ID and sequence number that were last seen, and when they count as stalled.
+    /// The keyspace ID and the cursor's sequence number that were last seen, and the time at which
+    /// the owner counts as stalled if they do not change.
     watched: Option<((u64, u64), Deadline)>,
+    /// Whether this process has owned the copy before.
     has_owned: bool,
-    /// Whether the copy of this process cannot be continued.
+    /// Whether this process has missed changes of etcd, so that it must start from a new snapshot.
     has_gap: bool,
     restarts: usize,
 }
@@ -71,9 +75,11 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         match (state, self.seen) {
             (State::Copy(copy), _) => self.join(copy).await,
             (state, None) => {
+                // Refuses a keyspace with data of its own.
                 state.admit(destination, self.origin).await?;
                 Box::pin(self.start(state)).await
             }
+            // The cursor is gone, and the keyspace serves clients: a cut-over has completed.
             (State::Other(keyspace_ref, status), Some(id))
                 if !status.suspended
                     && (keyspace_ref.keyspace.id == id || revision_of(&status) > 1) =>
@@ -117,6 +123,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         self.restarts = 0;
     }
 
+    /// Decides whether to take over an existing copy, start it again, or wait.
     async fn join(&mut self, mut copy: Copy<'a, D>) -> Result<Ownership<'a, E, D>> {
         let Migration { etcd, runner, observer, .. } = self.migration;
         copy.check_origin(self.origin)?;
@@ -133,6 +140,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 return Box::pin(self.start(State::Copy(copy))).await;
             }
             Stage::Loading | Stage::Discarded => return Ok(Ownership::Wait(0)),
+            // etcd has been stopped, so there is nothing left to follow.
             Stage::Switched => false,
             _ if has_gap => {
                 // It applies again if the download fails.
@@ -144,6 +152,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 return Err(Error::Failed("another cut-over has taken over the keyspace".into()));
             }
             _ if self.is_cut_over || (is_first && !cursor.is_cut_over) => true,
+            // An owner can stall only while etcd is ahead of the copy.
             _ if etcd.revision().await? > cursor.revision => is_stalled,
             _ => {
                 self.watched = None;

@@ -1,5 +1,8 @@
 //! Copies etcd's leases and users into the *copy*, the Holdfast keyspace that follows it. They
 //! change without a revision or a watch event, so they are polled.
+//!
+//! A [`Follower`] imports etcd's changes into the copy. It stores a lease that a key needs with the
+//! placeholder `UNKNOWN_TTL_MS` until the real TTL has been read.
 
 use std::collections::BTreeSet;
 
@@ -27,12 +30,14 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
         let known: Vec<u64> = self.leases.keys().copied().collect();
         let listed =
             BTreeSet::from_iter(with_retries(RETRY_LIMIT, async || etcd.leases().await).await?);
+        // The leases that have gained a key since their TTL was read.
         let touched = std::mem::take(&mut self.touched);
         let is_wanted = |id: &&u64| {
             let is_unknown = self.leases.get(id).is_none_or(|ttl_ms| *ttl_ms == UNKNOWN_TTL_MS);
             is_thorough || is_unknown || touched.contains(id)
         };
         let wanted: Vec<u64> = listed.iter().filter(is_wanted).copied().collect();
+        // `alongside` keeps importing etcd's changes meanwhile.
         let mut changed = self.alongside(read_leases(etcd, &wanted)).await?;
         changed.retain(|lease| self.leases.get(&lease.id) != Some(&lease.ttl_ms));
         store_leases(&mut self.copy, &changed).await?;
@@ -91,8 +96,9 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
         !self.leases.is_empty()
     }
 
-    /// Requires that the users and roles have not changed under an alarm. etcd 3.4 and 3.5 accept
-    /// such changes from any client, so they must not be copied unnoticed.
+    /// Requires that the users and roles have not changed while a migration's alarm blocked etcd's
+    /// writes. Under an alarm, etcd 3.4 and 3.5 accept such changes from any client, so they must
+    /// not be copied unnoticed.
     pub async fn check_users(&self) -> Result<()> {
         match changed_users(self.etcd, self.copy.destination, &self.copy.keyspace_ref).await? {
             None => Ok(()),
@@ -138,6 +144,7 @@ async fn changed_users(
         {
             return Ok(None);
         }
+        // The status has changed, or is not available as in etcd 3.4.
         AuthState::Counted { .. } | AuthState::Opaque => {
             with_retries(RETRY_LIMIT, async || etcd.snapshot().await).await?.auth()?
         }
