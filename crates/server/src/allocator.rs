@@ -61,7 +61,8 @@ thread_local! {
     static RETURNED: Cell<[Duration; 2]> = const { Cell::new([Duration::ZERO; 2]) };
 }
 
-/// mimalloc, with a purge of the kept memory before each large allocation.
+/// mimalloc behind a per-thread cache ([`Cached`]), with a purge of the kept memory before each
+/// large allocation.
 struct Allocator;
 
 // SAFETY: each method passes its arguments on to `Cached`, and `purge_if_large` does not allocate.

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
-use holdfast_console::{Arrival, Console, Direct, Limits, Options as ConsoleOptions};
+use holdfast_console::{Arrival, Console, FastPath, Limits, Options as ConsoleOptions};
 use holdfast_env::Clock;
 use holdfast_env::real::RealEntropy;
 use holdfast_etcd::{Options as EtcdOptions, Pages};
@@ -109,6 +109,7 @@ struct Arguments {
 /// code of the process.
 pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     allocator::set_up();
+    // A statically linked glibc must look up hosts only in `/etc/hosts` and DNS.
     holdfast_terminal::resolver::restrict();
     let checked = |error| mistaken_help(&error, std::env::args_os(), false).unwrap_or(error);
     let arguments = match Arguments::try_parse().map_err(checked) {
@@ -250,6 +251,7 @@ fn serve(
             Err(error) => tracing::error!("cannot reload the configuration: {error:#}"),
         }
     };
+    // Stands in for the node in health checks until the node has started.
     let arrival = Arc::new(Arrival::default());
     let notifier = Notifier::from_environment(arrival.clone());
     let code = runtime.block_on(async {
@@ -303,8 +305,8 @@ fn console(config: &Config, net: Arc<dyn Net>) -> anyhow::Result<Arc<Console>> {
 }
 
 /// Returns the fast path for the key requests of the REST API, which bypasses the router.
-fn direct(rest: Arc<Rest>) -> Direct {
-    Direct { path: holdfast_rest::KEYS, answer: Arc::new(move |request| rest.ask(request)) }
+fn fast_path(rest: Arc<Rest>) -> FastPath {
+    FastPath { path: holdfast_rest::KEYS, answer: Arc::new(move |request| rest.ask(request)) }
 }
 
 /// Opens the ports of `etcd.listen_metrics`.
@@ -352,7 +354,7 @@ async fn supervise(
         let net = encryption.of_pages(Arc::new(RealNet));
         let pages = Arc::new(Process::new(arrival.clone(), started));
         let others = etcd_pages.router().merge(rest.router()).merge(console.router());
-        let others = (others, direct(rest.clone()));
+        let others = (others, fast_path(rest.clone()));
         let served = holdfast_console::serve(pages, others, &*net, port, &tasks);
         served.await.with_context(|| format!("cannot listen on {http} (listen.http)"))?;
     }

@@ -1,8 +1,8 @@
 //! Inspects the machine: its memory, the limit on file descriptors, and the file system.
 //!
 //! On a copy-on-write file system, even overwriting a file needs free space. There the node keeps a
-//! *ballast* file, which it releases so that the journal can still be written when the disk is
-//! full.
+//! *ballast* file, which it releases so that the journal (its write-ahead log) can still be written
+//! when the disk is full.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Notifications to a service manager, in the protocol of `sd_notify(3)`.
 //!
 //! Invariants:
-//! * `READY=1` means that recovery is over. It does not wait for a majority or a bootstrap, because
-//!   starting the first node of a cluster would then hang.
+//! * `READY=1` means that the node has recovered its data from disk. It does not wait for a
+//!   majority or a bootstrap, because starting the first node of a cluster would then hang.
 //! * The socket never blocks or stops the node. What could not be sent is sent later.
 
 use std::cell::RefCell;
@@ -39,6 +39,7 @@ pub(crate) enum Phase {
 
 /// Reports the phase and the readiness of a node to its service manager, if it has one.
 pub(crate) struct Notifier {
+    /// Provides the node's readiness.
     node: Arc<dyn Source>,
     manager: Option<RefCell<Manager>>,
 }

@@ -14,6 +14,7 @@ use crate::log::Log;
 pub(crate) fn handle(log: Log) {
     std::panic::set_hook(Box::new(move |panic| {
         let backtrace = Backtrace::force_capture();
+        // `survivable` returns the ID of the running request, if its panic may be contained.
         if let Some(request) = survivable() {
             tracing::error!(%request, "request failed because of a bug: {panic}\n{backtrace}");
             return;

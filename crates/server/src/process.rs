@@ -1,5 +1,8 @@
 //! Adds the metrics of the process (CPU time, memory, file descriptors) to the node's `/metrics`
 //! page, under the names that Prometheus's own clients use.
+//!
+//! [`Source`] is the interface from which the HTTP port reads metrics and health checks. An
+//! [`Audience`] says whether the caller may see all metrics, or only the public ones.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ const END: &str = "# EOF\n";
 
 /// Wraps the node's source of metrics and health, and appends the metrics of the process.
 pub(crate) struct Process {
+    /// The node, or a placeholder while it is starting.
     node: Arc<Arrival>,
     /// The wall clock at the start.
     started: Duration,

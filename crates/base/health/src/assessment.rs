@@ -1,8 +1,8 @@
 //! Combines the statuses of all nodes into an [`Assessment`] of the cluster's health.
 //!
 //! The *observer* (the CLI or the console) collects one [`Observation`] per node. The assessment
-//! has the health of each node and range, a list of findings, and a one-line verdict. The *margin*
-//! of a range is the number of voters, and the zones, that it can still lose.
+//! has the health of each node and range (shard), a list of findings, and a one-line verdict. The
+//! *margin* of a range is the number of voters, and the zones, that it can still lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,6 +88,7 @@ impl Assessment {
         let nodes = nodes(observations);
         let ranges = ranges::judge(map, observations, &nodes);
         let backups = backups::newest(observations);
+        // A partial map lacks the keyspaces that the observer may not use.
         let scope = if map.is_partial { " (judged by the visible ranges)" } else { "" };
         let survival = margins::describe(map, &ranges) + scope;
         let mut assessment = Self { nodes, ranges, backups, survival, findings: Vec::new() };

@@ -1,4 +1,8 @@
 //! Describes the state of a cluster's backup schedules, in sentences for its operators.
+//!
+//! A *schedule* is a series of periodic backups, and its *runner* is the process that takes them.
+//! Its `condition` has the reported problems: why the last backup failed, and the known damage of
+//! stored ones. [`Observations`] has the status of each node that responded.
 
 use holdfast_wire::v1::BackupSchedule;
 
@@ -9,7 +13,8 @@ use crate::words::duration;
 /// node has not seen the latest backups, and would report them as late.
 pub(crate) fn newest(observations: &Observations<'_>) -> Vec<BackupSchedule> {
     let statuses = observations.values().filter_map(|observation| observation.status);
-    // A node that has just started can have a saved map, but no records yet.
+    // A node that has just started can have a saved cluster map, but has not read the schedules
+    // yet.
     let newest = statuses.max_by_key(|status| (status.map_revision, status.backups.len()));
     newest.map(|status| status.backups.clone()).unwrap_or_default()
 }

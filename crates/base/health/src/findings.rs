@@ -1,8 +1,9 @@
 //! Derives the findings of an [`Assessment`]: one sentence for each thing that is wrong with the
 //! cluster, with its remedy, sorted by severity.
 //!
-//! The *margin* of a range is the number of voters, and the zones, that it can still lose. A voter
-//! *syncs* if it keeps up with its leader's log.
+//! A *range* is a shard, replicated by one Raft group. Its *margin* is the number of voters, and
+//! the zones, that it can still lose. A voter *syncs* if it keeps up with its leader's log.
+//! [`Observations`] has the status of each node, or the error of asking for it.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::ranges::voters;
 use crate::suspensions::{suspended_ranges, unfinished_keyspaces};
 use crate::words::{self, count, of_ranges};
 
+/// The singular and the plural of a predicate.
 const UNAVAILABLE: [&str; 2] = ["is unavailable", "are unavailable"];
 /// The remedy for a range that has lost its majority. A recovery can lose writes, so it is never
 /// suggested for voters that are only slow or cut off.
@@ -64,6 +66,7 @@ pub(crate) fn of(
     };
     add(Kind::Outage, outages(observations, assessment));
     add(Kind::Suspended, suspended_ranges(map, assessment, false));
+    // Ranges that an export has suspended on purpose are only a warning.
     add(Kind::Warning, suspended_ranges(map, assessment, true));
     add(Kind::Quota, quotas(map, assessment));
     for (id, observation) in observations {

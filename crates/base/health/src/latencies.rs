@@ -47,7 +47,8 @@ fn slow_disks(syncs: &BTreeMap<u64, u64>) -> Option<String> {
     })
 }
 
-/// Reports the links from the node that has the most, since that is the likely cause.
+/// Groups the slow links by node, starting with the node that has the most, since that is the
+/// likely cause.
 fn slow_links(mut links: BTreeMap<[u64; 2], RoundTrip>) -> Vec<String> {
     let mut sentences = Vec::new();
     loop {

@@ -1,5 +1,5 @@
-//! Computes the *margin* of each range: how many voters, and which zones, it can lose and still
-//! have a majority. The weakest ranges determine which failures the whole cluster survives.
+//! Computes the *margin* of each range (shard): how many voters, and which zones, it can lose and
+//! still have a majority. The weakest ranges determine which failures the whole cluster survives.
 //!
 //! Only voters that *sync* count: they run, keep up with the leader's log, and can reach each
 //! other. A range with five voters of which four sync has one spare voter.
@@ -25,13 +25,16 @@ pub struct RangeMargin {
     pub absent: BTreeSet<NodeId>,
     /// The number of voters that the range has yet to gain.
     pub missing_voters: usize,
+    /// Whether the range has, or is to get, enough voters to survive the loss of one.
     wants_spare_voter: bool,
+    /// Whether it should survive the loss of any one zone.
     wants_zone_tolerance: bool,
 }
 
 impl RangeMargin {
-    /// Returns the margin of the range that `leader` leads and describes in `report`. `runs`
-    /// returns whether the replica on a node is running, as far as the caller knows.
+    /// Returns the margin of the range that `leader` leads and describes in `report`. `view` has
+    /// the connections and stalled disks of all nodes. `runs` returns whether the replica on a node
+    /// is running, as far as the caller knows.
     pub fn of(
         map: &ClusterMap,
         view: &View,
@@ -39,6 +42,7 @@ impl RangeMargin {
         runs: impl Fn(NodeId) -> bool,
     ) -> Self {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        // One set of voters, or two during a joint consensus.
         let mut sets: Vec<_> = report.voter_sets.iter().map(|set| nodes(&set.node_ids)).collect();
         if sets.is_empty() {
             let range = map.ranges.get(&RangeId(report.range_id));
@@ -58,8 +62,9 @@ impl RangeMargin {
         for node in all.get(&leader).into_iter().chain(all.iter().filter(|id| **id != leader)) {
             let is_behind =
                 report.behind_node_ids.contains(&node.0) || are_all_suspect && *node != leader;
+            // `defect!` is true only if a test enables a seeded bug. Here, a hung disk counts.
             let is_stalled = view.stalled.contains(node) && !defect!(HUNG_DISK_COUNTS);
-            // Any of those that count must be able to lead the others.
+            // The voters that count must all reach each other, since any of them may have to lead.
             let is_linked = |other: &NodeId| view.links(*node, *other) && view.links(*other, *node);
             if runs(*node) && !is_behind && !is_stalled && syncing.keys().all(is_linked) {
                 syncing.insert(*node, zone(*node));
@@ -71,6 +76,7 @@ impl RangeMargin {
             Margin::of(set.iter().map(|node| (zone(*node), syncing.contains_key(node))))
         };
         let mut actual = sets.iter().map(of_set).reduce(Margin::joint).expect("there is a set");
+        // Seeded bug: three zones suffice, even if one of them has a majority of the voters.
         if defect!(ZONE_HOLDS_MAJORITY) && syncing.values().collect::<BTreeSet<_>>().len() > 2 {
             actual.critical_zones.clear();
         }

@@ -1,4 +1,4 @@
-//! Judges the availability of each range from the statuses of its replicas.
+//! Judges the availability of each range (shard) from the statuses of its replicas.
 //!
 //! The report of the leader counts, if it has a quorum. If the leader's node runs but could not be
 //! observed, a follower's report is used. A *suspended* range rejects all clients, for example
@@ -26,7 +26,8 @@ pub struct RangeHealth {
     pub is_majority_lost: bool,
     /// The reason why it is suspended although its keyspace is in service, with the remedy.
     pub suspension: Option<String>,
-    /// Whether an export has suspended it. That is intended, and can last.
+    /// Whether it is suspended because its etcd keyspace was exported. That is intended, and can
+    /// last.
     pub is_exported: bool,
 }
 
@@ -46,7 +47,7 @@ pub fn can_commit(availability: Availability) -> bool {
     matches!(availability, Writable | QuotaReached | Alarm | DiskFull)
 }
 
-/// Returns the nodes whose replicas of a range vote. The range does not depend on the others yet.
+/// Returns the nodes whose replicas of a range vote. Learners do not affect its availability.
 pub fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
     let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
     voters.map(|replica| replica.node)
@@ -65,7 +66,8 @@ impl Report<'_> {
         self.replica.role == "stopped"
     }
 
-    /// Whether the replica runs and has disk space. Only range 0 grows on a full disk.
+    /// Whether the replica runs and has disk space. Range 0, which stores the cluster's metadata,
+    /// accepts writes even on a full disk.
     fn accepts_writes(&self) -> bool {
         let has_space = !self.status.disk_full || self.replica.range_id == 0;
         self.status.state == "serving" && !self.has_failed() && has_space

@@ -8,7 +8,8 @@ use holdfast_wire::v1::StatusResponse;
 /// The problem of a node whose disk hangs.
 pub const DISK_HANGS: &str = "the disk is not responding: writes to the journal are stalled";
 
-/// Whether the node passes its readiness check.
+/// Whether the node passes its readiness check. A *growth warning* says that it is unready only
+/// while its ranges (shards) are still gaining voters.
 pub fn is_ready(status: &StatusResponse) -> bool {
     status.state == "serving"
         && status.unready.is_empty()

@@ -1,5 +1,8 @@
-//! Describes *suspended* keyspaces and ranges, which reject all clients until a restore, an import
-//! or a recovery has finished.
+//! Describes *suspended* keyspaces and ranges (their shards), which reject all clients until a
+//! restore, an import or a recovery has finished.
+//!
+//! A restore fills a keyspace with a temporary name, which then replaces the target. The replaced
+//! keyspace stays suspended under another name, and remembers its `original_name`.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +19,8 @@ pub fn awaits_restore(keyspace: &KeyspaceDescriptor) -> bool {
     keyspace.suspended && keyspace.original_name.is_none() && keyspace.name.contains(RESTORE_INFIX)
 }
 
-/// Returns a sentence for each keyspace that awaits its restore or import. Those that a replacement
-/// has set aside under another name await nothing.
+/// Returns a sentence for each keyspace that awaits its restore or import. Keyspaces that were
+/// replaced are left out, since they await nothing.
 pub fn unfinished_keyspaces(map: &ClusterMap) -> Vec<String> {
     let sentence = |keyspace: &KeyspaceDescriptor| {
         let name = &keyspace.name;

@@ -1,6 +1,6 @@
-//! Judges the availability of ranges as one node sees it, from its own connections and from what
-//! its peers report about theirs. A range is available if a leader reaches a majority of voters
-//! that can append to their logs.
+//! Judges the availability of ranges (shards) as one node sees it, from its own connections and
+//! from what its peers report about theirs. A range is available if a leader reaches a majority of
+//! voters that can append to their logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +26,7 @@ impl View {
         self.links(self.own, node)
     }
 
+    /// Whether `from` can reach `to`.
     pub(crate) fn links(&self, from: NodeId, to: NodeId) -> bool {
         self.unreachable.get(&from).is_none_or(|unreachable| !unreachable.contains(&to))
     }
@@ -36,8 +37,8 @@ impl View {
         self.judge(voters, &|node| self.links(leader, node))
     }
 
-    /// Judges a range without a running voter on this node, even if the map lists one: by the best
-    /// leader that it could have among the other nodes that this one reaches.
+    /// Judges a range that has no running voter on this node, even if `voters` lists one. Each
+    /// other voter that this node reaches is assumed to lead in turn, and the best result counts.
     pub fn elsewhere(&self, voters: BTreeSet<NodeId>) -> Availability {
         let sets = [voters];
         let is_linked = |from, to| to != self.own && self.links(from, to);

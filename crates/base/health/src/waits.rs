@@ -1,5 +1,8 @@
-//! Collects the reasons why ranges wait for a replica move or a split, from the statuses of all
-//! nodes.
+//! Collects the reasons why ranges (shards) wait for a replica move or a split, from the statuses
+//! of all nodes.
+//!
+//! A reason comes from the range's own leader, or from the leader of range 0. That range stores the
+//! cluster's metadata, and its leader plans the moves and splits of all ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +16,7 @@ use holdfast_wire::v1::StatusResponse;
 pub fn waits<'a>(
     statuses: impl Iterator<Item = &'a StatusResponse> + Clone,
 ) -> BTreeMap<u64, String> {
+    // The highest Raft term in which any node claims to lead each range.
     let mut latest: BTreeMap<u64, u64> = BTreeMap::new();
     for (range, term) in statuses.clone().flat_map(terms_led) {
         latest.entry(range).and_modify(|known| *known = term.max(*known)).or_insert(term);

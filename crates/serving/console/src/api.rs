@@ -1,7 +1,7 @@
 //! The JSON API below `/console/api`, which the console's pages use in the browser.
 //!
-//! It returns documents that describe the cluster. It also transfers the leadership of a range,
-//! which is the console's only change that the REST API does not offer.
+//! It returns documents that describe the cluster. It also transfers the leadership of a range (a
+//! shard), which is the console's only change that the REST API does not offer.
 
 use std::sync::{Arc, OnceLock};
 
@@ -30,7 +30,9 @@ const REQUEST_BYTES_MAX: usize = 4_096;
 #[derive(Debug)]
 pub struct Console {
     may_write: bool,
+    /// The cached state of the cluster.
     view: View,
+    /// The node's request router, once the node has started.
     node: OnceLock<Gateway>,
 }
 
@@ -94,6 +96,7 @@ impl Console {
         let authorization = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), authorization);
         let deadline = answer_by(gateway.limits().deadline(None));
+        // `direct: false` allows forwarding to other nodes.
         Ok((gateway, Call { identity, deadline, direct: false }))
     }
 
@@ -138,6 +141,7 @@ async fn transfer_leader(
         return Err(Problem::of(StatusCode::FORBIDDEN, text));
     }
     let (gateway, call) = console.admit(&head)?;
+    // Before the body is read. The closure describes a rejected request for the audit log.
     gateway.authenticate_early(&call, None, || Steps::unread("/console/api/leader")).await?;
     let kind = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     if kind != Some(b"application/json") {

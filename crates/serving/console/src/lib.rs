@@ -18,10 +18,10 @@
 //! * A panic fails only the request that caused it, with status 500.
 
 mod api;
-mod figures;
 mod options;
 mod pages;
 mod port;
+mod text_format;
 mod view;
 
 use std::fmt::Write;
@@ -42,8 +42,8 @@ use holdfast_runtime::request::contain;
 
 pub use api::Console;
 pub use axum::http::request::Parts;
-pub use figures::to_text;
 pub use options::Options;
+pub use text_format::to_text;
 
 use port::Pages;
 
@@ -52,7 +52,7 @@ const NO_METRICS: &str = "# EOF\n";
 /// The response to a path that has no route.
 const UNKNOWN_PATH: &str = "unknown path; the console is at / and the REST API at /v1/, so a \
                             reverse proxy must remove its own path prefix\n";
-/// The checks whose reasons never mention a keyspace or a range.
+/// The checks whose reasons never mention a keyspace or one of its shards, and so reveal no tenant.
 const PUBLIC_CHECKS: [&str; 5] = ["start", "state", "map", "logs", "certificates"];
 /// Replaces the reasons that a caller may not see.
 const WITHHELD: &str = "present credentials for details, or run `holdfast cluster status`";
@@ -174,7 +174,7 @@ impl Source for Arrival {
 /// A fast path for the most frequent requests. It bypasses the router, which clones its services
 /// and boxes their futures for each request.
 #[derive(Clone)]
-pub struct Direct {
+pub struct FastPath {
     /// The prefix of their paths.
     pub path: &'static str,
     /// Serves one of them as the router would. HEAD is left to the router.
@@ -212,10 +212,10 @@ async fn metrics(State(source): State<Arc<dyn Source>>, head: Parts) -> Response
     let accepted =
         head.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let accepted = accepted.collect::<Vec<_>>().join(",");
-    let (kind, page) = if figures::prefers_open_metrics(&accepted) {
-        (figures::OPEN_METRICS, page)
+    let (kind, page) = if text_format::prefers_open_metrics(&accepted) {
+        (text_format::OPEN_METRICS, page)
     } else {
-        (figures::TEXT, figures::to_text(&page))
+        (text_format::TEXT, text_format::to_text(&page))
     };
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -305,14 +305,14 @@ pub struct Limits {
     pub demand_certificates: bool,
 }
 
-/// Serves the pages, and `more` and `direct` beside them, on `address` until `tasks` stop; returns
-/// the bound address.
+/// Serves the pages, and `more` and `fast_path` beside them, on `address` until `tasks` stop.
+/// Returns the bound address.
 ///
 /// # Errors
 /// Fails if the address cannot be bound.
 pub async fn serve(
     source: Arc<dyn Source>,
-    (more, direct): (Router, Direct),
+    (more, fast_path): (Router, FastPath),
     net: &dyn Net,
     (address, limits): (SocketAddr, Limits),
     tasks: &Tasks,
@@ -322,7 +322,7 @@ pub async fn serve(
     let Limits { connections_max, demand_certificates } = limits;
     let unknown = async || (StatusCode::NOT_FOUND, UNKNOWN_PATH);
     let router = router(source).merge(with_panic_handler(more)).fallback(unknown);
-    let pages = Pages { router, direct: Some(direct), demand_certificates };
+    let pages = Pages { router, fast_path: Some(fast_path), demand_certificates };
     tasks.spawn(port::serve(listener, pages, connections_max, tasks.clone()));
     Ok(bound)
 }
@@ -339,7 +339,7 @@ pub async fn serve_only(
 ) -> io::Result<()> {
     let listener = net.bind(address).await?;
     let pages =
-        Pages { router: with_panic_handler(router), direct: None, demand_certificates: false };
+        Pages { router: with_panic_handler(router), fast_path: None, demand_certificates: false };
     tasks.spawn(port::serve(listener, pages, MONITORING_CONNECTIONS_MAX, tasks.clone()));
     Ok(())
 }

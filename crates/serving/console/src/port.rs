@@ -30,7 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, Semaphore};
 use tower::ServiceExt;
 
-use crate::{Direct, catch_panic};
+use crate::{FastPath, catch_panic};
 
 /// Longest wait for a client to send or to read. More than a minute, so that a client that scrapes
 /// every minute keeps its connection.
@@ -50,7 +50,8 @@ const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.clien
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub router: Router,
-    pub direct: Option<Direct>,
+    /// Serves the most frequent requests without the router.
+    pub fast_path: Option<FastPath>,
     /// Whether clients need a certificate.
     pub demand_certificates: bool,
 }
@@ -62,8 +63,9 @@ impl Pages {
         mut request: Request,
         connection_info: ConnectionInfo,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
+        // `proven` is the identity in the client's verified certificate.
         let is_admitted = !self.demand_certificates || connection_info.proven.is_some();
-        // The client ports do the same.
+        // Handlers authenticate the caller from this, as on the client ports.
         request.extensions_mut().insert(connection_info);
         if let Some(uri) = with_one_slash(request.uri()) {
             *request.uri_mut() = uri;
@@ -74,11 +76,11 @@ impl Pages {
             return Either::Left(Either::Left(ready(Ok(refused))));
         }
         // The router knows the length of the body that a HEAD response omits, even of an empty one.
-        if let Some(direct) = &self.direct
-            && path.starts_with(direct.path)
+        if let Some(fast_path) = &self.fast_path
+            && path.starts_with(fast_path.path)
             && request.method() != Method::HEAD
         {
-            return Either::Left(Either::Right(catch_panic((direct.answer)(request)).map(Ok)));
+            return Either::Left(Either::Right(catch_panic((fast_path.answer)(request)).map(Ok)));
         }
         Either::Right(self.router.clone().oneshot(request))
     }
@@ -144,6 +146,8 @@ async fn serve_connection(
 ) -> hyper::Result<()> {
     let connection_info = stream.info();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
+        // If the request is rejected early, `Lingering` still drains its body, so that the client
+        // gets the response instead of a connection reset.
         let request = Lingering::wrap(request);
         pages.respond(request.map(|body| Body::new(TimedBody::of(body))), connection_info.clone())
     });
@@ -289,14 +293,14 @@ mod tests {
     }
 
     /// Answers all paths below `/direct/` but one, which panics.
-    fn direct() -> Direct {
+    fn fast_path() -> FastPath {
         let answer = |request: Request| -> BoxFuture<'static, Response> {
             Box::pin(async move {
                 assert_ne!(request.uri().path(), "/direct/broken");
                 "straight".into_response()
             })
         };
-        Direct { path: "/direct/", answer: Arc::new(answer) }
+        FastPath { path: "/direct/", answer: Arc::new(answer) }
     }
 
     /// A port with two places, and the channel to connect to it.
@@ -320,7 +324,7 @@ mod tests {
                 .route("/post", post(async |body: Bytes| body))
                 .route("/livez", get(async || "alive"))
                 .route("/direct/{name}", get(async || "routed"));
-            let pages = Pages { router, direct: Some(direct()), demand_certificates };
+            let pages = Pages { router, fast_path: Some(fast_path()), demand_certificates };
             let tasks = Tasks::new();
             let listener = Box::new(Fake(Mutex::new(streams)));
             tasks.spawn(serve(listener, pages, 2, tasks.clone()));

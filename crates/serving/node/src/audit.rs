@@ -1,4 +1,5 @@
-//! Appends the gateway's audit records to the audit log file.
+//! Appends audit records to the audit log file. The *gateway*, the part of the node that routes
+//! client requests, produces the records and queues them in [`Audit`].
 //!
 //! Owns: the file, and the retries of failed writes.
 //! Must never know: what a record says, which requests are audited.
@@ -95,6 +96,7 @@ impl AuditFile {
 pub(crate) struct AuditWriter {
     /// The queue of records.
     pub audit: Arc<Audit>,
+    /// Provides the node ID for the note that records were lost.
     pub identity: Arc<Identity>,
     /// Provides the time for the note that records were lost.
     pub clock: Arc<dyn Clock>,
@@ -107,6 +109,7 @@ pub(crate) struct AuditWriter {
 impl AuditWriter {
     /// Writes records as they arrive. After `stop`, writes the remaining ones and returns.
     pub async fn run(mut self, stop: Stop) {
+        // `stop.or(future)` yields `None` if the node stops first.
         while stop.or(self.audit.arrived()).await.is_some() {
             self.write(&stop).await;
         }

@@ -1,7 +1,7 @@
 //! TLS for a node's ports and outgoing connections, as configured in `[tls]` and `[peer_tls]`.
 //!
 //! [`Encryption`] wraps a network so that its connections use TLS. It also reloads the certificates
-//! when their files change.
+//! when their files change. A [`Keyring`] holds the loaded CA, certificate and key of one section.
 //!
 //! Enabling or disabling TLS in a cluster takes two rolling restarts. In between,
 //! `tls.accept_plain` makes every node accept both kinds of connections, and connect in plaintext
@@ -36,9 +36,12 @@ type SectionKeyring = (&'static str, Arc<Keyring>);
 /// The encryption of a node. By default there is none.
 #[derive(Clone, Debug, Default)]
 pub struct Encryption {
+    /// For the client and HTTP ports; `None` without TLS.
     clients: Option<Arc<Keyring>>,
+    /// For connections between nodes. The same as `clients`, unless `[peer_tls]` is set.
     peers: Option<Arc<Keyring>>,
     certificates: ClientCertificates,
+    /// Whether plaintext connections are accepted in addition to TLS.
     accept_plain: bool,
 }
 
@@ -48,6 +51,8 @@ impl Encryption {
     /// # Errors
     /// Names the section, the file and its problem.
     pub fn load(config: &Config) -> Result<Self, ConfigError> {
+        // `demands`: the hosts that our certificate must name, and whether it must identify a node.
+        // `nodes`: the names that mark a certificate as that of a node.
         let load = |section: &str, files, demands, nodes| {
             let loaded = Keyring::load_for(files, demands, nodes);
             loaded.map_err(|problem| ConfigError::invalid(section, problem.to_string()))
@@ -135,7 +140,8 @@ impl Encryption {
         self.clients.is_some() && is_demanded && !self.accept_plain
     }
 
-    /// Makes all ports recognize the certificates of `tenants`, if clients use TLS.
+    /// Makes all ports recognize the certificates of `tenants` (etcd keyspaces with their own CA),
+    /// if clients use TLS.
     pub(crate) fn attach(&self, tenants: &Arc<Tenants>) {
         if self.clients.is_some() {
             self.keyrings().iter().for_each(|(_, keyring)| tenants.attach(keyring));

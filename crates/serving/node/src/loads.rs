@@ -1,8 +1,8 @@
 //! Measures the load of the node's reactors and ranges over the last minute. The cluster uses it to
-//! split ranges and to balance leaders.
+//! split ranges (shards) and to balance leaders. Names that end in `_milli` are in thousandths.
 //!
 //! A *reactor* is a thread that runs replicas, and each range is pinned to one. Its busy time comes
-//! from its tokio runtime. The requests of a range come from the gateway's sampling of hot keys.
+//! from its tokio runtime. The requests of a range come from a random sample of client requests.
 //! Neither is deterministic, so a simulated node measures nothing and reports no load.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,9 +35,11 @@ type RateSample = dyn Fn() -> BTreeMap<RangeId, u32> + Send + Sync;
 
 /// The [`Loads`] of a node.
 pub(crate) struct NodeLoads {
+    /// The local replicas.
     registry: Registry,
     /// Oldest first. The lock is held only briefly.
     readings: Mutex<VecDeque<Reading>>,
+    /// Set once, by [`NodeLoads::attach`], like `rates`.
     requests: OnceLock<Box<RequestSample>>,
     rates: OnceLock<Box<RateSample>>,
 }
@@ -58,7 +60,8 @@ impl NodeLoads {
         })
     }
 
-    /// Sets the sources of request counts. They come from the gateway, which is created later.
+    /// Sets the sources of request counts. They come from the request router, which is created
+    /// later.
     pub(crate) fn attach(
         &self,
         requests: impl Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync + 'static,

@@ -52,7 +52,7 @@ pub enum Kind {
     Founding,
     /// The replicas that must not be created here again.
     Removed,
-    /// The nodes that were declared lost, and the plan of an unfinished recovery.
+    /// The nodes that were declared lost, and the plan of an unfinished disaster recovery.
     Recovery,
 }
 

@@ -29,7 +29,8 @@ const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// The retry delay for a request that was rejected because the budget was used up.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The budget of a node. Clones share it.
+/// The budget of a node, and the tenant's share that this handle draws on, if any. Clones share the
+/// budget.
 #[derive(Clone, Debug)]
 pub struct Arrivals(Arc<Budget>, Option<Share>);
 

@@ -109,8 +109,8 @@ impl Identity {
         }
     }
 
-    /// The cluster itself. Only this identity may access range 0 as keys, and it needs no token in
-    /// any keyspace. No adapter gives it to a caller.
+    /// The cluster itself. Only this identity may access the cluster's metadata (range 0) as keys,
+    /// and it needs no token in any keyspace. No API gives it to a client.
     pub fn system() -> Self {
         Self::named(SYSTEM_USER)
     }
@@ -124,6 +124,8 @@ impl Identity {
     /// The caller at the other end of a connection: the user that its certificate names, anonymous
     /// without one.
     pub fn of_connection(connection: &ConnectionInfo) -> Self {
+        // `tenancy` is the tenant of the connection, and `proven` is the identity in the client's
+        // verified certificate.
         let tenancy = connection.tenancy.as_deref().filter(|tenancy| tenancy.is_certified);
         let identity = match (connection.proven.as_deref(), tenancy) {
             (proven, Some(tenancy)) => {

@@ -1,4 +1,4 @@
-//! The number of requests ("calls") to each range during the last hour, by minute.
+//! The number of requests ("calls") to each range (shard) during the last hour, by minute.
 //!
 //! It is built from the samples of [`crate::hot_keys`], so it costs nothing per request. A minute
 //! takes 24 bytes for each range that got a request.

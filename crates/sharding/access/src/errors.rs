@@ -5,6 +5,10 @@
 //! that received the request, and on to the client.
 //!
 //! "Nothing was proposed" means that no write entered the Raft log, so a retry is safe.
+//!
+//! A *range* is a shard of a keyspace, with its own revisions and Raft group. A key's hash
+//! determines its range; if the key has a `{tag}` in braces, only the tag is hashed. A *session* is
+//! the state with which a range recognizes a retried write by its sequence number.
 
 use std::time::Duration;
 
@@ -64,8 +68,9 @@ pub enum ApiError {
     /// No such keyspace.
     #[error("keyspace {0:?} does not exist")]
     UnknownKeyspace(String),
-    /// The keyspace does not have the range of a session. It has the code of an unknown keyspace,
-    /// after which SDKs refresh their map: theirs may be of a keyspace that was dropped.
+    /// The keyspace does not have the range that a session names. This has the error code of an
+    /// unknown keyspace, after which SDKs refresh their cluster map: their map may be of a keyspace
+    /// that was dropped.
     #[error("{0}")]
     UnknownRange(String),
     /// The keyspace, node or cluster is in a state that does not allow the request.
@@ -77,7 +82,8 @@ pub enum ApiError {
     /// The revision is compacted.
     #[error("revision is compacted: the oldest readable revision is {oldest}")]
     Compacted { oldest: u64 },
-    /// A resume token has revisions of another cluster. The client recovers as after a compaction.
+    /// The token from which a watch or scan is to resume has revisions of another cluster. The
+    /// client recovers as after a compaction.
     #[error("the resume token belongs to another cluster; start again without it")]
     TokenOfOtherCluster,
     /// The revision does not exist yet.
@@ -89,8 +95,8 @@ pub enum ApiError {
          expired or was closed"
     )]
     SessionExpired,
-    /// The sequence number is below the session's watermark, so its result has been discarded.
-    /// Nothing was executed.
+    /// The sequence number is below the session's watermark, the lowest one whose result is still
+    /// kept. Nothing was executed.
     #[error(
         "the sequence number is below the session's watermark {watermark}; nothing was executed"
     )]
@@ -120,7 +126,8 @@ pub enum ApiError {
         /// The newest revision of that range.
         newest: u64,
     },
-    /// The lock is not held by this owner under this token, or a guard does not hold.
+    /// The lock is not held by this owner under this fencing token. That includes a write that is
+    /// conditional on holding the lock.
     #[error(
         "the lock, leadership or permit is not held by this owner with this fencing token in this \
          keyspace"

@@ -1,4 +1,4 @@
-//! The keys that get the most requests at this node, and the load of each range.
+//! The keys that get the most requests ("calls") at this node, and the load of each range (shard).
 //!
 //! One request in 64 is sampled at random, and counted in a table of bounded size with the
 //! Space-Saving algorithm: a key that finds the table full replaces the one with the lowest count,
@@ -7,7 +7,8 @@
 //! tables.
 //!
 //! The same sample shows how the requests of the last minute are divided among the ranges, and
-//! between the halves of each. For that it keeps the *positions* of keys, their hashes on the ring.
+//! between the halves of each. For that it keeps the *positions* of keys: their hashes, by which
+//! they are assigned to ranges.
 //! Load-based splits and balancing use the result.
 //!
 //! Invariants:
@@ -59,8 +60,8 @@ thread_local! {
 
 /// Whether to sample a request: true for one in `CALLS_PER_SAMPLE`, at random.
 ///
-/// The random numbers (xorshift) do not come from `env`: every request draws one, and nothing that
-/// a simulated node does depends on them.
+/// The random numbers (xorshift) do not come from the simulated environment: every request draws
+/// one, and nothing that a simulated node does depends on them.
 #[inline]
 pub fn is_sampled() -> bool {
     let mut state = RANDOM_STATE.get();

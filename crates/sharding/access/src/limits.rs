@@ -1,7 +1,8 @@
 //! The configurable limits of requests, which are checked before a request is executed.
 //!
-//! The ceilings are those of `model::limits`; configuration may lower a limit, never raise it. `kv`
-//! has the rules for single operations; limits that span operations or ranges are checked here.
+//! The ceilings are those of `holdfast_model::limits`; configuration may lower a limit, never raise
+//! it. The state machine (`kv`) has the rules for single operations. Limits that span operations or
+//! ranges (shards) are checked here.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::errors::ApiError;
 
-/// Maximum number of read points a request may carry: one for each range of a keyspace.
+/// Maximum number of read points that a request may carry: one for each range of a keyspace. A read
+/// point is a revision that the range must have reached, so that a client reads its own writes.
 pub const MIN_POINTS_MAX: usize = ceiling::RANGES_AFTER_SPLITS_MAX as usize;
 
 /// Section `[limits]` of the configuration.

@@ -1,8 +1,9 @@
-//! Hides the owner of a lock, a secret that can renew and release it, from other users.
+//! Hides the owner of a distributed lock from other users. The *owner* is a secret with which the
+//! lock can be renewed and released.
 //!
 //! Programs recognize their own lock by the owner in its state, so the state cannot hide it from
 //! everybody. The stored owner is therefore the secret followed by a *mark*, a hash of the name of
-//! the user who acquired the lock. Ranges store both, but compare only the secret. The mark only
+//! the user who acquired the lock. Replicas store both, but compare only the secret. The mark only
 //! decides who sees the secret: any caller who knows the secret may use it.
 //!
 //! An owner without a mark belongs to an anonymous caller, or comes from an earlier release. It is
@@ -28,7 +29,8 @@ pub fn marked(secret: Bytes, user: &str) -> Bytes {
 }
 
 /// Returns the state of the lock `name` as `user` may see it. The owner of another user is replaced
-/// with a pseudonym of the grant. That is not derived from the secret, which may be easy to guess.
+/// with a pseudonym, a hash of the lock's name and fencing token. That is not derived from the
+/// secret, which may be easy to guess.
 pub fn shown(name: &[u8], state: LockState, user: &str) -> LockState {
     let owner = match state.owner.get(PART_BYTES..) {
         None | Some([]) => return state,

@@ -1,9 +1,10 @@
 //! Rate limits of keyspaces, in operations and bytes per second.
 //!
-//! Nodes do not coordinate. Each enforces the share of a limit that corresponds to the ranges it
-//! leads, since hashing spreads keys and their requests evenly. An operation is charged to a
-//! [`TokenBucket`] after it has been served, because only then is its size known. So a keyspace may
-//! exceed its rate for a moment, and its requests are rejected until that debt is paid off.
+//! Nodes do not coordinate. Each enforces the share of a limit that corresponds to the ranges
+//! (shards) it leads, since hashing spreads keys and their requests evenly. An operation is charged
+//! to a [`TokenBucket`] after it has been served, because only then is its size known. So a
+//! keyspace may exceed its rate for a moment, and its requests are rejected until that debt is paid
+//! off.
 //!
 //! Example: with a limit of 100 operations per second, a node that leads 2 of 8 ranges admits 25.
 //! After a batch of 75, it rejects requests for 2 s: the batch costs 3 s, of which 1 s is the
@@ -35,7 +36,7 @@ const COUNT_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub struct Rates {
     budgets: ArcSwap<Budgets>,
-    /// The last revision of the map that was found to have no rate.
+    /// The last revision of the cluster map in which no keyspace was found to have a rate limit.
     none_at: AtomicU64,
 }
 
@@ -54,7 +55,7 @@ pub struct Budget {
     limits: KeyspaceLimits,
     ranges: Vec<RangeId>,
     used: Mutex<Used>,
-    /// One permit; see [`Budget::list_turn`].
+    /// One permit, so that only one list of keys is read at a time; see [`Budget::list_turn`].
     lists: Semaphore,
 }
 
@@ -73,6 +74,7 @@ struct Used {
 /// An admitted operation, which counts as in flight until this is dropped.
 pub struct Admitted {
     budget: Arc<Budget>,
+    /// The number of operations, and their bytes.
     amounts: [u64; 2],
 }
 
@@ -120,7 +122,7 @@ impl Budgets {
         let mut next = Self { revision: map.revision, ..Self::default() };
         for keyspace in map.keyspaces.values().filter(|keyspace| keyspace.limits.has_rate()) {
             let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
-            // A child serves requests before it is published.
+            // The child of a split serves requests before the map lists it as a range of its own.
             let children = ranges.iter().filter_map(|range| range.child.as_ref());
             let children: Vec<RangeId> = children.map(|child| child.id).collect();
             let ranges: Vec<RangeId> = ranges.iter().map(|range| range.id).collect();

@@ -1,5 +1,5 @@
-//! The data of the console's heat map: the request rates of each range in each minute of the last
-//! hour, summed over all nodes.
+//! The data of the console's heat map: the request rates of each range (shard) in each minute of
+//! the last hour, summed over all nodes. The reports of the nodes call requests `calls`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! The JSON document of the console's page of hot keys: the most requested keys, with the rates of
-//! all nodes added up.
+//! all nodes added up. In each node's report, `calls` has the request rates of its keys and ranges
+//! (shards).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ struct Key<'a> {
     key_base64: Option<String>,
     /// Length of the whole key.
     key_bytes: u32,
+    /// Whether only the beginning of the key is shown.
     is_cut: bool,
     range: u64,
     reads_per_s: u64,

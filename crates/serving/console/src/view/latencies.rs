@@ -23,7 +23,7 @@ struct Node<'a> {
     sync_us: Option<u64>,
     /// By the ID of the other node.
     round_trips_us: BTreeMap<u64, u64>,
-    /// The reason why other nodes lead in its place; empty if they do not.
+    /// The reason why other nodes lead ranges in its place; empty if they do not.
     obstacle: &'a str,
 }
 

@@ -56,7 +56,7 @@ const HISTORY_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) enum Document {
     /// The cluster as a whole.
     Overview,
-    /// The ranges.
+    /// The ranges, which are the shards of the keyspaces.
     Ranges,
     /// The same with the request rates of the last hour.
     Heat,
@@ -75,17 +75,19 @@ pub(crate) struct Snapshot {
     own: NodeId,
     map: Arc<ClusterMap>,
     reports: NodeReports,
+    /// The health of the cluster.
     assessment: Assessment,
     traffic: Option<Traffic>,
-    /// The connections of the tenants to this node.
+    /// The connections of the tenants (etcd keyspaces with their own CA) to this node.
     tenants: Vec<TenantUsage>,
     /// The JSON documents, each encoded when it is first requested.
     documents: [OnceLock<Bytes>; DOCUMENTS],
+    /// The request rates of each range in the last hour.
     heat: Arc<Heat>,
 }
 
 impl Snapshot {
-    /// Returns the moves that this node knows.
+    /// Returns the replica moves that this node knows.
     fn moves(&self) -> Option<&v1::MovesResponse> {
         self.reports.get(&self.own)?.moves.as_ref()
     }
@@ -113,7 +115,9 @@ fn encode(document: &impl Serialize) -> Bytes {
 /// State that is kept from one snapshot to the next.
 #[derive(Default)]
 struct Collector {
+    /// The connections to the other nodes.
     nodes: Nodes,
+    /// Recent request counters, from which rates are computed.
     samples: Samples,
     heat: Arc<Heat>,
     /// The time at which `heat` was fetched.

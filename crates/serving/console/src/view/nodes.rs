@@ -1,7 +1,8 @@
 //! Fetches a report from every node for the console: its status, hot keys and replica moves.
 //!
 //! Requests go to the client port of each node. If that fails, the status is fetched over the peer
-//! port instead.
+//! port instead. This node's own report comes from its [`Gateway`], the request router. A [`Call`]
+//! carries the caller's identity and deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -38,7 +39,7 @@ pub(crate) struct NodeReport {
     pub client_port_error: Option<String>,
     /// The request rates of its keys and ranges; `None` from a node of an earlier release.
     pub calls: Option<v1::HotKeysResponse>,
-    /// The moves that it knows, if they were asked for.
+    /// The replica moves that it knows, if they were asked for.
     pub moves: Option<v1::MovesResponse>,
 }
 

@@ -1,5 +1,7 @@
 //! The JSON document of the console's overview page: the health and traffic of the cluster, its
 //! nodes, keyspaces, tenants and backups. Field names are those that the page's script reads.
+//!
+//! A *range* is a shard of a keyspace. [`Snapshot`] has the latest reports of all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +60,7 @@ struct Status<'a> {
     version: &'a str,
     state: &'a str,
     uptime_ms: u64,
+    /// The number of ranges that it leads.
     leads: usize,
     replicas: usize,
     /// Absent if it runs an earlier release.
@@ -69,7 +72,9 @@ struct Status<'a> {
 struct Sizes {
     free: u64,
     used: u64,
+    /// Compaction debt.
     debt: u64,
+    /// The largest replication lag among the ranges that it leads.
     lag: u64,
 }
 
@@ -78,7 +83,7 @@ struct Keyspace<'a> {
     name: &'a str,
     kind: &'static str,
     ranges: u32,
-    /// The number to which it is being split; absent once that is reached.
+    /// The number of ranges into which it is being split; absent once that is reached.
     ranges_requested: Option<u32>,
     /// never, manual or auto.
     splits: &'static str,
@@ -87,6 +92,7 @@ struct Keyspace<'a> {
     replicas: u32,
     history: String,
     quota_bytes: u64,
+    /// Whether it rejects all clients, for example during a restore.
     suspended: bool,
     /// The size of one copy, with its history; absent if that of a range is unknown.
     stored_bytes: Option<u64>,
@@ -111,7 +117,7 @@ struct Schedule<'a> {
     /// 0 if no backup is expected.
     interval_ms: u64,
     late: bool,
-    /// Empty if no process runs it.
+    /// The process that runs it; empty if there is none.
     runner: &'a str,
     /// Absent before the first success.
     last: Option<Backup<'a>>,

@@ -1,6 +1,9 @@
 //! The JSON document of the console's hash ring and list of ranges: the replicas, leader and
 //! request rates of each range, and the moves and splits in progress. Field names are those that
 //! the page's script reads.
+//!
+//! A *range* is a shard that owns one arc of the ring of key hashes. [`Snapshot`] has the latest
+//! reports of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,7 @@ use super::heat::{Heat, Row};
 /// The whole document.
 #[derive(Debug, Serialize)]
 pub(crate) struct Ranges<'a> {
+    /// Whether the page may offer changes.
     write: bool,
     nodes: Vec<Node<'a>>,
     /// By keyspace and position on the ring.
@@ -92,6 +96,7 @@ struct Reports<'a> {
     led: BTreeMap<RangeId, &'a ReplicaStatus>,
     /// Reads and writes per second.
     calls: BTreeMap<u64, (u64, u64)>,
+    /// The reason why each range waits to move or split.
     waits: BTreeMap<u64, String>,
 }
 

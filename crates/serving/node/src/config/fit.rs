@@ -31,7 +31,8 @@ impl Machine {
     /// Fits `config` to the machine. Memory sizes in `given` were set by the user, and are kept.
     ///
     /// Clients get half of the file descriptors and open tables a quarter, even if more was
-    /// configured. The rest is for the journal, each range's open files, and other nodes.
+    /// configured. The rest is for the write-ahead log, each replica's open files, and connections
+    /// to other nodes.
     pub(super) fn fit(self, config: &mut Config, given: &Table) {
         if let Some(memory) = self.memory_bytes {
             fit_memory(memory, config, given);
@@ -54,6 +55,7 @@ fn fit_memory(memory: u64, config: &mut Config, given: &Table) {
     };
     let engine = &mut config.engine;
     let admission = &mut config.admission;
+    // These follow the machine's memory in both directions.
     let scaling = [
         ("engine", "cache_bytes", &mut engine.cache_bytes),
         ("engine", "index_bytes", &mut engine.index_bytes),
@@ -64,6 +66,7 @@ fn fit_memory(memory: u64, config: &mut Config, given: &Table) {
             *bytes = share(*bytes).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX);
         }
     }
+    // These never exceed their defaults. The last element is the lower limit.
     let shrinking = [
         ("journal", "cache_bytes", &mut config.journal.cache_bytes, CACHE_BYTES_MIN),
         (

@@ -13,7 +13,8 @@ const SUGGESTION_EDITS_MAX: usize = 4;
 pub(super) struct Keys(BTreeMap<String, Value>);
 
 impl Keys {
-    /// Returns the keys of this crate and those of the sections in `others`.
+    /// Returns the keys of this crate, and those in `others`: the sections that other crates own,
+    /// with their defaults.
     pub(super) fn new(others: &Table) -> Self {
         let mut table = Table::try_from(Config::default()).unwrap_or_default();
         table.extend(others.clone());

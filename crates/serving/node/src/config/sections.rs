@@ -1,7 +1,8 @@
 //! One struct for each section of the configuration file, with its defaults and valid ranges.
 //!
 //! Field names are the keys of the file, and end in their unit. A *range* is a shard of a keyspace,
-//! and range 0 stores the cluster's own metadata.
+//! replicated by one Raft group. The *journal* is the write-ahead log that all replicas of a node
+//! share.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -117,7 +118,7 @@ pub struct AdvertiseSection {
     pub http: String,
 }
 
-/// The values of `cluster.splits`.
+/// The values of `cluster.splits`: the initial ranges of the keyspace `default`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SplitsSetting {
@@ -145,13 +146,15 @@ impl From<SplitsSetting> for Splits {
 pub struct ClusterSection {
     /// Peer addresses of other nodes, which an empty node asks whether a cluster exists already.
     pub seeds: Vec<String>,
-    /// Peer addresses of the nodes that bootstrap a cluster once all of them are up and empty.
+    /// Peer addresses of the *founders*: the nodes that bootstrap a cluster together, once all of
+    /// them are up and empty.
     pub founders: Vec<String>,
     /// The ID of the only cluster that the node may belong to; empty = any.
     pub id: String,
     /// Whether a cluster that this node bootstraps begins with authentication enabled.
     pub initial_auth: bool,
-    /// Whether the ranges of `default` split in a cluster that is bootstrapped without a command.
+    /// Whether the ranges of the keyspace `default` split, if the cluster is bootstrapped by its
+    /// configuration and not by a command.
     pub splits: SplitsSetting,
     /// Largest difference of wall clocks assumed between nodes.
     pub max_clock_offset_ms: u64,

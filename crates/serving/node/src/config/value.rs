@@ -56,13 +56,16 @@ pub(super) enum Kind {
     /// One of a fixed set of lowercase words.
     Choice,
     LogLevel,
+    /// An address to listen on.
     Listen,
+    /// An address that the node publishes for others to connect to.
     Advertise,
     /// The address of the HTTP port. It is only displayed, so any text is valid.
     Link,
     List,
     /// A list of additional ports, which another crate parses.
     Ports,
+    /// A list of the peer addresses of other nodes.
     Seeds,
     HostNames,
     Table,

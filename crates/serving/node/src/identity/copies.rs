@@ -1,8 +1,10 @@
 //! Distinguishes the members of this cluster from clones, which run on copies of their data
 //! directories.
 //!
-//! A *start* is one run of a node's process, and nodes record each other's starts. A *witness* is a
-//! peer that knows a start of this node, and whose report can make this node stop as rolled back.
+//! A *start* is one run of a node's process. It has a sequence number (the *boot counter*) and a
+//! random *boot id*. Nodes record each other's starts as [`KnownNode`]s, and report their own as an
+//! [`Introduction`] in each handshake. A *witness* is a peer that knows a start of this node, and
+//! whose report can make this node stop as rolled back.
 //!
 //! A clone has all the IDs of its *original*, and each looks rolled back to the peers of the other.
 //! They differ only in their starts since the copy was made, and in the addresses of those starts.
@@ -10,7 +12,7 @@
 //! process still responds as node 2 at A, then the one at B is a clone. Otherwise node 2 has moved.
 //!
 //! Invariants:
-//! * Nothing here admits a peer: a node that distrusts a witness exchanges nothing with it.
+//! * Nothing here admits a peer. If a node distrusts a witness, it exchanges nothing with it.
 //! * Nothing here changes the stored identity record.
 
 use holdfast_model::NodeId;
@@ -92,6 +94,8 @@ impl Identity {
         let Some(objection) = own.and_then(|own| latest.check(own).err()) else {
             return checked.map(|()| None);
         };
+        // The peer objects to this node. That does not count if the peer fails its own check, or if
+        // it is unknown at its address and has met a clone of this node.
         let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
         let is_own = |boot_id: u64| record.starts.iter().any(|start| start.boot_id == boot_id);
         let has_met_copy =

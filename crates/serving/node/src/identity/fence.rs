@@ -1,8 +1,10 @@
 //! The fence with which a node enforces disaster recoveries (`holdfast cluster recover`).
 //!
-//! A recovery declares some nodes lost and rebuilds their ranges from the surviving replicas. The
-//! fence *refuses* the lost nodes, so that they cannot return with their old data. It also *holds*
-//! the ranges that are being rebuilt: their Raft messages are dropped until the recovery finishes.
+//! A recovery declares some nodes lost and rebuilds their ranges (shards) from the surviving
+//! replicas. The fence *refuses* the lost nodes, so that they cannot return with their old data. It
+//! also *holds* the ranges that are being rebuilt: their Raft messages are dropped until the
+//! recovery finishes. A [`RecoveryRecord`] lists both. Its field `fence` is set only during a
+//! recovery.
 //!
 //! Owns: the file `RECOVERY`.
 //! Invariants:
@@ -25,7 +27,7 @@ use crate::sealed::{self, Kind, SealedError};
 pub struct Fence {
     /// Its lists are sorted.
     record: ArcSwap<RecoveryRecord>,
-    /// Whether the record refuses any node; most clusters never need more than this load.
+    /// Whether the record refuses any node. Usually it does not, and a check need not load it.
     has_refused: AtomicBool,
     /// Whether a recovery is in progress.
     is_raised: AtomicBool,

@@ -3,7 +3,10 @@
 //! A *start* is one run of a node's process. It has a boot counter, a random boot id, and the
 //! position at which the journal (the write-ahead log) ended when it began. A *line* is a sequence
 //! of starts whose journal positions are comparable. A new line begins when corruption has
-//! truncated the journal.
+//! truncated the journal. The *store id* is a random number that identifies a data directory.
+//!
+//! An [`Introduction`] is a node's own report of its start. A [`KnownNode`] is another node's
+//! record of it.
 //!
 //! Owns: the rules by which a start contradicts earlier ones.
 //! Must never know: files, locks, the caller.
@@ -67,6 +70,7 @@ impl ReportedStart<'_> {
     /// Checks this start against what is known of an earlier one, or of the same.
     pub(super) fn check(&self, known: &KnownNode) -> Result<(), IdentityError> {
         let node = self.node;
+        // `defect!` is true only if a test enables this seeded bug: a wiped node keeps its ID.
         if known.store_id != self.store_id && !holdfast_env::defect!(NODE_ID_REUSED) {
             return Err(IdentityError::Wiped(node));
         }
@@ -81,7 +85,7 @@ impl ReportedStart<'_> {
 
     fn check_starts(&self, known: &KnownNode) -> Result<(), IdentityError> {
         let node = self.node;
-        // Two starts with one counter: the disk was rolled back by one.
+        // Two different starts have the same counter if the disk was rolled back by one start.
         let is_twin = self.boot_counter == known.boot_counter && self.boot_id != known.boot_id;
         if self.boot_counter < known.boot_counter || is_twin {
             let given = self.boot_counter;

@@ -1,6 +1,6 @@
 //! Implements [`NodeFiles`], through which `holdfast-cluster` reads and writes the small files of
-//! the data directory: the identity, the cached cluster map, and the plans of a bootstrap
-//! (`FOUNDING`) and of a recovery.
+//! the data directory: the identity, the cached cluster map, and the plans of a bootstrap (the file
+//! `FOUNDING`) and of a disaster recovery. `sealed` is the checksummed format of these files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use super::data_dir;
 use crate::identity::Identity;
 use crate::sealed::{self, Kind};
 
-/// An empty file that exists from a join until the node is ready. Older versions ignore it.
+/// An empty file that marks a *newcomer*: a node that has joined a cluster, but has not become
+/// ready yet. Older versions ignore it.
 const NEWCOMER: &str = "NEWCOMER";
 
 /// The files of a node's data directory.
@@ -33,6 +34,7 @@ impl NodeFiles for Files {
         self.identity.membership()
     }
 
+    /// Returns the random ID of this data directory.
     fn store(&self) -> StoreId {
         self.identity.store()
     }
@@ -89,6 +91,7 @@ impl NodeFiles for Files {
         removed.and_then(|()| self.disk.sync_dir(&self.dir)).map_err(text)
     }
 
+    /// Records that the directory has reached the cluster version `version`.
     fn raise(&self, version: u32) -> Result<(), String> {
         data_dir::raise(&*self.disk, &self.dir, &self.versions, version).map_err(text)
     }

@@ -17,6 +17,7 @@ use crate::sealed::{self, Kind};
 /// # Errors
 /// Names a file that a newer binary wrote.
 pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    // The small metadata files, then the write-ahead log, then the LSM tree of each replica.
     for kind in [Kind::Identity, Kind::Map, Kind::Founding, Kind::Removed, Kind::Recovery] {
         sealed::check_format(disk, dir, kind)?;
     }

@@ -4,6 +4,10 @@
 //! peer refuses it if its data directory was wiped or rolled back, and the node then exits. A node
 //! whose address has changed also checks that it is not a clone of a node that still runs at the
 //! old address (the *original*), and that its peers can reach it at the new one.
+//!
+//! The *map* is this node's cached copy of the cluster map, which lists the nodes and their
+//! addresses. The *seeds* are the peer addresses in its configuration. The *boot delay* is the time
+//! after a start during which its replicas do not vote.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,9 +37,10 @@ impl Node {
         (has_moved && map.nodes.len() > 1).then(|| (own, known.clone()))
     }
 
-    /// Confirms the advertised address, unless the map has another one for this node. A node that
-    /// has moved may run on an old copy, even if its map lists no peers. It must therefore trust
-    /// peers that have met it at another address.
+    /// Confirms the advertised address, unless the map has another one for this node. A node with a
+    /// confirmed address ignores the objections of unknown peers that have met it elsewhere, since
+    /// those have met a clone. A node that has moved must not ignore them: it may itself run on an
+    /// old copy, even if its map lists no peers.
     pub(super) fn confirm_address_unless_moved(&self) {
         let map = self.map.load();
         let known = self.identity.membership().and_then(|(_, own)| map.nodes.get(&own));
@@ -59,7 +64,8 @@ impl Node {
                 return Err(StartError::Refused(self.store_refusal(copied.to_string()).await));
             }
             Some(found) if found.node == node => self.confirm_address(),
-            // Clones that have met each other can no longer be mistaken for nodes that have moved.
+            // No original responds. Asks the seeds first: once clones have met each other, they can
+            // no longer be mistaken for nodes that have moved.
             _ => self.introduce_to_seeds().await,
         }
         Ok(())

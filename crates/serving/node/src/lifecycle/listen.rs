@@ -14,9 +14,11 @@ pub(super) struct BoundPort {
     pub(super) listener: Arc<dyn Listener>,
     /// The address at which clients reach it, if configured.
     pub(super) advertise: String,
+    /// The other protocols that it serves, such as etcd's, each for one keyspace.
     pub(super) adapters: Vec<grpc::Adapter>,
 }
 
+/// Binds `address`. `key` is the configuration key that sets it, for the error.
 pub(super) async fn bind(
     net: &dyn Net,
     key: &'static str,
@@ -28,7 +30,8 @@ pub(super) async fn bind(
     Ok(Arc::from(net.bind(parsed).await.map_err(bind_error)?))
 }
 
-/// Binds the client ports, the one of section `[listen]` first.
+/// Binds the client ports: first the one of section `[listen]`, then the additional ones of
+/// `world`, which also provides the network and TLS.
 pub(super) async fn bind_clients(
     world: &World,
     config: &Config,

@@ -1,5 +1,8 @@
 //! Implements [`LocalNode`], through which the gateway (the request router) reaches this node's
 //! replicas and reads its health, disk space and quotas.
+//!
+//! A *range* is a shard of a keyspace. [`Room`] is the level of free disk space, and `Room::None`
+//! means that the disk is full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +26,12 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node as the router's [`LocalNode`].
 #[derive(Clone)]
 pub(super) struct ThisNode {
+    /// The local replicas.
     pub(super) registry: Registry,
+    /// The cluster's control loops, with this node's own ID and phase.
     pub(super) system: Arc<System>,
     pub(super) transport: Transport,
+    /// The threads that run replicas and serve connections.
     pub(super) reactors: Reactors,
 }
 
@@ -44,11 +50,14 @@ impl LocalNode for ThisNode {
         self.registry.replica(range)
     }
 
+    /// Returns, only once, the revision and time that a replica of `range` had reached when it left
+    /// this node.
     fn take_last_point(&self, range: RangeId) -> Option<Point> {
         let point = self.registry.take_last_point(range)?;
         Some(Point { revision: point.revision, clock_ms: point.clock_ms })
     }
 
+    /// Checks that this node can serve requests.
     fn admit(&self) -> Result<(), ApiError> {
         match self.system.own.phase() {
             Phase::Serving if self.registry.is_disk_lost() => {
@@ -70,10 +79,12 @@ impl LocalNode for ThisNode {
         self.system.upgrades.cluster_version()
     }
 
+    /// Returns the version that all nodes are known to have reached.
     fn common_version(&self) -> u32 {
         self.system.upgrades.common_version()
     }
 
+    /// Returns the wall time on which the nodes agree.
     fn agreed_wall(&self) -> Option<Duration> {
         self.transport.clock().agreed()
     }
@@ -112,14 +123,17 @@ impl LocalNode for ThisNode {
         })
     }
 
+    /// Whether writes to the disk have made no progress for a moment.
     fn is_disk_silent(&self) -> bool {
         self.registry.is_disk_silent()
     }
 
+    /// Returns the percentage of their configured rates that snapshots and backups may use now.
     fn background_percent(&self) -> u64 {
         self.transport.background_percent()
     }
 
+    /// Whether the leadership of `range` is about to go to a node with more disk space.
     fn is_leaving_for_room(&self, range: RangeId) -> bool {
         self.system.transfers.is_leaving_for_room(range)
     }

@@ -1,18 +1,19 @@
 //! Starts and stops a [`Node`].
 //!
 //! A start has three steps. `prepare` creates the threads, binds the sockets and opens the data
-//! directory. `start` builds the components with the constructors in `parts`. `introduce` asks the
-//! peers whether they accept this node; only then are clients served.
+//! directory. `start` builds the components with the constructors in `components`. `introduce` asks
+//! the peers whether they accept this node; only then are clients served.
 //!
 //! Owns: the order in which the components start and stop, the listening sockets, the data
 //! directory as a whole.
 //! Must never know: what the components do.
 //! Invariants:
 //! * Addresses are bound before the data is opened, so a port that is in use fails the start early.
-//! * Nothing is sent to peers before the boot counter on disk was raised.
+//! * Nothing is sent to peers before the boot counter (the number of starts) was raised on disk.
 //! * The node neither votes, acknowledges nor serves before its peers were asked to accept it.
-//! * When `shutdown` returns, no task of the node runs and the journal is drained.
+//! * When `shutdown` returns, no task of the node runs and the write-ahead log is drained.
 
+mod components;
 mod data_dir;
 mod files;
 mod formats;
@@ -20,7 +21,6 @@ mod introduce;
 mod listen;
 mod local;
 mod options;
-mod parts;
 mod ports;
 mod prepare;
 mod refusal;
@@ -139,9 +139,12 @@ pub struct World {
 pub struct Node {
     config: Config,
     identity: Arc<Identity>,
+    /// The cluster's control loops.
     system: Arc<System>,
+    /// The local replicas.
     registry: Registry,
     transport: Transport,
+    /// Routes client requests to their replicas.
     gateway: Gateway,
     /// The gateway again. This keeps it alive for `system`, which holds only a weak reference.
     kv: Arc<dyn Kv>,
@@ -150,10 +153,12 @@ pub struct Node {
     metrics: Arc<Metrics>,
     map: Arc<MapCache>,
     tasks: Tasks,
+    /// The tasks that serve the client ports. They stop before the other `tasks`.
     clients: Tasks,
     reactors: Reactors,
     pool: Pool,
     transfer_pool: Pool,
+    /// A thread for the blocking steps of the shutdown.
     stopping: Pool,
     client_address: SocketAddr,
     /// Set when the audit log has been rotated, and must be reopened.

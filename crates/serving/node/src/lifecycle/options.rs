@@ -1,5 +1,8 @@
-//! Derives the options of the registry, journal, storage engine and transport from the
-//! configuration. `squeezed!` lets a simulation shrink a size, to reach rare states.
+//! Derives the options of the node's components from the configuration: the registry of local
+//! replicas, the journal (their shared write-ahead log), the storage engine and the transport.
+//!
+//! `squeezed!(name, usual, small)` is `usual`, except in simulations that choose `small` to reach
+//! rare states.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,13 +16,14 @@ use crate::config::Config;
 use crate::peers::TransportOptions;
 use crate::registry::{RegistryOptions, SpaceOptions};
 
-/// The journal uses short segments only if its limit holds this many long ones. Earlier releases
-/// limit the number of files instead of their size, and could not append after a rollback.
+/// The journal may use segment files shorter than `segment_bytes` only if its limit holds this many
+/// full-size ones. Earlier releases limit the number of files instead of their size. After a
+/// downgrade, they could not append to a journal with many short files.
 const SEGMENTS_FOR_SHORT: u64 = 24;
 
 /// Missed heartbeats after which a peer counts as lost.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
-/// One in this many bytes of the engine's cache holds rows instead of blocks.
+/// One in this many bytes of the engine's cache holds single rows instead of table blocks.
 const ROW_CACHE_SHARE: u64 = 8;
 
 /// Returns the options of the registry.
@@ -80,7 +84,8 @@ fn journal_options(config: &Config) -> JournalOptions {
 fn shared_options(config: &Config) -> SharedOptions {
     SharedOptions {
         cache_bytes: config.engine.cache_bytes,
-        // The few keys of a simulation would all have rows, and hardly a read would reach a table.
+        // The few keys of a simulation would all be in the row cache, and hardly a read would reach
+        // a table.
         row_cache_bytes: squeezed!("rows", config.engine.cache_bytes / ROW_CACHE_SHARE, 0),
         index_bytes: config.engine.index_bytes,
         open_files_max: config.engine.open_files_max,

@@ -35,11 +35,14 @@ const POOL_QUEUE_MAX: usize = 4_096;
 /// The resources from which the node's components are built.
 pub(super) struct Prepared {
     pub(super) config: Config,
+    /// The platform: disk, network, clocks and TLS.
     pub(super) world: World,
     pub(super) data_dir: PathBuf,
+    /// The data directory, locked against other processes.
     pub(super) lock: DataDir,
     pub(super) identity: Arc<Identity>,
     pub(super) map: ClusterMap,
+    /// The threads that run replicas and serve connections.
     pub(super) reactors: Reactors,
     pub(super) pool: Pool,
     /// For snapshots and removed replicas. Its priority is below that of threads serving requests.
@@ -47,6 +50,7 @@ pub(super) struct Prepared {
     /// For the disk reads of requests, so that they do not delay state machines, which use `pool`.
     pub(super) disk_reader: Arc<DiskReader>,
     pub(super) password_pool: Pool,
+    /// A thread for writing the identity file, so that handshakes do not queue behind other work.
     pub(super) identity_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
     pub(super) stopping: Pool,
@@ -60,6 +64,7 @@ pub(super) struct Prepared {
     pub(super) peer: Arc<dyn Listener>,
 }
 
+/// Acquires the resources. `single` is the flag `--single`, which bootstraps a one-node cluster.
 pub(super) async fn prepare(
     config: Config,
     world: World,
@@ -69,6 +74,7 @@ pub(super) async fn prepare(
     let data_dir = PathBuf::from(&config.node.data_dir);
     let workers = &world.workers;
     let reactors = workers.reactors("reactor", config.runtime.reactor_count()).map_err(text)?;
+    // `squeezed!` yields the usual value, except in simulations that choose the small one.
     let queue_max = holdfast_env::squeezed!("disk pool", POOL_QUEUE_MAX, 4);
     let pool = workers.pool("blocking", POOL_THREADS, queue_max).map_err(text)?;
     let transfer_pool = workers
@@ -84,7 +90,7 @@ pub(super) async fn prepare(
         workers.pool_with_priority("passwords", Priority::Low, hashing, READS_MAX).map_err(text)?;
     let identity_pool = workers.pool("identity", 1, POOL_QUEUE_MAX).map_err(text)?;
     let stopping = workers.pool("stopping", 1, POOL_QUEUE_MAX).map_err(text)?;
-    // A listener belongs to the runtime it was bound on; accepted connections to the acceptor's.
+    // Bound on a reactor, because a listener belongs to the async runtime on which it was bound.
     let bind_config = config.clone();
     let own = world.clone();
     let bound = holdfast_runtime::spawn_on(reactors.handle(0), async move {
@@ -155,8 +161,9 @@ fn load_map(
 ) -> Result<ClusterMap, StartError> {
     let Some((cluster, own)) = identity.membership() else { return Ok(ClusterMap::default()) };
     let saved = saved_map(&*environment.disk, data_dir)?;
-    // If range 0 has forked, the saved map may be from the discarded history. At the lowest
-    // revision, any other map replaces it.
+    // Range 0 stores the cluster's metadata. If its replica here has forked (committed entries that
+    // the leader lacks), the saved map may be from the discarded history. At the lowest revision,
+    // any other map replaces it.
     let is_suspect = has_forked_system_range(&*environment.disk, data_dir);
     let revision_max = if is_suspect { 1 } else { u64::MAX };
     let saved =

@@ -18,7 +18,8 @@ use super::{DataDir, StartError};
 use crate::sealed::{self, Kind};
 
 /// Deletes the stored refusal of the stopped node in `dir`, durably, and returns it. With
-/// `forget_starts`, the node also forgets the starts and journal positions of the other nodes.
+/// `forget_starts`, the node also forgets what it could recognize a rollback of the other nodes by:
+/// their starts (process runs) and the positions of their write-ahead logs.
 ///
 /// # Errors
 /// [`StartError`]: the directory is in use, is not that of a node, or cannot be written.
@@ -34,8 +35,8 @@ pub fn clear_refusal(
     load()?;
     let _lock = DataDir::open(disk, dir, NEWEST)?;
     let mut record = load()?;
-    // The node may have adopted the map of a copy of the cluster, and would spread it as the newer
-    // one. With the lowest revision after the bootstrap, any other map replaces it.
+    // The node may have cached the cluster map of a cloned cluster, and would spread it as the
+    // newer one. At revision 1, the lowest after the bootstrap, any other map replaces it.
     if let Some(map) = saved_map(disk, dir)? {
         sealed::store(disk, dir, Kind::Map, &MapResponse { revision: map.revision.min(1), ..map })?;
     }

@@ -1,5 +1,8 @@
 //! The second half of a node's start: builds the components, has the peers accept the node, and
 //! begins to serve clients.
+//!
+//! The *registry* hosts the local replicas, the *gateway* routes client requests, and `system` has
+//! the cluster's control loops. *Reactors* are the threads that run replicas and connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +15,9 @@ use holdfast_runtime::net::Listener;
 use holdfast_runtime::{BoxFuture, Deadline, Tasks, Workers};
 use tokio::sync::Semaphore;
 
+use super::components::{audit_writer, gateway, metrics, registry_deps, system, transport};
 use super::listen::BoundPort;
 use super::options::registry_options;
-use super::parts::{audit_writer, gateway, metrics, registry_deps, system, transport};
 use super::prepare::{Prepared, prepare};
 use super::{Node, StartError, World};
 use crate::config::Config;
@@ -45,6 +48,7 @@ impl Node {
         })
     }
 
+    /// Serves the peer port, waits until the peers accept this node, and then serves `clients`.
     async fn serve(
         &self,
         clients: Vec<BoundPort>,
@@ -59,6 +63,7 @@ impl Node {
         self.confirm_address_unless_moved();
         service.serve(peer, &self.tasks);
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
+        // Is this node a clone of one that still runs? Do its peers accept it? Can they reach it?
         self.check_original().await?;
         self.introduce().await?;
         self.check_address().await?;
@@ -67,9 +72,11 @@ impl Node {
         self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
         let gateway = self.gateway.clone();
+        // The periodic maintenance of each replica also completes its unfinished transactions.
         let visit = move |replica: &_| gateway.tend_transactions(replica);
         self.tasks.spawn(self.registry.clone().tend(visit, self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
+        // Clients can be authenticated only once this node has read the cluster's users.
         self.system.users.know_users(self.transport.newest_map()).await;
         clients.into_iter().try_for_each(|port| self.serve_clients(port, &connection_permits))
     }
@@ -100,9 +107,9 @@ impl Node {
     }
 }
 
-/// Lets the engines write tables with summaries once every node can read that format. After a
-/// restart, this is known only from the first copy of range 0. A table that is flushed before then
-/// is rewritten later.
+/// Lets the storage engines write tables with summaries, a newer file format, once every node can
+/// read it. After a restart, the node knows that only when it has first read the cluster's
+/// metadata. A table that is flushed before then is rewritten later.
 fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
     let memory = Arc::downgrade(registry.memory());
     versions.observe_common(move |common| {
@@ -127,6 +134,7 @@ async fn start_components(prepared: Prepared, single: bool) -> Result<Node, Star
     let metrics = metrics(&prepared, &map, &transport, &registry, &system);
     let tasks = Tasks::new();
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
+    // Components that were built before the gateway get their references to it now.
     prepared.world.encryption.attach(gateway.roles().tenants());
     system.participant.attach(gateway.shown_revisions());
     system.health.attach(gateway.blocked_parts());

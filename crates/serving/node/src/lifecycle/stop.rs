@@ -15,7 +15,7 @@ const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Stops gracefully: rejects new requests, transfers leadership, completes in-flight requests,
-    /// closes streams, flushes, and drains the journal.
+    /// closes streams, flushes, and drains the write-ahead log.
     ///
     /// After `timeout`, it begins no further step and leaves the rest to crash recovery, but still
     /// waits for work that blocks on a disk. It never blocks its own thread, so that the caller may
@@ -61,7 +61,8 @@ impl Node {
         }
     }
 
-    /// Transfers the leadership of all ranges that this node leads, if another node can lead more.
+    /// Transfers the leadership of all ranges (shards) that this node leads, if any connected node
+    /// accepts more leaderships.
     async fn transfer_leadership(&self, deadline: Deadline) {
         let hosted = self.registry.hosted();
         let mut led =

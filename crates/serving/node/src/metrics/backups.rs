@@ -1,4 +1,8 @@
 //! The Prometheus metrics of scheduled backups.
+//!
+//! A *schedule* is a series of periodic backups. Its [`ScheduleCondition`] has the reported
+//! problems: why the last backup failed, and the known damage of stored ones. [`Page`] is the
+//! response to a scrape.
 
 use holdfast_wire::v1::{BackupSchedule, ScheduleCondition};
 

@@ -1,6 +1,9 @@
 //! The health metrics, on which the alert rules are based.
 //!
-//! The *margin* of a range is the number of voters, and the zones, that it can still lose.
+//! A *range* is a shard, replicated by one Raft group. Its *margin* is the number of voters, and
+//! the zones, that it can still lose. A *suspended* range rejects clients, for example during a
+//! restore. A *part* is one range's share of a transaction across ranges, and *claims* (locks) its
+//! keys.
 
 use holdfast_cluster::{Health, RangeView};
 use holdfast_health::{RangeMargin, can_commit};

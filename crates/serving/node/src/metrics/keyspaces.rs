@@ -1,5 +1,7 @@
 //! The metrics of each keyspace: its requests, size and watches. A keyspace has at most 32 time
 //! series, and 2 if it is unused.
+//!
+//! [`Sources`] has the node's components, and [`Page`] is the response to a scrape.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -46,7 +46,8 @@ const BUCKET_FACTOR: f64 = 1.5;
 const BUCKETS: u16 = 33;
 /// The highest gRPC code.
 const CODE_MAX: i32 = Code::Unauthenticated as i32;
-/// The read levels, and one for operations without a level.
+/// Number of values of the label `level`: three consistency levels of reads, and one for other
+/// operations.
 const LEVELS: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -68,11 +69,15 @@ pub struct Metrics {
     durations: Vec<Histogram>,
     errors: Family<ErrorLabels, Counter>,
     watches: Gauge,
+    /// Counters of the keyspaces that have a quota or a rate limit.
     limited: Limited,
     transactions: Transactions,
+    /// The components that are read at each scrape.
     sources: Sources,
+    /// The latencies of all reads, and of all writes, for the node's status.
     reads: monitoring::Histogram,
     writes: monitoring::Histogram,
+    /// Renders the metrics of the process, such as its CPU time.
     process: OnceLock<Box<dyn Fn() -> String + Send + Sync>>,
 }
 

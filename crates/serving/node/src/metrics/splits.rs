@@ -1,4 +1,7 @@
 //! The metrics of range splits, and of the file rewrites that follow them.
+//!
+//! A split divides a range (a shard) into two. It is *published* once the cluster map shows both
+//! halves, and *void* if it was given up before it took effect.
 
 use holdfast_cluster::SplitFigures;
 

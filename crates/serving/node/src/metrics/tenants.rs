@@ -6,7 +6,7 @@ use holdfast_model::{ClusterMap, KeyspaceDescriptor, RangeId};
 
 use super::collect::{Encoded, Page, Sources};
 
-/// The sample of a complete page, and of one from which series were withheld.
+/// The line that says that a page is complete, and its replacement if series were withheld.
 const COMPLETE: &str = "holdfast_tenants_hidden 0";
 const INCOMPLETE: &str = "holdfast_tenants_hidden 1";
 
@@ -35,6 +35,7 @@ pub(super) fn withhold(
 ) -> String {
     let is_public = |line: &&str| {
         let keyspace = match (label(line, "range"), label(line, "keyspace")) {
+            // Range 0 has the cluster's own metadata, and belongs to no tenant.
             (Some("0"), _) | (None, None) => return true,
             (Some(id), _) => id.parse().ok().and_then(|id| map.keyspace_of_range(RangeId(id))),
             (None, Some(name)) => map.keyspaces.get(name),

@@ -1,7 +1,8 @@
-//! The metrics of transactions and snapshot reads that span several ranges.
+//! The metrics of transactions and snapshot reads that span several ranges (shards).
 //!
-//! A *claim* is a transaction's lock on a key. A *cut* is a consistent set of read points in all
-//! ranges, on which a snapshot read falls back if the data keeps changing.
+//! A *claim* is a transaction's lock on a key. An *attempt* is one try to commit a transaction. A
+//! snapshot read is repeated if the data changes meanwhile. If that keeps happening, it falls back
+//! on a *cut*, which briefly holds back writes to find a consistent revision of each range.
 
 use holdfast_gateway::api::TxnEvent;
 use prometheus_client::metrics::counter::Counter;

@@ -1,7 +1,7 @@
 //! Chooses the address at which to connect to a peer.
 //!
-//! The cluster map has the address that the peer last wrote into its record in range 0. A peer that
-//! has moved cannot update that record before others reach it, if range 0 needs its vote. So
+//! The cluster map has the address that the peer last wrote into the cluster's metadata. A peer
+//! that has moved cannot update it before others reach it, if that write needs the peer's vote. So
 //! handshakes alternate between the address in the map and the latest one that was reported.
 //!
 //! All other requests use the address that a handshake has confirmed. At an abandoned address, a
@@ -10,15 +10,19 @@
 /// The addresses of one node.
 #[derive(Debug)]
 pub(super) struct Addresses {
+    /// The address in the cluster map.
     mapped: String,
     /// The latest address that was reported for it; empty if there is none.
     reported: String,
+    /// Whether the next handshake tries `reported` instead of `mapped`.
     is_reported_next: bool,
+    /// The address of the last successful handshake.
     confirmed: String,
 }
 
 impl Addresses {
-    /// Starts with the address in the map, and the one at which the peer was last `met`.
+    /// Starts with the address in the map. `met` is the stored address of the peer's last known
+    /// run.
     pub(super) fn new(mapped: &str, met: Option<String>) -> Self {
         let confirmed = met.clone().unwrap_or_else(|| mapped.to_owned());
         let reported = met.unwrap_or_default();

@@ -3,6 +3,11 @@
 //!
 //! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise
 //! it returns the future of the response.
+//!
+//! Most methods delegate to the inherent method of [`Transport`] with the same name. A peer is
+//! *away* once it has been unreachable for some seconds, and its `silence` is that time. [`Room`]
+//! is its level of free disk space. [`Reach`] lists the nodes that each node cannot reach, and
+//! [`Delays`] are a node's disk and network latencies. *Slots* are permits for snapshot transfers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -127,6 +132,7 @@ impl OtherNodes for Transport {
         self.note_address(node, address);
     }
 
+    /// Returns the revision of each reachable peer's cluster map, with the peer's address.
     fn maps(&self) -> Vec<(u64, String)> {
         self.maps()
     }
@@ -136,6 +142,7 @@ impl OtherNodes for Transport {
         Ok(Box::pin(async move { into_body(client.read_map(request).await) }))
     }
 
+    /// Asks the node at `address` to take part in bootstrapping a cluster.
     fn found(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.found(request).await) }))
@@ -178,6 +185,7 @@ impl OtherNodes for Transport {
         Ok(Box::pin(async move { into_body(client.status(request).await) }))
     }
 
+    /// Sends a step of a cut, which finds a consistent state of all ranges for a backup or scan.
     fn cut_step(&self, node: NodeId, request: CutStepRequest) -> PendingResponse<CutStepResponse> {
         self.send_cut_step(node, request)
     }

@@ -33,6 +33,7 @@ use super::window::Window;
 const FORWARD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Reply = Result<Body, PeerError>;
+/// The range (shard) of a session, its sending replica and its receiving replica.
 type SessionKey = (RangeId, ReplicaId, ReplicaId);
 
 /// Whether a request may wait to share a frame with others.
@@ -47,7 +48,9 @@ pub(super) enum Urgency {
 /// One stream that is open or opening. When it breaks, all its requests and sessions fail.
 #[derive(Debug)]
 pub(super) struct Conn {
+    /// The kind of traffic: control, replication, forwarded commands or forwarded reads.
     class: Class,
+    /// The queue of the outbox.
     items: mpsc::Sender<Item>,
     heartbeats: HeartbeatBatch,
     next_id: AtomicU64,
@@ -55,8 +58,9 @@ pub(super) struct Conn {
     forward_bytes: AtomicUsize,
     /// Bytes of unacknowledged requests, summed over all sessions.
     session_bytes: Arc<AtomicUsize>,
+    /// The congestion window, which limits the bytes in flight.
     window: Arc<Window>,
-    // Only the reader of the stream takes it.
+    // Reassembles a large response from its pieces. Only the reader of the stream locks it.
     pieces: Mutex<Assembly>,
     // At most two tasks contend (a caller and the reader of the stream), for one map operation.
     waiting: Mutex<InFlight>,
@@ -64,16 +68,20 @@ pub(super) struct Conn {
 
 #[derive(Debug, Default)]
 struct InFlight {
+    /// The error with which the stream has broken, if it has.
     broken: Option<PeerError>,
     requests: BTreeMap<u64, oneshot::Sender<Reply>>,
     sessions: BTreeMap<u64, SessionIn>,
+    /// The ID of the current session between each pair of replicas.
     by_key: BTreeMap<SessionKey, u64>,
 }
 
+/// The half of a session that receives its responses.
 #[derive(Debug)]
 struct SessionIn {
     key: SessionKey,
     responses: mpsc::Sender<Result<AppendResponse, PeerError>>,
+    /// Flow control: each request takes a credit, and its response returns it.
     credits: Arc<Credits>,
 }
 
@@ -126,7 +134,8 @@ impl PendingResponse {
 }
 
 impl Conn {
-    /// Creates a connection and the outbox that sends its frames.
+    /// Creates a connection and the outbox that sends its frames. `hello` is the stream's first
+    /// message.
     pub(super) fn new(
         hello: Hello,
         options: OutboxOptions,

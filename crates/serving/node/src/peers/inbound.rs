@@ -2,7 +2,8 @@
 //!
 //! A *replication session* is the ordered sequence of append requests from one leader to one
 //! follower, with their responses. The transport also reads the state of the local disk here, and
-//! reports it to the peers.
+//! reports it to the peers. A *range* is a shard, replicated by one Raft group. The *journal* is
+//! the write-ahead log that all replicas of the node share.
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -38,7 +39,7 @@ pub struct InboundSession {
     pub responses: BoxStream<'static, AppendResponse>,
 }
 
-/// The replicas of this node, for the transport to deliver to; implemented by the registry.
+/// The replicas of this node, for the transport to deliver to.
 pub trait InboundHandler: Send + Sync + 'static {
     /// Begins a replication session. `capacity` requests must fit without waiting.
     ///
@@ -50,7 +51,8 @@ pub trait InboundHandler: Send + Sync + 'static {
     /// which covers many ranges. The response may be a [`Refusal`].
     fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body>;
 
-    /// Returns the files of a snapshot that have already arrived, and aborts its running transfer.
+    /// Responds to a leader's offer of a snapshot: returns the files that have arrived in an
+    /// earlier transfer, and aborts that transfer if it still runs.
     fn offer(
         &self,
         node: NodeId,
@@ -64,7 +66,7 @@ pub trait InboundHandler: Send + Sync + 'static {
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, Refusal>>;
 
-    /// Whether this node has too little disk space for an import.
+    /// Whether this node has too little disk space for the bulk import of a keyspace.
     fn refuses_imports(&self) -> bool {
         false
     }

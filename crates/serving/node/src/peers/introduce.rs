@@ -11,11 +11,11 @@
 //! cluster do not count (`identity/copies.rs`).
 //!
 //! A copy of a running node's disk has the latest start, but lacks later writes. So every frame
-//! carries the position up to which the sender's journal is durable, which covers all that the
-//! frame acknowledges. An introduction reports where the journal ended at each recent start. A node
-//! whose journal ended before a position that any peer knows is refused too. The journal never goes
-//! back by itself: a torn tail was never durable, and a journal that has lost durable records to
-//! corruption reports that.
+//! carries the position up to which the sender's journal (its write-ahead log) is durable, which
+//! covers all that the frame acknowledges. An introduction reports where the journal ended at each
+//! recent start. A node whose journal ended before a position that any peer knows is refused too.
+//! The journal never goes back by itself: a torn tail was never durable, and a journal that has
+//! lost durable records to corruption reports that.
 //!
 //! Example: B acknowledges a write to A in a frame with position 900. B is then restored from a
 //! volume snapshot that ends at 850. Its next introduction reports 850, so A refuses it.
@@ -112,6 +112,7 @@ impl Transport {
         let inner = &self.inner;
         let own = inner.identity.membership();
         if let Some((cluster, own)) = own {
+            // The fence lists the nodes that a disaster recovery has declared lost.
             let is_peer = |id: NodeId| id != own && !inner.identity.fence().refuses(id);
             let others = nodes.iter().filter(|(id, _)| is_peer(**id));
             let handshakes = others.map(|(id, address)| inner.accepted_by(cluster, *id, address));

@@ -1,14 +1,15 @@
 //! The streams to a peer that open on demand, and close when they are unused.
 //!
 //! There is one stream for each lane and class:
-//! * A *lane* is the set of ranges whose IDs have the same remainder. The number of lanes is a
-//!   multiple of both nodes' numbers of reactors (the threads that run replicas), so a lane has one
-//!   reactor at each end. Nodes with 2 and 3 reactors have 6 lanes.
+//! * A *lane* is the set of ranges (shards) whose IDs have the same remainder. The number of lanes
+//!   is a multiple of both nodes' numbers of reactors (the threads that run replicas), so a lane
+//!   has one reactor at each end. Nodes with 2 and 3 reactors have 6 lanes.
 //! * The *class* is the kind of traffic: control (votes and heartbeats), replication, forwarded
 //!   commands, or forwarded reads.
 //!
 //! The control stream of lane 0 is the *lead stream*. It performs the handshake and is always kept
-//! open, by `link.rs`.
+//! open, by `link.rs`. A [`Conn`] is the handle through which requests are sent on one stream, and
+//! its [`Outbox`] is the queue of unsent messages.
 //!
 //! Invariants:
 //! * Votes and heartbeats never wait for a connection: they use the lead stream meanwhile.
@@ -41,6 +42,7 @@ const UNUSED_PERIOD: Duration = Duration::from_secs(30);
 /// The streams to one node, except the lead stream.
 #[derive(Debug)]
 pub(super) struct Lanes {
+    /// The number of lanes.
     count: AtomicUsize,
     /// One lock for each local reactor, so that they do not contend.
     streams: Vec<Mutex<Streams>>,
@@ -100,6 +102,7 @@ pub(super) fn conn(
     let state = match streams.get(&(lane, class)) {
         Some(state) => state.clone(),
         None => {
+            // No other stream opens while the lead stream is down.
             lead()?;
             let (conn, outbox) = link::prepare(inner, node, lane, class);
             streams.insert((lane, class), State::Opening(conn.clone()));

@@ -37,7 +37,7 @@ use crate::identity::JournalEnd;
 
 /// Wait before the second attempt to connect.
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
-/// Failed attempts before a warning. Nodes that start or bootstrap together need a few.
+/// Failed connection attempts before a warning. Nodes that start or bootstrap together need a few.
 const ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// Interval between two comparisons of wall clocks on an open connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
@@ -68,6 +68,7 @@ pub(super) struct PeerNode {
     pub(super) addresses: Mutex<Addresses>,
     /// The lead stream; empty while it is down.
     pub(super) lead: ArcSwapOption<Conn>,
+    /// The other streams.
     pub(super) lanes: Lanes,
     /// Identifies the process that the last handshake of the lead stream has accepted.
     pub(super) boot_id: AtomicU64,
@@ -77,7 +78,7 @@ pub(super) struct PeerNode {
     pub(super) changed_at_ms: AtomicU64,
     /// Whether its disk is short of inodes, as last reported.
     pub(super) lacks_inodes: AtomicBool,
-    /// Whether it has too little disk space for an import, as last reported.
+    /// Whether it has too little disk space for the bulk import of a keyspace, as last reported.
     pub(super) refuses_imports: AtomicBool,
     /// Its level of free disk space, as last reported: a [`Room`].
     pub(super) room: AtomicI32,
@@ -91,7 +92,7 @@ pub(super) struct PeerNode {
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
     /// The sizes of the ranges it leads, of keyspaces with a quota, as last reported.
     pub(super) sizes: Mutex<Vec<RangeSize>>,
-    /// Revision of range 0 that its copy of the map shows, as last reported.
+    /// The revision of its copy of the cluster map, as last reported.
     pub(super) map_revision: AtomicU64,
     /// The number of times it stopped responding. Requests in flight watch this to fail early.
     pub(super) silences: watch::Sender<u64>,
@@ -136,7 +137,8 @@ impl PeerNode {
     }
 }
 
-/// Whether this is the lead stream, which shows whether the peer is reachable.
+/// Whether this is the lead stream: the stream for control messages (votes and heartbeats) in lane
+/// 0. A *lane* is a subset of the ranges that has its own streams.
 pub(super) fn is_lead(lane: usize, class: Class) -> bool {
     lane == 0 && class == Class::Control
 }
@@ -207,6 +209,7 @@ impl FailureLog {
 
 /// Returns the delays between attempts to open a stream.
 pub(super) fn reconnect_backoff(inner: &Inner) -> Backoff {
+    // `defect!` is true only if a test enables this seeded bug: the backoff has no limit.
     if holdfast_env::defect!(RECONNECT_PAUSE_UNBOUNDED) {
         return Backoff::new(RECONNECT_MIN, Duration::MAX);
     }

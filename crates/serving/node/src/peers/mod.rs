@@ -1,9 +1,9 @@
 //! The transport between nodes.
 //!
-//! A node hosts replicas of many ranges, so a connection per Raft group would not scale. Instead, a
-//! few long-lived gRPC *streams* to each peer multiplex the messages of all ranges. Messages that
-//! are ready together are sent in one *frame*. Each node opens its own streams for its requests,
-//! and the responses come back on the same stream.
+//! A node hosts replicas of many ranges (shards), each a Raft group, so a connection per group
+//! would not scale. Instead, a few long-lived gRPC *streams* to each peer multiplex the messages of
+//! all ranges. Messages that are ready together are sent in one *frame*. Each node opens its own
+//! streams for its requests, and the responses come back on the same stream.
 //!
 //! For example, a leader's append request takes this path:
 //! 1. `transport` finds the peer, and `lanes` picks the stream. It runs on the same thread as the

@@ -3,6 +3,9 @@
 //! A clone and a node that has moved send the same handshake. The difference is that a clone's
 //! *original* still responds at the previous address. Probes are anonymous, so the responder stores
 //! nothing and concludes nothing from them, whichever version it runs.
+//!
+//! A *start* is one run of a node's process, and an [`Introduction`] is the identity that the node
+//! reports for it. [`Inner`] is the shared state of the [`Transport`].
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_model::{NodeId, StoreId};
@@ -33,6 +36,7 @@ impl Inner {
         address: &str,
     ) -> Result<HandshakeResponse, String> {
         let own = introduction(self, NodeId(0));
+        // Without a cluster ID and a node ID, the handshake is anonymous.
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
         let probe =
             async { client.handshake(request).await.map_err(|status| silence::problem(&status)) };
@@ -74,6 +78,8 @@ impl Inner {
         let checks = stream::iter(starts).map(|unverified| async move {
             match self.node_at(&unverified.address).await {
                 Some(responder) => unverified.check(&responder),
+                // The old address does not respond here, but the peer's previous process is still
+                // connected to this node or to another.
                 None if unverified.is_of_peer() && self.is_connected_to_any(peer) => {
                     Err(IdentityError::StillConnected(peer))
                 }

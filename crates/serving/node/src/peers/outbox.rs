@@ -37,8 +37,9 @@ use super::window::Window;
 pub(super) const FRAME_BYTES: usize = 1024 * 1024;
 /// Maximum number of single messages that may wait for a stream.
 pub(super) const OUTBOX_ITEMS_MAX: usize = 8_192;
-/// Items that a frame takes before tokio's cooperative budget applies. The receiver dispatches
-/// several frames in one poll, and together they must stay below its limit of requests in flight.
+/// Number of queued items that a frame takes without yielding to tokio's scheduler. The receiver
+/// dispatches several frames in one poll, and together they must stay below its limit of requests
+/// in flight.
 const EAGER_ITEMS_MAX: usize = 512;
 /// Bytes counted for a message besides its payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -54,7 +55,7 @@ fn timer(wait: Duration) -> Timer {
 pub(super) enum Item {
     /// Goes out at once.
     Message(Message),
-    /// Goes out at once, unless its caller has gone by then.
+    /// A client's operation that is forwarded. Goes out at once, unless its caller has gone.
     Forward(Forward),
     /// Starts the timer: the first heartbeat waits in [`HeartbeatBatch`].
     HeartbeatBatch,
@@ -94,6 +95,7 @@ impl Envelope {
 pub(super) struct SessionOut {
     pub(super) envelope: Envelope,
     pub(super) requests: mpsc::Receiver<Box<AppendRequest>>,
+    /// Flow control: each request takes a credit, and its response returns it.
     pub(super) credits: Arc<Credits>,
     pub(super) window: Arc<Window>,
     /// The unsent rest of a request that is sent in pieces.

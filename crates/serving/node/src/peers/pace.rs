@@ -1,8 +1,9 @@
 //! Throttles Raft snapshot transfers, so that they do not slow down the writes of clients.
 //!
-//! Snapshots share the disk with the journal, the log of all ranges. [`Pace`] samples the latency
-//! of the journal's syncs. It first measures a *baseline* at the lowest rate. It then raises the
-//! rate step by step, and halves it whenever syncs take 1.5 times as long as the baseline.
+//! Snapshots share the disk with the journal, the write-ahead log of all ranges (shards). [`Pace`]
+//! samples the latency of the journal's syncs. It first measures a *baseline* at the lowest rate.
+//! It then raises the rate step by step, and halves it whenever syncs take 1.5 times as long as the
+//! baseline.
 //!
 //! Example: with 64 MiB/s configured, syncs take 1 ms at 8 MiB/s. The rate grows by 4 MiB/s with
 //! each sample. At 32 MiB/s, syncs take 2 ms, so the rate drops to 16 MiB/s.
@@ -14,9 +15,9 @@
 //! The full configured rate applies in two cases:
 //! * The sender's journal is filling up. A snapshot prevents log truncation, and is aborted once
 //!   the log is too long. Such a snapshot is *urgent* at both ends, and all others yield to it.
-//! * No range has applied a command for 5 s, apart from range 0, which records the moves
-//!   themselves. This does not hold while a sync takes half a second or longer, because clients may
-//!   be waiting for it.
+//! * No range has applied a command for 5 s. Range 0 does not count: it stores the cluster's
+//!   metadata, including the replica moves that cause the snapshots. The exception does not apply
+//!   while a sync takes half a second or longer, because clients may be waiting for it.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ use crate::recent::Recent;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Longest wait for a response. Nodes before version 0.3.0 send none.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Samples of 15 seconds.
+/// Number of samples that are kept: those of 15 seconds.
 const SAMPLES: usize = 30;
 /// Samples above the 80th percentile.
 const OUTLIERS: usize = SAMPLES / 5;
@@ -34,6 +34,7 @@ pub(super) type RoundTrips = Recent<SAMPLES>;
 
 /// Sends one probe at a time, so that a pause of either node yields only one long sample.
 pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) -> Infallible {
+    // The probe is for the node as a whole, so the range and the replicas are dummies.
     let (from, to) = (ReplicaId(0), ReplicaId(0));
     let to = PeerAddress { cluster: inner.cluster(), range: RangeId(0), from, to, node: node.id };
     loop {

@@ -6,6 +6,9 @@
 //! *sessions*, each of which carries the append requests from one leader to one follower. The
 //! entries of a frame reach their replicas in one poll, and after a sync their responses are
 //! collected in one poll.
+//!
+//! A large message travels in *pieces*. The *lead stream* is the one stream that a peer always
+//! keeps open, and whose pings show that this node is reachable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -56,6 +59,7 @@ type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The responses of one replication session.
 struct SessionResponses {
+    /// The IDs of the range, the replicas and the session, which every response carries.
     envelope: Envelope,
     /// `None` once they have ended, since they hold the replica.
     responses: Option<BoxStream<'static, AppendResponse>>,
@@ -101,20 +105,25 @@ struct SessionRequests {
 /// One stream being served; ends when the caller's half ends or breaks.
 pub(super) struct Serve<S> {
     frames: S,
+    /// Delivers Raft messages to the local replicas.
     inbound: Arc<dyn InboundHandler>,
+    /// Executes the client operations that the peer forwards.
     forward: Arc<dyn ForwardHandler>,
     node: NodeId,
     sessions: BTreeMap<u64, SessionRequests>,
     session_responses: FairStreams<SessionResponses>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
+    /// Responses that wait for the next frame.
     ready: VecDeque<Message>,
     /// Whether the stream carries reads, whose large responses are sent in pieces.
     is_for_reads: bool,
     /// The reads among `requests`, which the caller can cancel.
     reads: BTreeMap<u64, AbortHandle>,
+    /// The unsent pieces of large responses.
     backlog: Backlog,
     /// The latest count of sent bytes that the caller wants acknowledged; 0 if none is due.
     arrived_bytes: u64,
+    /// The first message of the response stream, until it is sent.
     hello: Option<Hello>,
     ping: Cadence,
     ping_timer: Timer,

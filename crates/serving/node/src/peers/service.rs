@@ -2,8 +2,8 @@
 //!
 //! A peer first calls `handshake`, in which both nodes check each other's identity and history. It
 //! then calls `exchange` to open the streams that carry Raft messages and forwarded operations. The
-//! other methods check the sender, and delegate to the handlers of the replicas, the gateway or the
-//! cluster's control loops.
+//! other methods check the sender, and delegate to the replicas, the request router or the
+//! cluster's control loops. A *reactor* is a thread that runs replicas and connections.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,8 +36,11 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The service; one per node, cloned for every reactor.
 #[derive(Clone)]
 pub struct PeerService {
+    /// The state of the transport.
     inner: Arc<Inner>,
+    /// The cluster's control loops.
     system: Arc<dyn SystemHandler>,
+    /// The request router, which executes forwarded client operations.
     forward: Arc<dyn ForwardHandler>,
 }
 
@@ -76,7 +79,7 @@ impl PeerService {
         Ok(node)
     }
 
-    /// Checks that no recovery has declared the sender of a request lost.
+    /// Checks that no disaster recovery has declared the sender of a request lost.
     fn check_sender(&self, node: u64) -> Result<(), Status> {
         let refusal = self.inner.identity.fence().refusal(NodeId(node));
         refusal.map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))

@@ -48,9 +48,14 @@ const DISK_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 /// The limits that all snapshot transfers of the node share.
 #[derive(Debug)]
 pub(super) struct SnapshotLimits {
+    /// Permits for outgoing snapshots.
     pub(super) slots: Arc<Semaphore>,
+    /// Permits for incoming snapshots.
     pub(super) receiving: Arc<Semaphore>,
+    /// The current rate. It is lowered while snapshots slow down the syncs of the journal, the
+    /// write-ahead log of all replicas.
     pace: Mutex<Pace>,
+    /// The rate limiters of outgoing snapshots.
     sent: Mutex<Schedule>,
     /// Incoming snapshots are limited too, because several nodes may send at once, each at its own
     /// rate.
@@ -127,6 +132,7 @@ pub(super) async fn send(
     let first = SnapshotChunk { body: Some(Body::Header(header)) };
     let window = Window::new(inner.clock.clone());
     window.set_acknowledging(true);
+    // `counts` carries the totals of sent bytes whose arrival `confirm` is to establish.
     let (counts, unconfirmed) = mpsc::channel(COUNTS_MAX);
     let confirming = confirm(client.clone(), unconfirmed, &window);
     let pump = async {
@@ -279,6 +285,7 @@ pub(super) async fn receive(
             }
         }
     }
+    // `defect!` is true only if a test enables this seeded bug: the timeout is far too short.
     let is_early = holdfast_env::defect!(INSTALL_GIVEN_UP_EARLY);
     let time = if is_early { INSTALL_TIMEOUT / 100 } else { INSTALL_TIMEOUT + read_time };
     holdfast_runtime::timeout(time, sink.finish())

@@ -4,7 +4,8 @@
 //! message by seconds. So the sender counts the bytes it sends, and the receiver acknowledges the
 //! count that has arrived. The sender compares each acknowledgement's round trip with the fastest
 //! one. The window shrinks if the difference exceeds [`QUEUED_MAX`], and grows if it is small.
-//! Everything beyond the window waits at the sender, which serves ranges round-robin.
+//! Everything beyond the window waits at the sender, which serves its Raft groups round-robin. It
+//! sends batches of messages as *frames*, and splits a large message into *pieces*.
 //!
 //! Example: the fastest round trip took 20 ms, and one now takes 320 ms. Bytes have been queued for
 //! 300 ms, so the window shrinks by a quarter.
@@ -28,7 +29,7 @@ const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 const WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Bytes after which the next acknowledgement is requested.
 const ACK_INTERVAL_BYTES: u64 = 64 * 1024;
-/// Counts that can wait for their acknowledgement at once.
+/// Maximum number of byte counts that wait for their acknowledgement at once.
 pub(super) const COUNTS_MAX: usize = (WINDOW_BYTES_MAX / ACK_INTERVAL_BYTES) as usize + 1;
 /// Frames that fill a window. Other ranges can send between any two of them.
 const FRAMES_PER_WINDOW: u64 = 4;
@@ -98,7 +99,9 @@ impl Window {
 struct WindowState {
     /// Whether the peer acknowledges counts; `None` until it has said so.
     is_acknowledging: Option<bool>,
+    /// The size of the window.
     bytes_max: u64,
+    /// The total of the bytes sent, and of those acknowledged.
     sent: u64,
     arrived: u64,
     /// Counts that are not acknowledged yet, and when they were sent.

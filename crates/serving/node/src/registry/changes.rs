@@ -3,6 +3,10 @@
 //! Requests can be delayed, repeated or abandoned by their callers, so each change runs in a task
 //! of its own, under a lock for its range.
 //!
+//! A *range* is a shard, and a node has at most one replica of it, which a [`GroupId`] identifies.
+//! The [`Registry`] is the set of all local replicas. A split first creates an empty *child*
+//! replica, which its *parent* then *seeds* with half of its data.
+//!
 //! Owns: the lock of each range, which serializes the changes of its replica.
 //! Invariants:
 //! * A change that has begun runs to completion, whether or not its caller waits: a replica
@@ -135,6 +139,7 @@ impl Registry {
         }
         let parents = checked.values().filter_map(|(_, one)| parent_of(one)).collect();
         let registry = self.clone();
+        // The number of the latest disaster recovery, to detect one that begins meanwhile.
         let attempt = self.inner.deps.identity.fence().record().attempt;
         let creation = self.inner.range_locks.begin_creation();
         let creating = holdfast_runtime::spawn(async move {
@@ -193,6 +198,8 @@ impl Registry {
             return self.initialize_if_founder(hosted, &descriptor).await;
         }
         let was_begun = self.inner.store.journal.descriptor(group).is_some();
+        // `defect!` is true only if a test enables this seeded bug: an interrupted creation cannot
+        // be continued. `sometimes!` and `buggify` act only in simulations, too.
         if !was_begun || holdfast_env::defect!(CREATION_NOT_REPEATABLE) {
             self.inner.store.create_group(group, &descriptor).await?;
         } else {
@@ -237,8 +244,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Lets an existing replica initialize its Raft group, if a later request makes it the founder.
-    /// The replica that was first chosen as founder may be gone.
+    /// Lets an existing replica initialize its Raft group, if a later request makes it the
+    /// *founder*, the one replica that does so. The replica that was first chosen may be gone.
     async fn initialize_if_founder(
         &self,
         hosted: &Hosted,

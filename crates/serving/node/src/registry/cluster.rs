@@ -1,6 +1,9 @@
 //! Implements [`LocalReplicas`] and [`RecoveringReplicas`], through which the control loops of
 //! `holdfast-cluster` inspect, create, destroy and recover this node's replicas. The methods only
 //! delegate.
+//!
+//! A [`GroupId`] identifies one replica of a range (a shard). The *journal* is the write-ahead log
+//! that all replicas share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use holdfast_wire::system::v1::{RemovedReplica, ReplicaDescriptor};
 use super::Registry;
 
 impl LocalReplicas for Registry {
+    /// Returns the running replicas.
     fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>> {
         self.hosted()
     }
@@ -25,18 +29,22 @@ impl LocalReplicas for Registry {
         self.not_running()
     }
 
+    /// Returns the replicas that have lost data, and never run again.
     fn retired(&self) -> Vec<GroupId> {
         self.retired().into_keys().collect()
     }
 
+    /// Returns the replicas that have committed entries which their leader lacks.
     fn forked(&self) -> Vec<(GroupId, String)> {
         self.forked()
     }
 
+    /// Returns the replicas with a bad disk sector.
     fn unreadable(&self) -> BTreeMap<GroupId, String> {
         self.unreadable()
     }
 
+    /// Returns all replicas with a log in the journal, whether or not they run.
     fn logged(&self) -> Vec<GroupId> {
         self.journal().groups()
     }
@@ -62,6 +70,7 @@ impl LocalReplicas for Registry {
         Box::pin(async move { saved.await.map_err(|error| error.to_string()) })
     }
 
+    /// Returns the level of free disk space.
     fn room(&self) -> Room {
         self.room()
     }
@@ -91,7 +100,9 @@ impl LocalReplicas for Registry {
     }
 }
 
+/// The steps of a disaster recovery, which rebuilds ranges that have lost their majority.
 impl RecoveringReplicas for Registry {
+    /// Describes the log and state of every replica.
     fn survey(&self) -> BoxFuture<'_, Vec<ReplicaSurvey>> {
         Box::pin(self.survey())
     }
@@ -100,6 +111,7 @@ impl RecoveringReplicas for Registry {
         self.inner.tombstones.record().0.highest
     }
 
+    /// Isolates the replicas of the ranges that are being rebuilt.
     fn hold(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.hold().await.map_err(|error| error.to_string()) })
     }
@@ -108,6 +120,7 @@ impl RecoveringReplicas for Registry {
         self.end_hold();
     }
 
+    /// Makes a surviving replica the only member of its range.
     fn force(&self, range: ForcedRange) -> BoxFuture<'_, Result<Option<EntryId>, String>> {
         Box::pin(async move { self.force(&range).await.map_err(|error| error.to_string()) })
     }

@@ -3,12 +3,13 @@
 //! A replica has *forked* if it committed log entries that its range's leader lacks, which can
 //! happen after another node's disk was rolled back. The replica is *retired*: it never runs again.
 //! Its files have the last copy of the writes that the range has lost, so they are kept for the
-//! operator.
+//! operator. A *range* is a shard, and a [`GroupId`] identifies one replica of it.
 //!
 //! Invariants:
 //! * A directory with the file `FORKED` is deleted only by the operator, not when its replica is
 //!   destroyed. The node reports it as a problem until then, also after a restart.
-//! * The log is retired only after the engine has had time to flush, and that file is durable.
+//! * The replica's Raft log is given up only after its storage engine has had time to flush, and
+//!   `FORKED` is durable.
 //! * No copy of a forked range 0 (the cluster's metadata) stays in use. The node's cached map and
 //!   users may stem from it, and only ever move to higher revisions. So the process exits, and the
 //!   next one distrusts the saved map.

@@ -1,9 +1,11 @@
 //! Frees the disk space of removed replicas, and of snapshots that were never installed, in the
-//! background. Deleting large files at once would delay the syncs of the journal on the same disk.
+//! background. Deleting large files at once would delay the syncs of the journal, the write-ahead
+//! log that all replicas share.
 //!
-//! A replica counts as destroyed, and its range can return to this node, once its directory has
-//! been renamed to `RANGE-REPLICA.gone` and the journal has dropped its log. Each step here frees 2
-//! MiB, and then pauses for as long as it took, but at most 50 ms.
+//! A replica counts as destroyed, and its range (shard) can return to this node, once its directory
+//! has been renamed to `RANGE-REPLICA.gone` and the journal has dropped its log. Such directories
+//! are called *remains*. Each step here frees 2 MiB, and then pauses for as long as it took, but at
+//! most 50 ms.
 //!
 //! Invariants:
 //! * Only one step runs at a time on the whole node, without any lock of a range.
@@ -38,7 +40,7 @@ impl Registry {
             if failing.is_empty() {
                 woken.await;
             } else {
-                // It makes no difference which of the two it was.
+                // Continues after a new removal or after the pause, whichever comes first.
                 let _ = holdfast_runtime::timeout(RETRY_PAUSE, woken).await;
             }
         }

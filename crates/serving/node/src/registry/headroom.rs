@@ -17,13 +17,14 @@ const NAME: &str = "HEADROOM";
 const BYTES_MAX: u64 = 128 << 20;
 /// A node with less data could not free enough by deleting it, and creates no file.
 const DATA_BYTES_MIN: u64 = 32 << 20;
-/// The file is created if the free space exceeds `disk.recover_above_bytes` by less than this, and
-/// deleted at twice as much.
+/// The file is created if the free space exceeds `disk.recover_above_bytes` (from which a full node
+/// accepts writes again) by less than this. It is deleted at twice as much.
 const NEAR_BYTES: u64 = 8 << 30;
-/// Even on a full disk, one in this many bytes of an engine can stay dead.
+/// Even on a full disk, one in this many bytes of a replica's storage engine can stay dead.
 const KEPT_DEAD_SHARE: u64 = 32;
 
 /// Returns the dead bytes of an engine beyond those that may not be worth a compaction.
+/// `held_bytes` is the engine's total size.
 pub(super) fn freeable_bytes(dead_bytes: u64, held_bytes: u64) -> u64 {
     dead_bytes.saturating_sub(held_bytes / KEPT_DEAD_SHARE)
 }

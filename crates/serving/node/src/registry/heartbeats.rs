@@ -1,4 +1,5 @@
-//! Shared heartbeats: one message to a peer that replaces the Raft heartbeats of all idle ranges.
+//! Shared heartbeats: one message to a peer that replaces the Raft heartbeats of all idle ranges
+//! (shards).
 //!
 //! An idle range *sleeps*: its leader sends no heartbeats of its own. Each *reactor* (a thread that
 //! runs replicas) sends the shared heartbeats for its own ranges, on the streams that their own
@@ -40,6 +41,7 @@ impl Registry {
         let mut nodes: BTreeMap<NodeId, Vec<(Replica, SleepingRange)>> = BTreeMap::new();
         let hosted = self.hosted();
         let here = hosted.values().filter(|h| reactor_of(h.group.range, reactors) == reactor);
+        // The fence *holds* the ranges that a disaster recovery is rebuilding; they send nothing.
         let fence = self.inner.deps.identity.fence();
         for hosted in here.filter(|h| !fence.holds(h.group.range)) {
             for (node, range) in hosted.replica.shared_heartbeats() {

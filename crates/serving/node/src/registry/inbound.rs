@@ -1,5 +1,10 @@
 //! Implements [`InboundHandler`]: delivers Raft messages and snapshots from the transport to the
 //! local replicas, and reports the state of the disk to the transport.
+//!
+//! The [`Registry`] hosts this node's replicas. A [`Route`] names the range (shard), the sender and
+//! the receiver of a message. A *session* is the sequence of append requests from one leader, and a
+//! *shared heartbeat* covers many idle ranges. The *journal* is the write-ahead log of all
+//! replicas.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +36,7 @@ impl Registry {
 
     /// Returns the replica a message is for, if it is hosted here under exactly that id.
     fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
+        // A disaster recovery blocks the Raft messages of the ranges that it is rebuilding.
         if self.inner.deps.identity.fence().holds(route.range) {
             return Err(busy("the range is being recovered"));
         }
@@ -133,6 +139,7 @@ impl InboundHandler for Inbound {
         self.registry().is_some_and(|registry| registry.scarce_inodes().is_some())
     }
 
+    /// Returns the level of free disk space.
     fn room(&self) -> Room {
         self.registry().map(|registry| registry.room()).unwrap_or_default()
     }
@@ -179,7 +186,8 @@ impl InboundHandler for Inbound {
 }
 
 /// Whether clients have written nothing lately, given the time since the last command to each
-/// range. Range 0 does not count: each step of a move is written there.
+/// range. Range 0, the cluster's metadata, does not count: each step of a replica move is written
+/// there.
 fn is_quiet(mut ranges: impl Iterator<Item = (RangeId, Duration)>) -> bool {
     ranges.all(|(range, unwritten_for)| range == RangeId(0) || unwritten_for >= QUIET_AFTER)
 }

@@ -47,8 +47,8 @@ const JOURNAL_SEAL_INTERVAL: Duration = Duration::from_secs(1);
 /// fills up in less time.
 const MEMORY_KEPT: Duration = Duration::from_secs(10);
 
-/// A memtable smaller than its even share of the budget divided by this is not sealed to free
-/// memory: then something else holds the memory.
+/// A memtable is not sealed to free memory if it has less than one in this many bytes of its even
+/// share of the budget. Something else holds the memory then.
 const SHARE_PARTS: u64 = 4;
 
 /// The pool of workers.
@@ -60,7 +60,9 @@ pub(super) struct Jobs {
 struct JobsShared {
     // Guards a small map for the time of a lookup; threads otherwise share nothing.
     engines: Engines,
+    /// Rereads files to detect corruption.
     scrub: Scrub,
+    /// The mutex of `work`, on which idle workers wait.
     signal: Mutex<()>,
     work: Condvar,
     /// Wakes workers that run as async tasks, and so do not wait on `work`.
@@ -69,13 +71,18 @@ struct JobsShared {
     is_stopping: AtomicBool,
     /// Rotates the engine that is asked first, so that none starves.
     next_engine: AtomicUsize,
+    /// Time at which a memtable was last sealed to free journal segments, in milliseconds.
     sealed_for_journal_at: AtomicU64,
+    /// Time at which unused memtable memory was last freed, in milliseconds.
     memory_freed_at: AtomicU64,
     journal: Arc<Journal>,
     memory: Arc<Shared>,
     clock: Arc<dyn Clock>,
+    /// Exits the process.
     fatal: Fatal,
+    /// The replicas with an unreadable disk sector.
     sectors: Arc<Sectors>,
+    /// The replicas whose files a job has found corrupt, each with the error.
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,

@@ -2,7 +2,8 @@
 //! left this node.
 //!
 //! Clients may have seen everything up to that point. The replica that serves them next, on another
-//! node or later on this one, may lag behind it, so the gateway asks for the point here.
+//! node or later on this one, may lag behind it. So the node's request router asks for the point
+//! here, to keep clients from seeing an older state.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,8 @@ use holdfast_model::RangeId;
 
 use super::Registry;
 
-/// Maximum number of ranges remembered. Beyond that, the oldest range is evicted.
+/// Maximum number of ranges (shards) remembered. Beyond that, the one with the lowest ID is
+/// evicted.
 const RANGES_MAX: usize = 4_096;
 
 /// The newest point of the replicas of each range that have left, until it is asked for.
@@ -29,7 +31,7 @@ impl LastPoints {
     pub(super) fn note(&self, range: RangeId, point: ReadPoint) {
         let mut points = self.points.lock();
         let newest = points.entry(range).or_default();
-        // A newcomer may leave again before it has reached what its predecessor had.
+        // A later replica of the range may leave before it has caught up with the earlier one.
         if newest.index < point.index {
             *newest = point;
         }

@@ -1,13 +1,13 @@
 //! The replicas of this node, with the journal, storage engines and threads that they use.
 //!
-//! Each replica has its own LSM *engine*. All share the *journal*, a write-ahead log in which each
-//! replica's Raft log is a *group*. Replicas run on *reactors*, which are single-threaded async
-//! runtimes. A replica that has lost data is *retired*: it never runs again, and the cluster
-//! replaces it.
+//! A *range* is a shard, replicated by one Raft group. Each replica has its own LSM *engine*. All
+//! share the *journal*, a write-ahead log in which each replica's Raft log is a *group*. Replicas
+//! run on *reactors*, which are single-threaded async runtimes. A replica that has lost data is
+//! *retired*: it never runs again, and the cluster replaces it.
 //!
 //! Owns: the journal with its writer thread, the engines with their job threads, the creation,
-//! seeding and destruction of replicas, the budget of in-flight bytes, the monitoring of free disk
-//! space.
+//! destruction and seeding (the first data after a split) of replicas, the budget of in-flight
+//! bytes, the monitoring of free disk space.
 //! Must never know: keyspaces, placement, permissions.
 //! Invariants:
 //! * A replica exists once its group is durable in the journal, and not before.
@@ -85,11 +85,11 @@ const TEND_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TEND_TICKS: usize = 3;
 /// Replicas opened at once at the start; each waits for the disk.
 const OPENING_MAX: usize = 8;
-/// Threads that read from disk for apply, per reactor.
+/// Threads, per reactor, that read from disk while log entries are applied.
 const APPLY_READS_THREADS: usize = 4;
-/// Reactors that share one thread for long batches.
+/// Reactors that share one thread for applying long batches of entries.
 const REACTORS_PER_LONG_THREAD: usize = 4;
-/// Jobs that may wait for the threads of apply.
+/// Jobs that may wait for those threads.
 const APPLY_QUEUE_MAX: usize = 4_096;
 /// History held in memory for watches that lag behind, bytes.
 const WATCH_HISTORY_BYTES: usize = 64 << 20;
@@ -106,7 +106,7 @@ pub enum RegistryError {
     /// The replica must not be created here, or not yet.
     #[error("replica {} of range {}: {}", .0.replica.0, .0.range.0, .1)]
     Refused(GroupId, Refusal),
-    /// Only a recovery may create or destroy replicas until it is finished.
+    /// Only a disaster recovery may create or destroy replicas until it is finished.
     #[error("a recovery is in progress")]
     Recovering,
     /// The replica does not exist here, or is not open.
@@ -190,8 +190,8 @@ struct Inner {
     store: Store,
     admission: Arc<Admission>,
     watch_history: Arc<WatchHistory>,
-    /// One for each reactor.
-    landings: Vec<AppendBatcher>,
+    /// Batch the replicas' appends to the journal; one for each reactor.
+    append_batchers: Vec<AppendBatcher>,
     replicas: ArcSwap<BTreeMap<RangeId, Arc<Hosted>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
@@ -247,7 +247,7 @@ impl Registry {
         let forked = store.report_strays(&found.retired)?;
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
         let inner = Inner {
-            landings: AppendBatcher::on(&store.journal, reactors),
+            append_batchers: AppendBatcher::on(&store.journal, reactors),
             apply_pools: apply_pools(&deps.workers, deps.reactors.len())?,
             admission: Admission::new(
                 "too many bytes are in flight on the node",
@@ -319,6 +319,8 @@ impl Registry {
         let journal = self.inner.store.journal.clone();
         let hosted = Hosted { group, descriptor, range, replica, engine, journal };
         let is_child = hosted.replica.options().is_child;
+        // A founder initializes the Raft group. `defect!` is true only if a test enables this
+        // seeded bug: the empty child of a split does so too.
         if hosted.descriptor.founder || is_child && defect!(CHILD_FOUNDED_EMPTY) {
             let replicas = &hosted.range.replicas;
             let voters = replicas.iter().map(|r| (r.id, r.node)).collect();
@@ -355,7 +357,8 @@ impl Registry {
         let (fatal, sectors) = (inner.deps.fatal.clone(), inner.store.sectors.clone());
         Deps {
             journal: inner.store.journal.clone(),
-            landing: inner.landings[reactor_of(group.range, inner.landings.len())].clone(),
+            landing: inner.append_batchers[reactor_of(group.range, inner.append_batchers.len())]
+                .clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
             relatives: Arc::new(Family(Arc::downgrade(inner))),

@@ -1,5 +1,8 @@
 //! Opens the existing replicas when the node starts, and retries those that lack resources.
 //!
+//! A [`GroupId`] identifies a replica, and [`Hosted`] is a running one. The *journal*, the shared
+//! write-ahead log, lists all replicas of the node. A replica that is *retired* never runs again.
+//!
 //! Invariant: a replica that cannot be opened because the disk is full, or because there is no file
 //! descriptor left, is intact. It is opened later, and never reported as corrupt: the cluster would
 //! replace it, and delete its data.
@@ -31,6 +34,7 @@ impl Registry {
         &self,
         found: Vec<(GroupId, ReplicaDescriptor)>,
     ) -> Result<(), RegistryError> {
+        // The empty children of splits are recorded first, so that their parents wait for them.
         found.iter().for_each(|(group, descriptor)| self.note_child(*group, descriptor));
         let opened = stream::iter(found)
             .map(|(group, descriptor)| async move {

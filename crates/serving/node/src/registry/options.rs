@@ -13,10 +13,11 @@ pub struct RegistryOptions {
     pub data_dir: PathBuf,
     /// Timings of every replica.
     pub timings: Timings,
-    /// Bytes of proposals in flight, all ranges of the node together.
+    /// Maximum bytes of Raft proposals in flight, for all ranges (shards) of the node together.
     pub node_bytes_max: u64,
     /// Bytes of proposals in flight, per range.
     pub range_bytes_max: u64,
+    /// Options of the write-ahead log that all replicas share.
     pub journal: JournalOptions,
     /// Options of the memory and caches that all engines share.
     pub memory: SharedOptions,

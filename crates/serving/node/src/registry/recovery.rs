@@ -1,6 +1,6 @@
 //! The steps of a disaster recovery (`holdfast cluster recover`) that change this node's replicas.
 //!
-//! A range that has permanently lost its majority is rebuilt from one *survivor* replica:
+//! A range (shard) that has permanently lost its majority is rebuilt from one *survivor* replica:
 //! * *Hold* isolates the range's replicas behind the *fence*, which drops their Raft messages.
 //! * *Force* appends entries to the survivor's log that make it the only member of the range.
 //! * *Create* makes an empty replica for a range without a survivor.
@@ -10,12 +10,15 @@
 //! its replica and then forces it. The replica elects itself, and the cluster adds new followers.
 //!
 //! The forced entries include `Configure` commands that set the survivor's *span* (its arc of the
-//! hash ring) and *epoch* (which each split raises). Its old log may contain splits that the
-//! recovery's survey did not show, and the commands must not take back a half that was split off.
-//! So the first has the epoch that the range would have reached by splitting down to the span,
-//! which a range that has split further rejects. If a split is undone, a second command raises the
-//! epoch above those of the children. It is conditional on the epoch of the first, and is rejected
-//! with it.
+//! hash ring) and *epoch* (which each split raises). The survivor's log may contain unapplied
+//! splits that the recovery did not know when it made its plan. The commands must not take back a
+//! half that such a split has given away. So the first command has the epoch that the range would
+//! have reached by splitting down to the planned span, and a range that has split further rejects
+//! it. If the plan undoes a split, a second command raises the epoch above those of the children.
+//! It is conditional on the epoch of the first, and is rejected with it.
+//!
+//! An `Advance` command comes last. It raises the range's revision to a *floor*, so that revisions
+//! which clients have seen are not used again.
 //!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and
@@ -56,7 +59,7 @@ impl Registry {
     /// [`RegistryError`]: some may still hold messages from before the fence; call again.
     pub(super) async fn hold(&self) -> Result<(), RegistryError> {
         let fence = self.inner.deps.identity.fence();
-        // By the journal: a replica that is being opened is not listed as running yet.
+        // Listed from the write-ahead log, since a replica that is being opened is not running yet.
         let mut groups = self.journal().groups();
         groups.retain(|group| fence.holds(group.range));
         let held = groups.into_iter().map(|group| self.hold_one(group));
@@ -97,6 +100,7 @@ impl Registry {
             GroupId { range: RangeId(forced.range_id), replica: ReplicaId(forced.replica_id) };
         let _lock = self.inner.range_locks.take(group.range).await;
         let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
+        // An earlier call may have finished already.
         let is_advanced = hosted.replica.reader().compacted().0 >= forced.floor;
         if let Some(done) = alone_since(&hosted).filter(|at| is_advanced && at.term >= forced.term)
         {
@@ -129,7 +133,7 @@ impl Registry {
     /// [`RegistryError`]: it may be done in part or completely; call again.
     pub(super) async fn create_empty(&self, empty: &EmptyRange) -> Result<EntryId, RegistryError> {
         let mut descriptor = empty.descriptor.clone().unwrap_or_default();
-        // A founder would serve the range before it is advanced.
+        // As a founder, the replica would initialize its Raft group and serve before `Advance`.
         descriptor.founder = false;
         let range = parsed(&descriptor)?;
         let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };

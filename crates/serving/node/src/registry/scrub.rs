@@ -19,7 +19,7 @@ const BURST: Duration = STEP.saturating_mul(4);
 /// Minimum time between two log lines about files that cannot be read.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The engines of the node.
+/// The LSM engine of each replica of the node.
 pub(super) type Engines = Mutex<BTreeMap<GroupId, Arc<Engine>>>;
 
 /// The scrubber of a node, driven by its idle flush and compaction workers.
@@ -32,9 +32,10 @@ pub(super) struct Scrub {
 
 #[derive(Default)]
 struct ScrubProgress {
+    /// The replica whose engine is being read, or was read last.
     current: Option<GroupId>,
     scrubber: Option<Scrubber>,
-    /// Each part costs one [`STEP`].
+    /// Limits the rate. Each part costs one [`STEP`].
     bucket: TokenBucket,
     /// The earliest time of the next log line.
     next_log_at: Duration,
@@ -87,8 +88,8 @@ impl Scrub {
     }
 
     /// Logs a read error of a disk that has also failed its health probe. The process does not
-    /// exit, since no request depends on this read. Nor is the replica retired: a disk that is only
-    /// temporarily gone would lose all its replicas.
+    /// exit, since no request depends on this read. Nor is the replica given up as corrupt: a disk
+    /// that is only temporarily gone would lose all its replicas.
     fn log_unreadable(&self, state: &mut ScrubProgress, error: &Error) {
         let now = self.clock.monotonic();
         if now >= state.next_log_at {

@@ -20,9 +20,10 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 /// The work that has met a bad sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// The background check, a flush or a compaction.
+    /// The background check for corruption, a flush or a compaction.
     Background,
-    /// A read, apply, or the sending of a snapshot: work that another leader could do.
+    /// A read, the applying of entries, or the sending of a snapshot: work that another leader
+    /// could do.
     Needed,
 }
 
@@ -41,7 +42,7 @@ struct AffectedReplicas {
 pub(super) struct Sectors(Mutex<AffectedReplicas>);
 
 impl Sectors {
-    /// Reports a bad sector in the files of `group`.
+    /// Reports a bad sector in the files of the replica `group`.
     pub(super) fn report(&self, group: GroupId, reason: &str, access: Access) {
         let mut state = self.0.lock();
         if access == Access::Needed {
@@ -71,8 +72,8 @@ impl Registry {
         state.unreadable.clone()
     }
 
-    /// Transfers the leadership of the replicas that have needed a bad sector, or cannot seed the
-    /// child of their split.
+    /// Transfers the leadership of the replicas that have needed a bad sector, or that are stuck in
+    /// a split because they cannot pass their data to the new replica.
     pub(super) fn relieve_hindered_leaders(&self) {
         let mut hindered = std::mem::take(&mut self.inner.store.sectors.0.lock().hindered);
         hindered.extend(self.stuck_parents());

@@ -1,4 +1,5 @@
-//! Monitors the node's disk: its free space, and whether writes to the journal hang.
+//! Monitors the node's disk: its free space, and whether writes to the journal (the write-ahead log
+//! of all replicas) hang. An idle disk is *probed* with small test writes.
 //!
 //! Free space is summarized as a [`Room`], which the node also reports to its peers:
 //! * `Unspecified`: there is enough.
@@ -55,6 +56,7 @@ pub(super) struct Space {
     /// Bytes that can be written before writes that add data are rejected. Valid once `is_known`.
     room_bytes: AtomicU64,
     is_known: AtomicBool,
+    /// Whether bulk imports of keyspaces are rejected for lack of space.
     refuses_imports: AtomicBool,
     /// Clients' writes are rejected because the journal is full.
     journal_refuses: Since,

@@ -4,6 +4,15 @@
 //! range. When the parent applies the split, it hands the upper half of its data to the child. This
 //! module stops the child, installs that seed, and starts the child again.
 //!
+//! A *range* is a shard, and its *epoch* rises with each split. [`Seeding`] is one attempt to seed
+//! a child, and [`Heritage`] is the state besides data that the child inherits, such as its
+//! parent's clock. The *journal* holds the Raft logs of all replicas.
+//!
+//! `defect!(NAME)` is true only if a test enables that seeded bug, and `stall_point` pauses only in
+//! tests. The bugs are: a child that is still opening is skipped (`CLOSED_CHILD_SKIPPED`), a child
+//! with data is seeded again (`SEEDED_TWICE`), and a missing child is created
+//! (`APPLY_CREATES_CHILD`).
+//!
 //! Invariants:
 //! * A child is seeded under the lock of its range, and only while it runs and is empty.
 //! * A child is skipped only if it has data, or can never run again. It is never created here.
@@ -32,7 +41,8 @@ use super::{Inner, Registry, RegistryError};
 /// Pause before the next attempt to start a child that was stopped for its seed.
 const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The registry as the [`Relatives`] of its replicas. Weak, because it holds these replicas.
+/// The registry of local replicas, as a replica sees it during a split. Weak, because the registry
+/// holds these replicas.
 pub(super) struct Family(pub(super) Weak<Inner>);
 
 impl Family {
@@ -84,8 +94,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns the leaders that apply nothing while their child is empty. Their followers may have
-    /// passed the split.
+    /// Returns the leaders that have stopped applying entries while their child is empty. Their
+    /// followers may have applied the split, and could lead instead.
     pub(super) fn stuck_parents(&self) -> Vec<GroupId> {
         let is_stuck = |parent: &GroupId| {
             self.running(*parent).is_some_and(|hosted| hosted.replica.is_commit_stalled())
@@ -154,7 +164,8 @@ impl Registry {
         };
         let (seeded, heritage) = staged.install(&child.replica).await;
         if self.inner.deps.identity.fence().holds(child.group.range) {
-            // A recovery surveys the replicas once it has forced the parent.
+            // A disaster recovery holds the range. It inspects the child as soon as the parent is
+            // done, so the child must be running by then.
             self.restart_child(&child, heritage, lock).await;
             drop(report.send(seeded));
         } else {

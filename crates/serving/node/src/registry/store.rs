@@ -2,6 +2,7 @@
 //! and the directories, memory and background workers of the replicas' LSM engines.
 //!
 //! The data directory has the journal in `journal/`, and each engine in `ranges/RANGE-REPLICA/`.
+//! A [`GroupId`] identifies a replica, and its Raft log in the journal.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ pub struct Environment {
 /// The contents of the journal at the start.
 #[derive(Debug, Default)]
 pub(super) struct JournalContents {
-    /// Replicas to open.
+    /// The intact replicas, which are to be opened.
     pub(super) whole: Vec<(GroupId, ReplicaDescriptor)>,
     /// Replicas that lost something durable: never opened again.
     pub(super) retired: Vec<GroupId>,
@@ -53,8 +54,11 @@ pub(super) struct JournalContents {
 pub(super) struct Store {
     pub(super) environment: Environment,
     pub(super) journal: Arc<Journal>,
+    /// The caches and memory budgets that all engines share.
     pub(super) memory: Arc<Shared>,
+    /// The workers that flush and compact.
     pub(super) jobs: Jobs,
+    /// The replicas with an unreadable disk sector.
     pub(super) sectors: Arc<Sectors>,
     data_dir: PathBuf,
     engine_options: EngineOptions,
@@ -285,6 +289,7 @@ struct JournalWork {
 
 impl Work for JournalWork {
     fn step(&mut self) -> NextStep {
+        // Only simulations choose this: the write and its sync are then separate steps.
         let is_split = buggify::is_chosen(Variant::SlowSync);
         match if is_split { self.writer.half_step() } else { self.writer.step() } {
             Ok(Step::Wrote { .. } | Step::Unsynced | Step::Tended) => NextStep::Again,
@@ -318,6 +323,7 @@ fn engine_options(memtable_bytes: u64) -> EngineOptions {
         memtable_bytes,
         expires_at: Some(ExpiresAt(holdfast_kv::record_expires_at_ms)),
         head_bytes: Some(HeadBytes(holdfast_kv::record_head_bytes)),
+        // `squeezed!` yields the usual value, except in simulations that choose the small one.
         table_bytes: squeezed!("tables", usual.table_bytes, 8 << 10),
         level_base_bytes: squeezed!("levels", usual.level_base_bytes, 16 << 10),
         compaction_part_bytes: squeezed!("merged parts", usual.compaction_part_bytes, 16 << 10),

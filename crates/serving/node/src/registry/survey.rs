@@ -1,5 +1,6 @@
 //! The survey of a disaster recovery: describes the log, membership and state of each local
-//! replica, so that the recovery's coordinator can choose the replicas to rebuild ranges from.
+//! replica, so that the recovery's coordinator can choose the replicas to rebuild ranges (shards)
+//! from. The *journal* holds the Raft logs of all replicas, each under its [`GroupId`].
 
 use std::collections::BTreeSet;
 
@@ -34,8 +35,8 @@ impl Registry {
             Some(hosted) => hosted.replica.last_command_at_ms().await.unwrap_or(0),
             None => 0,
         };
-        // Before the revision is read, so that a backup's mark that is applied meanwhile is not
-        // missed.
+        // A backup marks its consistent *cut* with an entry in each log. The unapplied marks are
+        // listed before the revision is read, so that one that is applied meanwhile is not missed.
         let unapplied_cuts = match &hosted {
             Some(hosted) => hosted.replica.unapplied_cuts().await.map(|ids| SurveyedCuts { ids }),
             None => None,
@@ -54,6 +55,7 @@ impl Registry {
         let failure = hosted.as_ref().and_then(|hosted| hosted.replica.failure());
         let retired = self.inner.retired.lock().get(&group).cloned();
         let retired = retired.or(failure.map(|failure| failure.to_string()));
+        // A retired replica has lost data, and never runs again.
         let retired = retired.or(journal.is_retired(group).then(|| "its log is corrupt".into()));
         match (retired, hosted) {
             (Some(problem), _) => ReplicaSurvey { state: State::Retired.into(), problem, ..logged },
@@ -70,6 +72,8 @@ impl Registry {
         let replica = &hosted.replica;
         let status = replica.status();
         let now = self.inner.deps.environment.clock.monotonic();
+        // The recovery may have restarted the replica, which then no longer knows when it last
+        // heard from a leader.
         let before_hold = self.inner.held.lock().get(&hosted.group).copied().flatten();
         let heard_ago = replica.heard_ago().or(before_hold.map(|at| now.saturating_sub(at)));
         // For a moment after a snapshot is installed, the log ends before it.

@@ -1,5 +1,5 @@
-//! Measures the latency of the journal's syncs. On an idle disk, the journal's periodic test writes
-//! (*probes*) are measured instead.
+//! Measures the sync latency of the journal, the node's write-ahead log. On an idle disk, the
+//! journal's periodic test writes (*probes*) are measured instead.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! A delayed request to create a replica may arrive after the replica was removed, destroyed, and
 //! deleted from the cluster's metadata. Replica ids only grow, so it suffices to store the highest
-//! removed id of each range.
+//! removed id of each range (shard).
 //!
 //! Owns: the file `REMOVED`.
 //! Invariant: an id is refused from the moment it is recorded, and permanently once that is saved.

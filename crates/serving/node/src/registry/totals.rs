@@ -18,7 +18,8 @@ pub struct EngineTotals {
 impl Registry {
     /// Returns the totals of all engines.
     pub fn engine_totals(&self) -> EngineTotals {
-        // Held, so that no engine is missed or counted twice while it is being removed.
+        // The counters of removed engines. Locked throughout, so that no engine is missed or
+        // counted twice while it is being removed.
         let gone = self.inner.gone.lock();
         let mut total = EngineTotals { stats: *gone, ..EngineTotals::default() };
         for hosted in self.hosted().values() {
@@ -32,8 +33,8 @@ impl Registry {
         total
     }
 
-    /// Removes a replica from the running ones. Keeps the counters of its engine, and the read
-    /// point that it had reached.
+    /// Removes a replica from the running ones. Keeps the counters of its engine, and the revision
+    /// and log index that it had reached.
     pub(super) fn remove(&self, range: RangeId) {
         let mut gone = self.inner.gone.lock();
         if let Some(hosted) = self.hosted().get(&range) {

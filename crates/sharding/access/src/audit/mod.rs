@@ -1,9 +1,10 @@
 //! The audit log: a record of each request that the settings select, and of each that was rejected
 //! because of its caller.
 //!
-//! The gateway describes a request as [`Steps`] before it runs, and pushes one record per step when
-//! it has finished. The records wait in a buffer until the node takes them and writes them to a
-//! file. With [`WhenFull::Refuse`], a request first reserves buffer space ([`Audit::promise`]).
+//! The gateway (the request router) describes a request as [`Steps`] before it runs, such as one
+//! step for each key of a batch. It pushes one record per step when the request has finished. The
+//! records wait in a buffer until the node takes them and writes them to a file. With
+//! [`WhenFull::Refuse`], a request first reserves buffer space ([`Audit::promise`]).
 //!
 //! Owns: the selection of requests, the text of their records, the buffer.
 //! Must never know: files.
@@ -132,6 +133,7 @@ impl AuditedCall {
     /// Whether it is recorded whatever its outcome.
     pub fn is_recorded(&self) -> bool {
         let mut is_recorded = false;
+        // `Ended::Left` stands for an unknown result, so every possible step is visited.
         self.steps.each(&Ended::Left, &mut |step, _| {
             is_recorded |= self.level.records(step.class);
         });

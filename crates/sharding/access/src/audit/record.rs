@@ -33,7 +33,7 @@ pub struct Who {
     pub name: String,
     /// The kind of credential, see [`Proof::kind`](crate::auth::Proof::kind).
     pub proven: &'static str,
-    /// The tenant whose CA has certified the caller.
+    /// The tenant (an etcd keyspace with its own CA) whose CA has certified the caller.
     pub tenant: Option<String>,
 }
 
@@ -55,6 +55,7 @@ pub struct Common<'a> {
 pub struct Records {
     /// The fields with which each record begins.
     common: String,
+    /// Whether keys appear in full, as hashes, or not at all.
     shown: ShownKeys,
     /// The records, one in each line.
     pub text: String,
@@ -81,7 +82,7 @@ impl Records {
         Self { common: text, shown, text: String::new(), made: 0, lost: 0 }
     }
 
-    /// Adds the record of one step.
+    /// Adds the record of one step. `verdict` is its outcome and revision.
     pub fn add(&mut self, step: &AuditedStep<'_>, verdict: Verdict) {
         if self.made == RECORDS_MAX {
             self.lost += 1;
@@ -114,6 +115,7 @@ pub(super) fn bytes_of(steps: &Steps) -> usize {
     // Escaping can double the size of a key, and base64 adds a third.
     let key_bytes = |key: &[u8]| 2 * key.len().min(KEY_BYTES_MAX);
     let mut bytes = 0;
+    // `Ended::Left` stands for an unknown result, so every possible step is visited.
     steps.each(&Ended::Left, &mut |step, _| {
         let keys = match step.keys {
             Keys::None => 0,

@@ -45,7 +45,8 @@ pub struct Drawn {
     pub now_ms: u64,
     /// Whether the certificate of the caller makes it an administrator, whatever the record says.
     pub is_always_administrator: bool,
-    /// Whether the cluster version records the owners and the previous CAs of tenants.
+    /// Whether the cluster version records the previous CAs of tenants (etcd keyspaces with their
+    /// own CA), and their *owners*: identities that survive a change of CA.
     pub has_owners: bool,
 }
 
@@ -68,6 +69,7 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         }
         Change::SetPassword(set) => {
             let user = user(record, &set.name)?;
+            // Tokens that were issued before the revision `tokens_from` are invalid.
             (user.password_hash, user.tokens_from) = (drawn.password_hash.clone(), next);
         }
         Change::GrantRole(v1::UserRole { user: name, role }) => {

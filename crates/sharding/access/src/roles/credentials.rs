@@ -3,6 +3,9 @@
 //! An API key is `hfk_<id>_<secret>`, both random. A hash of the secret is stored, and a fast one
 //! is enough, since 32 random bytes cannot be guessed. A token is `hft_` followed by signed
 //! [`Claims`], in the format that etcd keyspaces use too, but with the cluster's signing key.
+//!
+//! [`Rules`] is a node's copy of the users and their keys. A [`Proof`] says which credential has
+//! authenticated a caller.
 
 use std::sync::Arc;
 use std::time::Duration;

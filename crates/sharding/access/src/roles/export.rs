@@ -1,4 +1,5 @@
-//! The format in which users, roles and tenants are exported for a backup.
+//! The format in which users, roles and tenants are exported for a backup. A *tenant* is an etcd
+//! keyspace with its own CA, and [`AuthRecord`] is the cluster's record of all three.
 //!
 //! ```text
 //! offset  size  field

@@ -4,6 +4,11 @@
 //! existing ones. Without a mode, they are imported only into a cluster that has no users or
 //! tenants.
 //!
+//! A *tenant* is an etcd keyspace with its own CA. Its *owner* is an identity that survives a
+//! change of that CA, and `has_owners` says whether the cluster version stores it. [`Drawn`] has
+//! that flag, the time, and a new random key for signing tokens. `portable` strips the fields that
+//! have a meaning only within one cluster.
+//!
 //! Invariants:
 //! * A repeated import changes nothing. It has the same response, except that a replacement no
 //!   longer lists what it has deleted.
@@ -109,7 +114,9 @@ impl ExportedUsers {
             }
         }
         tenants::retire_cas(record, &[], has_owners);
+        // The cluster's tenants that the export lacks. Imported users must get no access to them.
         let foreign: Vec<_> = own.iter().filter(|tenant| !self.has_tenant(tenant)).collect();
+        // The names of imported roles that the cluster already uses for different roles.
         let mut taken = BTreeSet::new();
         for saved in &self.roles {
             let mut role = saved.clone();
@@ -147,6 +154,7 @@ impl ExportedUsers {
         record.enabled |= self.enabled;
     }
 
+    /// Whether `record` already equals the result of this import.
     fn is_in(&self, record: &AuthRecord) -> bool {
         let has = |role: &Role| named(&record.roles, &role.name, |one| &one.name) == Some(role);
         let [known, own] = [&record.tenants, &self.tenants].map(|all| all.iter());

@@ -1,9 +1,12 @@
 //! The table of all gRPC methods, with the permission that each requires.
 //!
-//! The checks themselves are made in the gateway, which understands the requests. Once the cluster
-//! has users, a method that is missing from the table is not served, so that a new one cannot be
-//! forgotten. Tests compare the table with the descriptors of the services, and call every method
-//! as a user with too few permissions.
+//! The checks themselves are made in the request router, which understands the requests. Once the
+//! cluster has users, a method that is missing from the table is not served, so that a new one
+//! cannot be forgotten. Tests compare the table with the descriptors of the services, and call
+//! every method as a user with too few permissions.
+//!
+//! The third column is documentation. In it, "as long as it lasts" means that an open stream is
+//! checked again when permissions change, and "as Map" refers to the row of `Cluster/Map`.
 
 use crate::auth::Verb;
 

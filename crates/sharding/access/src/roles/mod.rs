@@ -1,6 +1,6 @@
 //! The users of the cluster, their roles and their credentials.
 //!
-//! Range 0, the range with the cluster's metadata, stores them in one record. Every node follows
+//! Range 0, the shard with the cluster's metadata, stores them in one record. Every node follows
 //! its changes, and keeps a copy as [`Rules`]. So a node authenticates and authorizes requests from
 //! memory, without contacting another node. The record also lists the *tenants*: etcd keyspaces
 //! with their own CA.
@@ -52,8 +52,8 @@ pub struct Roles {
     /// load.
     are_enabled: AtomicBool,
     changes: watch::Sender<u64>,
-    /// The first revision of range 0 whose users this node has not seen. That includes revision 0,
-    /// the map of the bootstrap, until the users were read.
+    /// The first revision of range 0 whose users this node has not seen. It is 0 until the users
+    /// were read, so that even the cluster map of a bootstrap (revision 0) counts as newer.
     unseen_from: AtomicU64,
     /// The time for which the rules are valid after range 0 has confirmed them; `None` is no limit.
     staleness_max: Option<Duration>,
@@ -96,6 +96,7 @@ impl Roles {
             self.current.store(Some(Arc::new(rules)));
             self.are_enabled.store(are_enabled, Ordering::Release);
             let tenants = record.into_iter().flat_map(|record| &record.tenants);
+            // The hashes of the CAs that tenants no longer use.
             let retired = record.into_iter().flat_map(|record| &record.retired_cas);
             let retired = retired.filter_map(|hash| hash[..].try_into().ok()).collect();
             self.tenants.replace(&tenants.map(settings_of).collect::<Vec<_>>(), retired);

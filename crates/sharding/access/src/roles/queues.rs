@@ -9,6 +9,9 @@
 //! BASE slots/<number>            one per holder
 //! ```
 //!
+//! A `{tag}` is a part of a key in braces. Only the tag is hashed, so keys with the same tag are in
+//! the same shard. A name without a tag gets braces to become one.
+//!
 //! These keys do not begin with the name, so a permission for a prefix would not cover them. They
 //! cannot move, because clients of all versions must meet in the same keys.
 //!
@@ -61,7 +64,7 @@ fn base_of_interval<'a>(start: &'a [u8], end: &'a [u8]) -> Option<&'a [u8]> {
 /// Whether a name that starts with `prefix` is `stored` like this in a base.
 fn has_name(stored: &[u8], prefix: &[u8]) -> bool {
     let has_tag = |name: &[u8]| hashed_part(name).len() < name.len();
-    // Such a base is also a part of another queue.
+    // Every base has a tag. One that ends like a part could also be a part of another queue.
     if !has_tag(stored) || PARTS.iter().any(|part| stored.ends_with(part)) {
         return false;
     }

@@ -32,13 +32,15 @@ const INVALID: &str = "the token or API key is not valid; it may have expired or
 pub struct Rules {
     is_enabled: bool,
     revision: u64,
+    /// The key that signs tokens.
     token_key: Option<AuthTokenKey>,
     /// The previous signing key, and the time at which it was replaced.
     former_token_key: Option<(AuthTokenKey, Duration)>,
     users: HashMap<Arc<str>, User>,
     /// The API keys, by id.
     keys: HashMap<Arc<str>, Key>,
-    /// The ID of each tenant and its identity as an owner, by name.
+    /// The ID of each tenant and its *owner*, an identity that survives a change of its CA, by
+    /// name.
     tenants: HashMap<String, (u64, String)>,
 }
 
@@ -46,6 +48,7 @@ pub struct Rules {
 struct User {
     roles: Vec<String>,
     password_hash: Bytes,
+    /// Tokens that were issued before this revision are invalid.
     tokens_from: u64,
     /// The permissions of each of its roles.
     allowed: Vec<Arc<[Allowed]>>,
@@ -67,7 +70,7 @@ struct Allowed {
 /// The role of an authenticated caller.
 enum CallerRole<'a> {
     Administrator,
-    /// Absent if only a certificate has this name.
+    /// The user is `None` if the name in the caller's certificate is not that of a stored user.
     User(Option<&'a User>),
 }
 

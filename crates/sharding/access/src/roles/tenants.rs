@@ -64,6 +64,7 @@ pub(super) fn put(
 ) -> Result<(), ApiError> {
     let name = &given.name;
     let stored = record.tenants.iter().find(|tenant| tenant.name == *name);
+    // `given.revision` is 0 to create a tenant, and otherwise the revision that is to be changed.
     match (stored, given.revision) {
         (Some(_), 0) => return Err(ApiError::AlreadyExists(format!("tenant {name:?}"))),
         (None, 1..) => return Err(missing(name)),
@@ -106,6 +107,7 @@ pub(super) fn delete(
 ) -> Result<(), ApiError> {
     let index = record.tenants.iter().position(|tenant| tenant.name == name);
     let deleted = record.tenants.remove(index.ok_or_else(|| missing(name))?);
+    // `defect!` is true only if a test enables this seeded bug: the permissions are kept.
     for role in record.roles.iter_mut().filter(|_| !defect!(GRANTS_OUTLIVE_TENANT)) {
         role.permissions.retain(|permission| permission.keyspace != name);
     }

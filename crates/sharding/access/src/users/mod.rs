@@ -1,8 +1,8 @@
 //! Authentication of the users of etcd keyspaces, and the passwords of all users.
 //!
 //! Owns: the format and lifetime of tokens, the hashing of passwords.
-//! Must never know: what users may do; that is the keyspace's own state, see
-//! [`AuthStore`], or in the rules of the cluster, see [`crate::roles`].
+//! Must never know: what users may do. That is in an etcd keyspace's own state ([`AuthStore`]), or
+//! in the rules of the cluster ([`crate::roles`]).
 //! Invariants:
 //! * Nothing of a password or a token is logged.
 //! * A token is invalid once its user is deleted or gets another password.
@@ -91,6 +91,7 @@ impl Users {
         let invalid = || ApiError::Unauthenticated("invalid auth token".into());
         let (claims, signature) = Claims::verify(token, key).ok_or_else(invalid)?;
         let user = auth.user(&claims.user).ok_or_else(invalid)?;
+        // `tokens_from` is the revision before which the user's tokens are revoked.
         let is_alive = claims.revision >= user.tokens_from
             && self.tokens.is_alive(&claims, signature, clock.wall(), clock.monotonic());
         if is_alive { Ok(Some(claims.user)) } else { Err(invalid()) }
@@ -127,6 +128,7 @@ impl Users {
     ) -> Result<bool, ApiError> {
         let user = auth.user(caller.name).filter(|user| !user.no_password);
         let hash = user.map(|user| user.password_hash.clone());
+        // A failed check takes as long as the most expensive hash, to hide which users exist.
         let highest = || auth.users().filter_map(|(_, user)| cost_of(&user.password_hash)).max();
         let hash = (hash, &highest as HighestCost<'_>);
         self.matches(caller, password, hash, pool, entropy, deadline).await

@@ -47,8 +47,8 @@ use crate::limits::at_most;
 const HASHES_PER_LANE_MAX: usize = 1;
 /// Maximum number of threads for the hashes of all three lanes. With fewer, the lanes share them.
 pub const HASH_THREADS_MAX: usize = 3 * HASHES_PER_LANE_MAX;
-/// The number of logins at the head of the name lane that the user lane skips. Each of the other
-/// two lanes starts at most two hashes while one is computed.
+/// The number of logins at the head of the first lane (by name) that the third lane skips. Each of
+/// the other two lanes starts at most two hashes while one is computed.
 const SERVED_SOON: usize = 2 * 2 * HASHES_PER_LANE_MAX;
 /// Excess over the configured cost that is allowed for a hash that a client supplies. Each login of
 /// that user then takes up to four times as long, and occupies a thread meanwhile.
@@ -98,8 +98,8 @@ impl fmt::Debug for Password {
 /// The caller of a login.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
-    /// The range that stores the user. Keyspaces share no queues, since all have a `root`, and
-    /// their clients may come through one load balancer.
+    /// The range (shard) that stores the user, which stands for its keyspace. Keyspaces share no
+    /// queues, since all have a user `root`, and their clients may come through one load balancer.
     pub range: RangeId,
     /// The name of the user that it claims to be.
     pub name: &'a str,
@@ -120,6 +120,7 @@ pub(super) struct Passwords {
     addresses: Lane,
     /// Every user has a queue; names that no user has share one.
     users: Lane,
+    /// The callers that wait in any lane, so that the oldest can be rejected.
     waiting: Waiting,
     cache: Arc<PasswordCache>,
 }
@@ -129,6 +130,7 @@ pub(super) struct Passwords {
 struct Lane {
     threads: Arc<Semaphore>,
     queues: Arc<Queues>,
+    /// The heads of the queues, which wait for the thread.
     line: Line,
     /// The number of the next ticket.
     next: AtomicU64,
@@ -264,8 +266,7 @@ impl Lane {
     }
 
     /// Waits for a thread. Returns `None` if `is_needless` returns true when this caller reaches
-    /// the
-    /// head of its queue, or when a thread is free.
+    /// the head of its queue, or when a thread is free.
     async fn acquire(
         &self,
         ticket: QueueTicket,

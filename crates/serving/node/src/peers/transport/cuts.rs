@@ -1,5 +1,6 @@
-//! Sends the steps of a *cut* to other nodes. A cut briefly holds back writes to find a consistent
-//! read point in every range, for a backup or a snapshot scan.
+//! Sends the steps of a *cut* to other nodes. A cut briefly holds back writes to find a revision of
+//! every range (shard), such that together they form a consistent state for a backup or a snapshot
+//! scan. Each step is one request of that protocol.
 
 use holdfast_cluster::PendingResponse;
 use holdfast_model::{NodeId, RangeId};
@@ -7,8 +8,9 @@ use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 
 use super::Transport;
 
-/// HTTP/2 windows of a stream and a connection. Connections are cached by these sizes, so unique
-/// ones give cuts their own. Writers wait for these steps, so no large response may delay them.
+/// The HTTP/2 window sizes of a stream and of its connection. Connections are cached by these
+/// sizes, and no other request uses the same ones, so cuts get a connection of their own. Writers
+/// wait for these steps, so no large response may delay them.
 const CUT_WINDOWS: [u32; 2] = [1024 * 1024, 2 * 1024 * 1024];
 
 impl Transport {
@@ -19,6 +21,7 @@ impl Transport {
         request: CutStepRequest,
     ) -> PendingResponse<CutStepResponse> {
         let node = self.inner.node(to).map_err(|error| error.to_string())?;
+        // The range only selects the thread that drives the connection.
         let client = self.forward_client(&node, RangeId(0), CUT_WINDOWS);
         let mut client = client.map_err(|error| error.to_string())?;
         Ok(Box::pin(async move {

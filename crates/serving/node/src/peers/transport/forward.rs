@@ -1,9 +1,13 @@
 //! Forwarding requests and watches of clients to the node that can serve them.
 //!
-//! The commands of a batch are passed to the streams for all ranges at once, unless the batch
-//! returns previous values. A frame holds up to 640 commands or 1 MiB. A command above 256 KiB is
+//! Small writes (*commands*) share long-lived streams to each peer, which carry them in *frames* of
+//! up to 640 commands or 1 MiB. The commands of a client's batch are passed to the streams for all
+//! ranges (shards) at once, unless the batch returns previous values. A command above 256 KiB is
 //! sent as a separate request. Reads are batched likewise, on streams of their own, so that their
 //! responses delay neither commands nor Raft.
+//!
+//! [`ForwardError`] says whether a failed request was certainly not sent, or its outcome is
+//! unknown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,7 +53,8 @@ impl ForwardSender for Transport {
         if let Some(inbound) = self.inner.inbound.get() {
             inbound.forwarding(RangeId(request.range_id));
         }
-        // The range soon has another leader, where the caller can repeat the operation.
+        // If the peer stops responding, the request fails early: the range soon has another leader,
+        // where the caller can repeat the operation.
         let silent = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
         if let Some(conn) = self.stream(&node, &request) {
             let pending = conn.forward(request, timeout);

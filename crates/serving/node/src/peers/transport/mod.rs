@@ -109,11 +109,14 @@ pub struct Transport {
     pub(super) inner: Arc<Inner>,
 }
 
+/// The state that all clones of a [`Transport`] share.
 pub(super) struct Inner {
     pub(super) options: TransportOptions,
     pub(super) net: Arc<dyn Net>,
     pub(super) clock: Arc<dyn Clock>,
+    /// The wall time on which the nodes agree.
     cluster_clock: Arc<ClusterClock>,
+    /// The schedule of keep-alive pings.
     pub(super) pings: Cadence,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) identity: Arc<Identity>,
@@ -123,15 +126,17 @@ pub(super) struct Inner {
     pub(super) pool: Pool,
     pub(super) identity_pool: Pool,
     pub(super) tasks: Tasks,
+    /// Delivers incoming messages to the local replicas.
     pub(super) inbound: OnceLock<Arc<dyn InboundHandler>>,
     /// Client ports of this node that serve other protocols.
     pub(super) ports: OnceLock<Vec<wire::KeyspacePort>>,
     /// The sizes of the ranges led here, of keyspaces with a quota.
     pub(super) sizes: Mutex<Vec<wire::RangeSize>>,
-    /// The delays that this node publishes.
+    /// The disk and network latencies that this node publishes, by which leaders are placed.
     pub(super) delays: ArcSwap<wire::Delays>,
     pub(super) snapshot_limits: SnapshotLimits,
-    /// Nothing is exchanged with any node before this is [`PeerVerdict::Accepted`].
+    /// Whether the peers accept this node. Nothing is exchanged with any of them before this is
+    /// [`PeerVerdict::Accepted`].
     pub(super) verdict: watch::Sender<PeerVerdict>,
     /// Notified when a node is lost.
     pub(super) lost: Notify,

@@ -2,7 +2,9 @@
 //! heartbeats, votes and snapshots.
 //!
 //! Entries use a replication stream. All other small messages use a control stream, so that they
-//! never queue behind entries.
+//! never queue behind entries. A *session* is the ordered sequence of append requests from one
+//! leader to one follower. A *shared heartbeat* replaces the heartbeats of many idle ranges
+//! (shards).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,10 +109,12 @@ impl Peers for Transport {
         Self::is_connected(self, node)
     }
 
+    /// Waits until this node may send one more snapshot.
     fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
         let slots = self.inner.snapshot_limits.slots.clone();
         Box::pin(async move {
             if slots.available_permits() == 0 {
+                // Only records, for simulations, that this rare state was reached.
                 holdfast_env::sometimes!(SNAPSHOT_WAITED);
             }
             SnapshotPermit::new(slots.acquire_owned().await)
@@ -130,6 +134,7 @@ impl Peers for Transport {
         Box::pin(async move { snapshot::send(&inner, &*node?, header, source).await })
     }
 
+    /// Returns the wall time on which the nodes of the cluster agree.
     fn agreed_wall(&self) -> Option<Duration> {
         self.clock().agreed()
     }
@@ -140,7 +145,7 @@ impl Inner {
         lanes::conn(self, &self.peer(to)?, to.range, class)
     }
 
-    /// Returns the node of `to`, unless a recovery holds the range.
+    /// Returns the node of `to`, unless a disaster recovery is rebuilding the range.
     fn peer(&self, to: &PeerAddress) -> Result<Arc<PeerNode>, PeerError> {
         if self.identity.fence().holds(to.range) {
             return Err(PeerError::Unreachable("the range is being recovered".into()));

@@ -1,4 +1,5 @@
-//! The connections for forwarded watches, which carry no other requests.
+//! The connections over which clients' watches are forwarded to other nodes. They carry no other
+//! requests.
 //!
 //! Each watch is an HTTP/2 stream, and so has its own flow control. Another connection is opened
 //! when all are full. The nodes' memory budgets for watches bound their number.
@@ -25,11 +26,12 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// A connection. Each of its watches holds a reference, by which they are counted.
 pub(super) struct WatchConnection {
     address: String,
+    /// The maximum number of its watches.
     streams: u32,
     pub client: PeerClient<Channel>,
 }
 
-/// The connections by node and reactor.
+/// The connections by node and by reactor, the local thread that drives them.
 pub(super) type WatchConnections = Mutex<BTreeMap<(NodeId, usize), Vec<Arc<WatchConnection>>>>;
 
 impl Inner {

@@ -1,6 +1,9 @@
 //! The constructors of a node's components, which `start.rs` calls in this order: the transport to
 //! other nodes, the registry of local replicas, the cluster's control loops ([`System`]), the
 //! metrics, and the gateway that routes client requests.
+//!
+//! [`Prepared`] has what they are built from: the configuration, threads, sockets and the locked
+//! data directory (`lock`). Its `world` is the platform: disk, network, clocks and TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ use crate::metrics::{Metrics, Sources};
 use crate::peers::{Transport, TransportDeps};
 use crate::registry::{Registry, RegistryDeps};
 
+/// Returns the addresses, zone and weight that this node advertises. The ID is filled in later.
 fn describe(prepared: &Prepared) -> v1::Node {
     let config = &prepared.config;
     // If the system picked the port, the configuration does not know it.
@@ -60,8 +64,9 @@ pub(super) fn transport(prepared: &Prepared) -> Transport {
     let transport = Transport::new(transport_options(&prepared.config), deps);
     let main = &transport.description().client_address;
     transport.set_ports(ports::advertised(&prepared.config, main, &prepared.clients));
-    // Replicas open before any peer is connected. The clock must not conclude that this node is
-    // alone, and trust its own wall time.
+    // The cluster's wall time is agreed among the nodes, and replicas open before any peer is
+    // connected. The clock must not conclude that this node is alone, and trust its own wall time.
+    // Nodes that a disaster recovery has declared lost are not expected.
     let own = prepared.identity.membership().map(|(_, node)| node);
     let others = prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own);
     transport.clock().expect(others.filter(|id| !prepared.identity.fence().refuses(*id)));
