@@ -14,7 +14,7 @@
 //! Invariants:
 //! * A file that grows never uses the ballast up: it gets the error of the full disk, as on other
 //!   file systems. So does a file that was created and not synced yet: nothing depends on it, and
-//!   those of an engine may be larger than any ballast.
+//!   the new files of the storage engine may be larger than any ballast.
 //! * The ballast only grows in [`Disk::keep_reserve`], by no more than the caller allows. A quota
 //!   may leave less space than the file system reports: if a part does not fit, nothing of it
 //!   stays.

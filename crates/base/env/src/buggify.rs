@@ -31,7 +31,7 @@ pub enum Variant {
     SmallDefaultKeyspace,
 }
 
-/// The wait of a task that a script holds at a point.
+/// A future that blocks a task at a point until a scripted test releases it.
 pub type Hold = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// The decisions of a simulation.

@@ -12,6 +12,11 @@
 //! ["holdfast-env/defects"]` of its crate, and a line in the table of `tests/campaigns/defects`
 //! with the scenario that catches it.
 //!
+//! The table's sentences use the project's terms; see the glossary in `docs/README.md`. The
+//! *journal* is a node's write-ahead log, the *engine* is its LSM tree, and a *range* is a shard
+//! with its own Raft group. A *session* stores the results (*answers*) of a client's writes, to
+//! recognize retries.
+//!
 //! Invariants:
 //! * No default feature and no ordinary dependency switches the feature on (`crates/dev/tidy`).
 //! * Every name is in [`ALL`], once, with a sentence that says what goes wrong.

@@ -5,6 +5,12 @@
 //! on a path that is rare anyway. A simulation runs on one thread and [`listen`]s there. It may
 //! also inject a fault at a mark ([`buggify`](crate::buggify)).
 //!
+//! In the table, a *range* is a shard with its own Raft group, the *journal* is a node's
+//! write-ahead log, and the *engine* is its LSM tree. A split moves half of a *parent* range's
+//! *span* of key hashes to a *child*. A transaction across ranges is coordinated by its *home*
+//! range; the others hold its *parts*, and it *claims* (locks) their keys. A *cut* is a consistent
+//! set of revisions of several ranges.
+//!
 //! Invariants:
 //! * Every name is in [`ALL`], once, with a sentence that says what happened.
 //! * A mark by itself changes nothing, with or without a listener.
@@ -144,8 +150,8 @@ table! {
         "A flush or a compaction came to nothing because its engine was destroyed or replaced.";
 }
 
-/// The marks that campaigns against the storage must pass, since simulations cannot: each of their
-/// jobs runs in a single instant.
+/// The marks that the storage tests must reach. Simulations cannot, because a flush or a compaction
+/// takes no simulated time there.
 pub const OF_STORAGE: &[Mark] = &[JOB_VOID];
 
 /// The number of listeners in the process.

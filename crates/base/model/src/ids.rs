@@ -61,7 +61,8 @@ id_u64!(
     "r"
 );
 id_u64!(
-    /// One span of one keyspace, replicated by one Raft group. 0 is the system range.
+    /// One span of one keyspace, replicated by one Raft group. Range 0 holds the cluster's
+    /// metadata.
     RangeId,
     "g"
 );

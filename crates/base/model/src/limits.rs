@@ -69,7 +69,8 @@ pub const RANGES_AFTER_SPLITS_MAX: u32 = 4_096;
 pub const RANGE_BYTES_DEFAULT: u64 = 10 << 30;
 /// Smallest size that a keyspace may choose instead, bytes (1 MiB).
 pub const RANGE_BYTES_MIN: u64 = 1 << 20;
-/// Positions of the narrowest span. A lease shares the upper 32 bits of its position with its key.
+/// Minimum number of positions in a span. A lease ID holds only the upper 32 bits of its key's
+/// position, so a narrower span could separate the two.
 pub const SPAN_WIDTH_MIN: u64 = 1 << 32;
 /// Longest name of a keyspace, lock or election, bytes.
 pub const NAME_BYTES_MAX: usize = 255;

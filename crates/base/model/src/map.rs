@@ -129,7 +129,7 @@ impl KeyspaceLimits {
 pub struct KeyspaceDescriptor {
     /// Its id, never reused.
     pub id: KeyspaceId,
-    /// Its name. A replacement gives it another one.
+    /// Its name. It changes if another keyspace replaces this one and takes over the name.
     pub name: String,
     /// Number of ranges.
     pub ranges: u32,

@@ -9,11 +9,12 @@ use crate::{ClusterId, KeyspaceId};
 
 /// The beginning of the cursor of a migration. `crates/tools/migrate/src/cursor.rs` has the layout.
 pub const CURSOR_MAGIC: &[u8] = b"etcd\x01";
-/// The offsets of the stage and the position, after the magic.
+/// The offsets of two fields of the cursor, after the magic: the stage of the migration, and a
+/// number whose meaning depends on that stage.
 const STAGE_OFFSET: usize = 17;
 const POSITION_OFFSET: usize = 35;
 
-/// A cut-over whose copy is complete, and about to be resumed.
+/// The last phase of a cut-over: the copy is complete, and is about to start serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Switch {
     /// The time until which the copy confirms lease renewals, in milliseconds of the range's

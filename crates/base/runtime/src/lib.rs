@@ -20,7 +20,6 @@ mod backoff;
 mod carrier;
 mod fair_streams;
 mod few;
-mod held;
 mod names;
 pub mod net;
 mod pool;
@@ -34,6 +33,7 @@ mod thread;
 mod time;
 pub mod tls;
 mod workers;
+mod write_buffer;
 
 pub use affinity::Affinity;
 pub use apart::apart;

@@ -2,6 +2,8 @@
 //!
 //! [`Net`] is object safe, so that the same servers and clients can run on a simulated network:
 //! [`RealNet`] is the machine's TCP; any other source of [`Stream`]s will do.
+//!
+//! A *tenant* is a group of clients with a CA and a keyspace of their own.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -23,9 +25,9 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::carrier::Carrier;
-use crate::held::WriteBuffer;
 use crate::names::Names;
 use crate::tls::{self, Proven, ServerTls, Tenancy};
+use crate::write_buffer::WriteBuffer;
 use crate::{Affinity, Elapsed, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;
@@ -79,12 +81,16 @@ pub trait Listener: Send + Sync + Debug {
 /// Written bytes may stay here until they are flushed, 16 KiB at most.
 #[derive(Debug)]
 pub struct Stream {
+    /// The underlying byte stream: TCP, TLS or simulated.
     carrier: Carrier,
+    /// Bytes that were written and not flushed yet.
     held: WriteBuffer,
     ends: Ends,
+    /// The tenant that the TLS handshake has selected.
     tenancy: Option<Arc<Tenancy>>,
+    /// Set while the connection must still send the HTTP/2 preface in time.
     opening: Option<Opening>,
-    /// Set until the socket has moved.
+    /// Names the thread to which the socket should move; `None` once it has moved.
     affinity: Option<Affinity>,
 }
 

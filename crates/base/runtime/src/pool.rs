@@ -63,6 +63,7 @@ struct Queue {
 
 struct Shared {
     queue: Mutex<Queue>,
+    /// Wakes the threads when a job is queued or the pool stops.
     work: Condvar,
     queue_max: usize,
 }
@@ -71,6 +72,7 @@ struct Shared {
 /// the queued jobs and exit.
 #[derive(Clone)]
 pub struct Pool {
+    /// `None` if jobs run inline, on the caller's thread.
     inner: Option<Arc<Inner>>,
 }
 

@@ -38,7 +38,7 @@ pub enum Stage {
     Forwarding,
     /// The responses of a quorum.
     Replication,
-    /// The sync of the local journal.
+    /// The sync of the node's write-ahead log.
     Sync,
     /// The application of committed entries.
     Apply,
@@ -71,7 +71,7 @@ impl StageTimes {
     }
 }
 
-/// The range at which a request waited, and the other node that served it there, if any.
+/// The range (shard) at which a request waited, and the other node that served it there, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
     /// The ID of the range.
@@ -87,7 +87,7 @@ pub struct Timeline {
     pub trace_id: Option<NonZeroU128>,
     /// The time of the waits that have ended.
     pub times: StageTimes,
-    /// The location of its longest attempt.
+    /// The location at which the request waited longest, if it tried several.
     pub location: Option<Location>,
     /// Whether the client has asked the request to wait, as for a lock.
     pub waits_by_design: bool,
@@ -96,7 +96,8 @@ pub struct Timeline {
     counted_until: u32,
     /// The microseconds that were counted at `location`.
     longest: u32,
-    /// The waits in progress; listed only for delegated work, whose owner may give up at any time.
+    /// The waits in progress. They are listed only for work that another task does for the request,
+    /// since the request may be cancelled while they are open.
     open: Option<Vec<OpenWait>>,
 }
 
@@ -120,9 +121,10 @@ impl Timeline {
         self.began.elapsed()
     }
 
-    /// Ends `wait` at `now`. It gets the part of its time that no other wait has got, divided in
-    /// the proportions of `parts`. What `parts` do not explain belongs to its own stage.
+    /// Ends `wait` at `now`, and counts the time that no overlapping wait has counted. That time is
+    /// divided among the stages in the proportions of `parts`, and the rest goes to `wait.stage`.
     fn close(&mut self, wait: &OpenWait, now: Instant, mut parts: StageTimes) {
+        // A wait with a stage clock takes `parts` from it: the time in each stage since it began.
         if let Some((clock, before)) = &wait.clock {
             let after = clock.state.lock().advance(now);
             parts.0 = std::array::from_fn(|i| after.0[i].wrapping_sub(before.0[i]));

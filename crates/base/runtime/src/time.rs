@@ -1,8 +1,8 @@
 //! Sleeps, timeouts and deadlines. They use the runtime's time, which is real in production and
 //! virtual in a simulation.
 //!
-//! These timers only decide *when to wake up*. The current time, as for leases and range time,
-//! comes from `env::Clock`, which a fault may distort; so nothing here returns an instant to
+//! These timers only decide *when to wake up*. The current time, as for leases and TTLs, comes from
+//! `env::Clock`, which a simulated fault may distort; so nothing here returns an instant to
 //! compare.
 
 use std::future::Future;

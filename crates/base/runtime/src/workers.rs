@@ -1,8 +1,9 @@
 //! Creates the threads of a node, or tasks that replace them in a simulation.
 //!
-//! A node gets every reactor, pool and loop it needs from its [`Workers`]. In production they are
-//! threads. In a simulation they are tasks of the one runtime that owns the simulated time: then
-//! nothing of the node runs anywhere else, and every interleaving follows from the seed.
+//! A node gets every reactor (a single-threaded async runtime), thread pool and background loop
+//! from its [`Workers`]. In production they are threads. In a simulation they are tasks of the one
+//! runtime that owns the simulated time: then nothing of the node runs anywhere else, and every
+//! interleaving follows from the seed.
 
 use std::fmt;
 use std::io;

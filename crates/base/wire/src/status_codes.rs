@@ -1,8 +1,8 @@
-//! The facts in a node's status on which programs base decisions.
+//! Reads machine-readable conditions from a node's status response.
 //!
-//! A status describes conditions in sentences for people, and has a code beside each that a
-//! program needs. Nodes before version 0.4.0 send only the sentence. The methods here read the
-//! code, and without one compare the sentence with the words of those releases.
+//! A status describes each condition in a sentence, and those that programs act on also in a typed
+//! field. Nodes before version 0.4.0 send only the sentence. The methods here read the field, and
+//! without it compare the sentence with the text of those releases. A *range* is one shard.
 
 use crate::v1::{RangeWait, ReplicaStatus, StatusResponse, SuspensionCause};
 
@@ -17,7 +17,8 @@ impl StatusResponse {
         self.is_stalled.unwrap_or_else(by_text)
     }
 
-    /// Whether `warning`, one of the node's, says that it is unready only while ranges gain voters.
+    /// Whether `warning`, one of the node's, says that the node is not ready only because ranges
+    /// are still adding voters.
     pub fn is_growth_warning(&self, warning: &str) -> bool {
         match &self.growth_warning {
             Some(growth) => warning == growth,
@@ -27,14 +28,15 @@ impl StatusResponse {
 }
 
 impl RangeWait {
-    /// Whether a split waits, and not a move.
+    /// Whether the operation that is waiting is a split of the range, and not the move of a
+    /// replica.
     pub fn concerns_split(&self) -> bool {
         self.is_split.unwrap_or_else(|| self.reason.starts_with("cannot split yet: "))
     }
 }
 
 impl ReplicaStatus {
-    /// Returns why the range is suspended.
+    /// Returns why the range is suspended, that is, rejects all clients.
     pub fn cause_of_suspension(&self) -> SuspensionCause {
         match (self.suspension_cause(), self.suspension.as_str()) {
             (SuspensionCause::Unspecified, "") => SuspensionCause::Unspecified,

@@ -81,6 +81,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthenticateResponse> {
         let started = self.gateway.now();
         let context = self.context(&request)?;
+        // Warns, once, if the password came from another machine without TLS.
         plaintext_remote(request.extensions()).into_iter().for_each(note_open_password);
         let AuthenticateRequest { name, password } = request.into_inner();
         let result = async {
@@ -90,7 +91,8 @@ impl auth_server::Auth for Service {
             let result = self.gateway.authenticate(call, keyspace, name, password).await;
             let ApiResponse { header, value: token } = result?;
             let builder = match header.range.0 {
-                // A user of the cluster, who may have no access to the keyspace of this request.
+                // Range 0 holds the cluster's own users. Such a user may have no access to the
+                // keyspace of this request, so the header does not identify it.
                 0 => ResponseBuilder::of(header.cluster, KeyspaceId(0)),
                 _ => self.builder(&context),
             };

@@ -36,7 +36,7 @@ const LEADERLESS_CHECKS_MAX: usize = 3;
 /// of the request and its length (4 bytes up to 2 MiB).
 const ENTRY_BYTES: usize = 14 + 4;
 
-/// The services of the etcd API on one gateway.
+/// The services of the etcd API. They pass requests to the gateway, which routes them to replicas.
 #[derive(Clone, Debug)]
 pub struct Service {
     pub(crate) gateway: Gateway,
@@ -97,12 +97,13 @@ impl Service {
         let call = Call {
             identity: identity(&self.gateway, metadata, extensions),
             deadline: Deadline::after(self.gateway.limits().deadline(time)),
+            // The request may be forwarded to another node.
             direct: false,
         };
         self.check_kind(&call, &keyspace)?;
         let wants_leader = metadata.get(LEADER_HEADER).is_some_and(|value| value == "true");
         let is_led = || self.gateway.keyspace_status(&keyspace).has_leader;
-        // Other callers are rejected later, as if the keyspace did not exist.
+        // A caller who may not know of the keyspace is rejected later, as if it did not exist.
         if wants_leader && !is_led() && self.gateway.may_know_of(&call, &keyspace) {
             return Err(EtcdError::NoLeader.into());
         }
@@ -129,8 +130,8 @@ impl Service {
         Ok(self.gateway.require(&context.call, &context.keyspace, role).await?)
     }
 
-    /// Rejects a keyspace that is known not to be an etcd keyspace: native writes there do not give
-    /// the guarantees of this API.
+    /// Rejects a keyspace that is known to be *native*, that is, made for Holdfast's own API.
+    /// Writes there do not give etcd's guarantees.
     fn check_kind(&self, call: &Call, keyspace: &str) -> Result<(), Status> {
         match self.gateway.kind_for(call, keyspace) {
             Some(KeyspaceKind::Native) => {

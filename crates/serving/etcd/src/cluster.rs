@@ -106,6 +106,7 @@ impl Service {
         linearizable: bool,
     ) -> Result<MemberListResponse, Failure> {
         if linearizable {
+            // An empty linearizable read, which fails without a quorum.
             let nothing = EtcdRead { keyspace: context.keyspace.clone(), ..EtcdRead::default() };
             self.gateway.etcd_read(&context.call, nothing).await?;
         }
@@ -128,6 +129,7 @@ impl Service {
     /// Returns members with the URLs that are right for the caller's connection.
     fn for_connection(&self, mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
         let tenancy = extensions.get::<ConnectionInfo>().and_then(|ends| ends.tenancy.as_deref());
+        // The selector says how the connection chose its tenant.
         match tenancy.map(|tenancy| (tenancy.selector, &tenancy.name)) {
             Some((Selector::ServerName, tenant)) => {
                 let names = self.gateway.roles().tenants().server_names(tenant);
@@ -141,6 +143,7 @@ impl Service {
         with_scheme(members, extensions)
     }
 
+    /// Gives each member the address of its node's main client port.
     fn at_main_ports(&self, members: &mut [Member]) {
         let map = self.gateway.known_map();
         for member in members {

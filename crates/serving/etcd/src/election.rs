@@ -3,6 +3,9 @@
 //! Each candidate puts a key with its lease under the name of the election. The candidate with the
 //! oldest key is the leader, and can publish a value. [`Queue`] implements the waiting, which is
 //! the same as for locks.
+//!
+//! etcd calls locks and elections *recipes*, and the lease of a candidate its *session*. `contain`
+//! catches a panic, so that it fails only its request.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -126,6 +129,7 @@ impl Service {
         let queue = Queue::of(self, context, &name);
         let lease = queue.session(lease).await?;
         let own = queue.join(lease, value.clone()).await?;
+        // Removes the key from the queue if this future is dropped before `keep`.
         let guard = queue.guard(&own);
         let rev = i64::try_from(own.revision.0).unwrap_or(i64::MAX);
         let leader = LeaderKey { name, key: own.key.clone(), rev, lease };
@@ -138,6 +142,7 @@ impl Service {
         Ok(CampaignResponse { header, leader: Some(leader) })
     }
 
+    /// Publishes `value`, if the key of `leader` is still the one that it created.
     async fn proclaim_as(
         &self,
         context: &RequestContext,

@@ -6,6 +6,9 @@
 //!
 //! A large response reserves memory from the node's budget (`held`). If it exceeds the size of one
 //! read, or no memory is free, [`crate::large`] builds it in parts.
+//!
+//! The gateway routes each request to a replica. `Service::done` counts the result in the metrics.
+//! A [`Form`] names the message type in which the result is returned.
 
 use std::convert::identity;
 use std::time::Duration;
@@ -75,6 +78,7 @@ impl kv_server::Kv for Service {
                 stream::iter([Ok(RangeStreamResponse { range_response: Some(whole) })]).boxed()
             }));
         }
+        // Each chunk is a separate read. The first one fixes (pins) the revision for all.
         let time = context.call.deadline.remaining();
         let chunks =
             Chunks { service: self.clone(), context, read, time, pinned: None, range, count: 0 };

@@ -1,6 +1,7 @@
 //! etcd's service `Lease`: keys that live as long as a client renews their lease.
 //!
-//! etcd counts TTLs in seconds and has signed IDs; the gateway uses milliseconds and unsigned IDs.
+//! etcd counts TTLs in seconds and has signed IDs. The gateway, which routes requests to replicas,
+//! uses milliseconds and unsigned IDs. `Service::done` counts a result in the metrics.
 
 use std::time::Duration;
 
@@ -78,6 +79,7 @@ impl lease_server::Lease for Service {
             let ids = [a.id, b.id].map(|id| LeaseId(id.cast_unsigned()));
             gateway.renews_together(&caller.call, &caller.keyspace, ids)
         };
+        // Consecutive renewals that the gateway can execute together form one batch.
         let responses = in_batches(request.into_inner(), together, renew);
         Ok(Response::new(self.until_leader_lost(&context, until_failed(responses))))
     }

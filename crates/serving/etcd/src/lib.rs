@@ -1,4 +1,5 @@
-//! The etcd v3 API as a translation onto `gateway::api`.
+//! The etcd v3 API, translated into requests to the *gateway*, the part of a node that routes them
+//! to replicas.
 //!
 //! An etcd keyspace has a single range (shard), and appears to its clients as a separate etcd
 //! cluster. [`adapter`] adds the services to a client port.
@@ -62,8 +63,10 @@ pub fn adapter(options: &Options) -> Adapter {
     let threads = Threads::default();
     Adapter {
         keyspace: options.keyspace.clone(),
+        // `KV` gets most requests, so it bypasses tonic's router.
         directly: Arc::new(move |gateway| vec![Box::new(kv(gateway, &options))]),
         mount: Arc::new(move |gateway, routes| mount(gateway, &others, routes)),
+        // Plain HTTP: metrics, probes and JSON.
         pages: Arc::new(move |gateway| Pages::of(gateway, &of_pages, &threads)),
         descriptors: DESCRIPTORS,
     }

@@ -14,7 +14,7 @@ use crate::call::{Failure, RequestContext, Service};
 use crate::recipe::Queue;
 use crate::request;
 
-/// Error for a lease that expired while its owner waited.
+/// Error for a lease that expired while its owner waited. etcd calls that lease a session.
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 #[async_trait]
@@ -61,6 +61,7 @@ impl Service {
         let is_first = |first: &holdfast_kv::Entry| first.create_revision == entry.revision;
         let mut header = entry.header;
         if !entry.first.as_ref().is_none_or(is_first) {
+            // Removes the key from the queue if this future is dropped before `keep`.
             let guard = queue.guard(&entry);
             queue.wait_for_earlier(entry.revision).await?;
             let (held, own) = queue.get(entry.key.clone()).await?;

@@ -66,7 +66,8 @@ pub struct Options {
 pub struct MetricsPort {
     /// Address it listens on.
     pub address: SocketAddr,
-    /// The keyspace, if the configuration names one. Only then may it be that of a tenant.
+    /// The keyspace, if the configuration names one. The metrics of a tenant (a keyspace with its
+    /// own CA) are served only if it is named here.
     pub keyspace: Option<String>,
 }
 
@@ -78,8 +79,8 @@ pub struct Listen {
     pub address: String,
     /// The keyspace of requests on this port that specify none.
     pub keyspace: String,
-    /// Address at which clients reach it, `host:port`; if empty, the host of the main port, if this
-    /// port listens there.
+    /// Address at which clients reach it, `host:port`. If empty, they use the host of the main
+    /// port, provided that this port listens there.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advertise: String,
 }

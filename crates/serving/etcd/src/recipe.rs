@@ -79,6 +79,7 @@ impl Queue {
         let key = self.key_of(lease);
         let put = put(&key, value, lease);
         let found = EtcdOperation::Range(EtcdRange { key: key.clone(), ..EtcdRange::default() });
+        // Reads the oldest key of the queue.
         let first = || EtcdOperation::Range(self.at_the_end(EtcdOrder::Ascend)).into();
         let txn = EtcdTxn {
             compares: vec![created_at(&key, 0)],
@@ -100,9 +101,11 @@ impl Queue {
 
     /// Waits until all keys that were created before `revision` are gone.
     pub async fn wait_for_earlier(&self, revision: Revision) -> Result<(), Failure> {
+        // Keeps this wait out of the log of slow requests.
         stages::waits_by_design();
         let before = i64::try_from(revision.0).unwrap_or(i64::MAX) - 1;
         loop {
+            // Reads the newest of the earlier keys.
             let range = self.at_the_end(EtcdOrder::Descend);
             let range = EtcdRange { max_create_revision: before, ..range };
             let (header, last) = self.read(range).await?;

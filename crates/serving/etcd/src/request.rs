@@ -3,6 +3,8 @@
 //! The checks run in etcd's order, so that a request with several mistakes gets the same error.
 //! Puts and deletes become Holdfast's native commands, which cost less to execute, unless they need
 //! something that only an etcd transaction can do.
+//!
+//! As in etcd, a *range* is a read of a key or an interval.
 
 use holdfast_kv::Operation;
 use holdfast_kv::command::{
@@ -44,6 +46,7 @@ pub fn range(request: RangeRequest) -> Result<EtcdRange, EtcdError> {
         max_mod_revision: request.max_mod_revision,
         min_create_revision: request.min_create_revision,
         max_create_revision: request.max_create_revision,
+        // 0: the read is not divided into pages.
         part_bytes: 0,
     })
 }
@@ -86,8 +89,9 @@ pub fn delete_range(request: DeleteRangeRequest) -> Result<Operation, EtcdError>
     Ok(EtcdTxn { success, ..EtcdTxn::default() }.into())
 }
 
-/// Converts a transaction of at most `operations_max` operations. It counts as many as its longest
-/// list has; nested transactions may have the rest.
+/// Converts a transaction of at most `operations_max` operations. As in etcd, its size is the
+/// length of the longest of its three lists. The rest of the limit applies to each nested
+/// transaction.
 ///
 /// # Errors
 /// [`EtcdError::TooManyOperations`], and those of its steps. Whether a key is written twice is
@@ -103,6 +107,7 @@ pub fn txn(request: TxnRequest, operations_max: usize) -> Result<EtcdTxn, EtcdEr
         compares: compare.into_iter().map(convert_compare).collect(),
         success: steps(success, left)?,
         failure: steps(failure, left)?,
+        // 0: the default limit on deleted keys. Only the leader raises it.
         bulk_keys_max: 0,
     })
 }

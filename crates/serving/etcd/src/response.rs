@@ -2,6 +2,8 @@
 //!
 //! A simple put or delete runs as a *native* command, the same as from Holdfast's own API. Other
 //! requests run as an etcd transaction, with a single step unless the client sent a transaction.
+//!
+//! A *step* is one operation of a transaction. A *range* is, as in etcd, a read of an interval.
 
 use holdfast_gateway::api::Header;
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Mutation};

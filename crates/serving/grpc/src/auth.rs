@@ -1,4 +1,8 @@
 //! The gRPC service `Auth`: login, and the users and roles of the cluster.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics. `Service::administer` does all three.
 
 use holdfast_gateway::api::{Operation, Password, note_open_password};
 use holdfast_runtime::net::ConnectionInfo;

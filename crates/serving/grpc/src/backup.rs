@@ -1,7 +1,12 @@
 //! The gRPC service `Backup`, with which backups read a range and restores write to one.
 //!
-//! To "fill" a range is to load restored data into it. A restore suspends the range, so that it
-//! rejects clients, imports the data, advances its revision, and resumes it.
+//! A *range* is one shard of a keyspace. To *fill* it is to load restored data into it. A restore
+//! suspends the range, so that it rejects clients, imports the data, advances its revision, and
+//! resumes it.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics.
 
 use holdfast_gateway::api::{BackupPage, Fill, Operation};
 use holdfast_model::RangeId;

@@ -28,6 +28,7 @@ impl Service {
     /// Builds the [`Call`] of a request. A `direct` request is not forwarded to another node.
     pub(super) fn call<T>(&self, request: &Request<T>, direct: bool) -> Result<Call, ApiError> {
         let requested = timeout(request.metadata())?;
+        // `ends` describes the connection, including the client's certificate.
         let ends = self.ends.as_ref().or_else(|| request.extensions().get());
         Ok(Call {
             identity: self.gateway.caller(ends, token_header(request.metadata())),
@@ -54,7 +55,8 @@ impl Service {
         self.gateway.finished(operation, level, result.as_ref().err(), started);
         result.map(Response::new).map_err(|error| {
             let status = error.status();
-            // A load balancer moves only new connections to a node that can serve them.
+            // This node reaches fewer than half of the nodes. Close the connection, since a load
+            // balancer moves only new connections to another node.
             let is_unserved = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
             if is_unserved && self.gateway.is_cut_off() { Reconnect::after(status) } else { status }
         })
@@ -87,8 +89,8 @@ pub(super) fn until_sent<T>(
 }
 
 /// Identifies the caller of a gRPC service by the token or API key in its request, or else by the
-/// certificate of its connection. Requests to `holdfast.v1.Kv` lack the extension with the
-/// connection.
+/// certificate of its connection. Not for `holdfast.v1.Kv`, whose requests carry no
+/// [`ConnectionInfo`] extension.
 pub fn identity(gateway: &Gateway, metadata: &MetadataMap, extensions: &Extensions) -> Identity {
     gateway.caller(extensions.get::<ConnectionInfo>(), token_header(metadata))
 }

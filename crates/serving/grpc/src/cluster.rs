@@ -1,4 +1,9 @@
-//! The gRPC service `Cluster`: the cluster map, the status of nodes, and administrative changes.
+//! The gRPC service `Cluster`: the cluster map (the list of nodes, keyspaces and shards), the
+//! status of nodes, and administrative changes.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics. `Service::administer` does all three.
 
 use std::sync::Arc;
 
@@ -150,6 +155,7 @@ impl v1::cluster_server::Cluster for Service {
         Ok(Response::new(responses.boxed()))
     }
 
+    /// Fixes a *cut*: one revision for each shard, which together form a consistent state.
     async fn cut(
         &self,
         request: Request<v1::CutRequest>,

@@ -1,8 +1,12 @@
 //! The gRPC service `Kv`: reads, writes, transactions, scans and watches of keys.
 //!
-//! Each method converts its message, calls the gateway, and converts the result. A read may return
-//! `held`, its reservation in the node's memory budget for large responses, which is kept until the
-//! response has been sent.
+//! Each method converts its message, calls the gateway (which routes it to a replica), and converts
+//! the result. `Service::call` extracts the caller and the deadline; a `direct` request is not
+//! forwarded to another node. `Service::done` counts the result in the metrics, and
+//! `Service::written` also reserves memory for a large response.
+//!
+//! A read may return `held`, its reservation in the node's memory budget for large responses, which
+//! is kept until the response has been sent.
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;

@@ -1,6 +1,10 @@
 //! The gRPC service `Lease`. A lease is a renewable TTL that several keys share.
 //!
 //! Renewals arrive on a stream. Consecutive ones that the gateway can renew together form a batch.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics.
 
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;

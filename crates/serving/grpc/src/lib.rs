@@ -1,8 +1,8 @@
 //! The public gRPC API `holdfast.v1`, and the HTTP server of a node's client port.
 //!
-//! Each service converts its messages into requests to [`holdfast_gateway::api`]. Another protocol,
-//! such as etcd's, shares the port through an [`Adapter`]. Every reactor (a thread that serves
-//! connections) builds its own [`Port`].
+//! Each service converts its messages into requests to the *gateway* ([`holdfast_gateway::api`]),
+//! which routes them to replicas. Another protocol, such as etcd's, shares the port through an
+//! [`Adapter`]. Every reactor (a thread that serves connections) builds its own [`Port`].
 //!
 //! Owns: a client port with its connections and tonic services ([`port()`]), parsing of deadlines
 //! and identities, conversion of messages, and the size check that other protocols use as well.
@@ -113,6 +113,7 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
         assert!(is_set, "no other task holds the reporter");
     }
     let limit = gateway.limits().request_bytes_max;
+    // The node's memory budget for incoming requests.
     let arrivals = gateway.arrivals();
     let service = || Service { gateway: gateway.clone(), ends: None };
     // The guard refuses over-long messages first, with a better error; tonic's limit is a fallback.

@@ -1,6 +1,10 @@
 //! The gRPC service `Lock`: named locks with a TTL.
 //!
 //! Each grant has a fencing token, a number that increases every time the lock is granted.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics.
 
 use bytes::Bytes;
 use holdfast_gateway::api::{

@@ -25,6 +25,7 @@ pub(super) fn read_options(message: Option<v1::ReadOptions>) -> Result<ReadOptio
         ApiError::Invalid(format!("read level must be between 0 and 3, got {}", message.level))
     })?;
     let bound = message.max_staleness_ms;
+    // For each range (shard), the revision and time that a replica must have reached to respond.
     let points = message.min_points.into_iter().map(|p| {
         let point = Point { revision: Revision(p.revision), clock_ms: p.clock_ms };
         (RangeId(p.range_id), point)
@@ -91,7 +92,8 @@ pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
 
 pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<Put, ApiError> {
     let v1::TxnPut { key, value, ttl_ms, lease_id, return_previous, keep_expiry } = put;
-    // Clients send this TTL so that earlier releases refuse the put.
+    // With `keep_expiry`, clients send a TTL of 0, so that earlier releases, which do not know that
+    // field, reject the put.
     let ttl_ms = ttl_ms.filter(|ttl_ms| !keep_expiry || *ttl_ms != 0);
     if ttl_ms.is_some() && lease_id != 0 {
         return Err(ApiError::Invalid("cannot combine ttl_ms with lease_id".into()));
@@ -101,6 +103,7 @@ pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<P
 }
 
 pub(super) fn txn(request: v1::TxnRequest) -> Result<Txn, ApiError> {
+    // A guard comes first, and does not count towards the limit.
     let first = request.compares.first().and_then(|compare| compare.target.as_ref());
     let guards = usize::from(matches!(first, Some(v1::compare::Target::Guard(_))));
     let count = request.compares.len() - guards + request.success.len() + request.failure.len();

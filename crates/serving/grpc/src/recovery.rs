@@ -1,4 +1,7 @@
 //! The gRPC service `Recovery`, which rebuilds a cluster after a majority of its nodes is lost.
+//!
+//! `Service::administer` passes a request with its caller and deadline to the given method of the
+//! gateway, and counts it in the metrics.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

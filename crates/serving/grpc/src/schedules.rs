@@ -1,5 +1,8 @@
 //! The gRPC service `BackupSchedules`. The cluster records each schedule, and a process must claim
 //! a schedule before it runs its backups.
+//!
+//! `Service::administer` passes a request with its caller and deadline to the given method of the
+//! gateway, and counts it in the metrics.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

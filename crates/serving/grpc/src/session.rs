@@ -1,7 +1,12 @@
 //! The gRPC service `Session`.
 //!
-//! A session is the state with which one range recognizes a client's retried write, and executes it
-//! only once. The client's watermark tells the range which results it may forget.
+//! A session is the state with which one range (shard) recognizes a client's retried write, and
+//! executes it only once. The client's *watermark* is the lowest sequence number that it may still
+//! retry, so the range may forget the results of earlier writes.
+//!
+//! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
+//! another node. The gateway routes the request, and `Service::done` counts the result in the
+//! metrics.
 
 use holdfast_gateway::api::{ApiError, Operation, Session, SessionFor, SessionOf, SessionSubject};
 use holdfast_gateway::convert;

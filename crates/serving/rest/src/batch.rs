@@ -1,6 +1,8 @@
 //! `POST /v1/mget` and `POST /v1/mset`: reads and writes of many keys, with a status for each key.
 //!
 //! A batch is not atomic, except for a read with `atomic`, which runs as a transaction.
+//!
+//! A [`Problem`] is an error response.
 
 use std::fmt;
 
@@ -116,9 +118,12 @@ pub(crate) async fn read(mut request: ApiRequest) -> Result<Response, Problem> {
     let get = BatchGet { keyspace: request.keyspace.clone(), keys, read };
     let answer = request.gateway.batch_get(&request.call, get).await;
     let mut found = request.done(Operation::BatchGet, level, started, answer)?.value;
+    // The reservation of a large response in the node's memory budget.
     let held = found.iter_mut().flatten().find_map(|found| found.held.take());
     let results = found.iter().map(|item| match item {
         Ok(found) => {
+            // Expiry times use the shard's replicated clock; this offset converts them to wall
+            // time.
             let ahead_ms = request.gateway.ahead_ms(found.now_ms);
             let to_json = |entry| EntryJson { ahead_ms, ..EntryJson::of(entry) };
             ReadResult::of(found.entry.as_ref().map(to_json))

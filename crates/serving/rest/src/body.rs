@@ -13,7 +13,8 @@ use crate::problem::{Effect, Problem};
 use crate::routes::Endpoint;
 
 /// Checks that the caller is a user if the cluster has users, and that the body is complete and not
-/// encoded. `subject` is the key, or the name of the lock, in the path.
+/// encoded. `subject` is the key, or the name of the lock, in the path. A [`Problem`] is an error
+/// response.
 pub(crate) async fn admit(
     gateway: &Gateway,
     call: &Call,

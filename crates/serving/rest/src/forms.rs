@@ -1,6 +1,8 @@
 //! The JSON encoding of entries and request bodies, which matches `holdfast -o json`.
 //!
 //! Bytes that are not UTF-8 are encoded in base64, in a field whose name ends in `_base64`.
+//!
+//! A [`Problem`] is an error response. A *range* is one shard of a keyspace.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -116,6 +118,7 @@ pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
     let mut parser = serde_json::Deserializer::from_slice(body);
+    // `Quoting` shortens the strings that errors quote.
     let read = T::deserialize(Quoting(&mut parser)).and_then(|read| parser.end().map(|()| read));
     read.map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
 }

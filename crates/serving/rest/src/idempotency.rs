@@ -1,7 +1,7 @@
 //! Executes a write with an `Idempotency-Key` only once.
 //!
-//! The write runs in a *session*, in which a range remembers its result and returns it for a retry.
-//! The session's client ID is a hash of the key, so every node finds the same session.
+//! The write runs in a *session*, in which a range (shard) remembers its result and returns it for
+//! a retry. The session's client ID is a hash of the key, so every node finds the same session.
 //!
 //! From cluster version 5 on, the hash also covers the user, so that the keys of different users do
 //! not collide. A write and its retry may lie on different sides of that upgrade. Around it, a node
@@ -49,8 +49,8 @@ pub(crate) async fn session(
         std::mem::swap(&mut client, other);
     }
     check_not_replaced(request, client, keys)?;
-    // A range that has split before the session was opened has a child without it. Each round has
-    // narrower spans than the previous one.
+    // If a range splits before the session is opened, the new half lacks the session. So repeat
+    // until the keys are in no further ranges.
     let mut opened = BTreeSet::new();
     while !ranges.is_empty() {
         open(request, client, &ranges).await?;
@@ -84,6 +84,7 @@ async fn open(
 ) -> Result<(), Problem> {
     let is_large = request.gateway.version() >= MORE_SESSIONS_VERSION
         && request.gateway.may_split(&request.keyspace);
+    // The size of this node's quota of idempotency keys in each range.
     let size = if is_large { ShareSize::Large } else { ShareSize::Normal };
     let new = request.key_quota.admit(client, ranges, size, request.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
@@ -107,8 +108,9 @@ async fn open(
     try_join_all(opened).await.map(drop).map_err(not_opened)
 }
 
-/// Rejects a retry of a write that this node has sent to a keyspace that was replaced since. The
-/// new keyspace lacks the session with the result, although its data may include the write.
+/// Rejects a retry of a write that this node has sent to a keyspace whose name now belongs to
+/// another one, as after a restore. The new keyspace lacks the session with the result, although
+/// its data may include the write.
 fn check_not_replaced(
     request: &ApiRequest,
     client: ClientId,

@@ -1,9 +1,9 @@
-//! Limits how many idempotency keys this node admits to each range.
+//! Limits how many idempotency keys this node admits to each range (shard).
 //!
 //! Each `Idempotency-Key` opens a session, the state with which a range recognizes a retried write.
 //! It occupies one of the range's [`SESSIONS_PER_RANGE_MAX`] until [`KEPT_S`] after its last use.
 //! SDK clients need sessions too, and a single script could use them all up. So a node counts the
-//! keys that it admits to a range, and rejects further ones beyond its [share](ShareSize).
+//! keys that it admits to a range, and rejects further ones beyond a fixed number, its *share*.
 //!
 //! The sessions cannot be closed earlier, because they store the responses for retries.
 
@@ -35,7 +35,7 @@ const KEPT_S: u32 = SESSION_IDLE_MAX.as_secs() as u32 + 5 * 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ShareSize {
     Normal,
-    /// For a range that may split.
+    /// For a range that may split, which allows more sessions.
     Large,
 }
 
@@ -110,8 +110,9 @@ impl KeyQuota {
         })
     }
 
-    /// Returns whether all sessions have expired that were opened while users shared their keys.
-    /// Call it only once they no longer do: the time counts from the first call.
+    /// Returns whether the sessions from before cluster version 5, when all users had the same
+    /// idempotency keys, have expired. Call it only from that version on: the time counts from the
+    /// first call.
     pub fn has_outlived_shared(&self, now: Duration) -> bool {
         let since = *self.per_user_since.get_or_init(|| now);
         now.saturating_sub(since).as_secs() > u64::from(KEPT_S)

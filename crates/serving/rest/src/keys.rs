@@ -1,7 +1,9 @@
 //! The handlers that read keys: a single key, a page of a listing, and the history of a key.
 //!
 //! A [`Tag`] is an ETag, which identifies the revision of a value. Expiry times use the replicated
-//! clock of a range; `ahead_ms` converts them into wall-clock time.
+//! clock of a range (shard); `ahead_ms` converts them into wall-clock time. `held` is the
+//! reservation of a large response in the node's memory budget, and a [`Problem`] is an error
+//! response.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};

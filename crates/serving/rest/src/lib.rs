@@ -1,5 +1,5 @@
-//! The REST API: keys, watches and locks over plain HTTP, as a translation onto
-//! [`holdfast_gateway::api`].
+//! The REST API: keys, watches and locks over plain HTTP. Requests are translated for the gateway
+//! ([`holdfast_gateway::api`]), which routes them to replicas.
 //!
 //! Owns: the routes ([`ROUTES`]) and their description in OpenAPI ([`DESCRIPTION`]), the JSON
 //! encoding, error responses, and server-sent events with the IDs from which they resume.

@@ -6,6 +6,8 @@
 //!
 //! Each grant has a *fencing token*, which increases with every grant, and a *guard*, a string with
 //! which a write can require that the grant still holds.
+//!
+//! The `subject` of a request is the lock name in its path, and a [`Problem`] is an error response.
 
 use std::time::Duration;
 
@@ -131,6 +133,7 @@ pub(crate) async fn acquire(mut request: ApiRequest) -> Result<Response, Problem
     let answer = request.gateway.acquire(&request.call, acquire).await;
     let ApiResponse { header, value } = request.done(Operation::Lock, None, started, answer)?;
     let ttl_ms = value.state.expires_at_ms.saturating_sub(header.clock_ms);
+    // No token: another owner holds the lock.
     if value.token == 0 {
         let listed = LockJson { name: &request.subject, state: &value.state, ttl_ms };
         return Err(Problem::lock_held(serde_json::to_value(listed).unwrap_or_default()));

@@ -29,7 +29,9 @@ const PERMIT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A request to the REST API, with its path and query parsed.
 pub(crate) struct ApiRequest {
+    /// Routes the request to a replica.
     pub gateway: Gateway,
+    /// The caller's identity and the deadline.
     pub call: Call,
     /// The keyspace; empty means `default`.
     pub keyspace: String,

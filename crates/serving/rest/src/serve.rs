@@ -3,6 +3,9 @@
 //! The thread of the HTTP port also serves health checks, so long JSON documents are parsed and
 //! encoded on a separate thread. A single raw value needs no conversion, and stays on the port's
 //! thread.
+//!
+//! The *gateway* routes requests to replicas, and a [`Problem`] is an error response. The
+//! [`Effect`] of a request says whether it writes, and whether it is safe to repeat.
 
 use std::sync::{Arc, OnceLock};
 
@@ -36,7 +39,9 @@ const LOCK_BODY_BYTES_MAX: usize = 16 * 1_024;
 #[derive(Debug)]
 pub struct Api {
     gateways: OnceLock<Gateways>,
+    /// Limits the number of watches and other requests that wait.
     wait_permits: Arc<Semaphore>,
+    /// Limits the number of idempotency keys.
     key_quota: Arc<KeyQuota>,
     /// The threads for long documents, started by the first one.
     thread: OnceLock<Reactors>,
@@ -47,8 +52,8 @@ pub struct Api {
 struct Gateways {
     /// For the thread of the HTTP port.
     port: Gateway,
-    /// For the thread with long documents. Reads do not wait for each other there, since one task
-    /// may occupy that thread for a long time.
+    /// For the thread with long documents. It does not batch reads, since one task may occupy that
+    /// thread for a long time.
     documents: Gateway,
 }
 
@@ -132,6 +137,7 @@ impl Api {
                 body
             }
         };
+        // Starts timing the request, for the log of slow requests.
         let arrived = gateway.arrival(RequestName::Route(route.method, route.path), &head.headers);
         let request = ApiRequest {
             gateway: gateway.clone(),

@@ -1,12 +1,12 @@
 //! Entity tags (ETags), such as `"7"` or `"7-12.c0ffee42"`, for conditional requests.
 //!
 //! A tag begins with the revision of the value. Revisions start again when a keyspace is dropped
-//! and created again. So in a keyspace that can be dropped, the ID of the range follows, which is
-//! never reused, and 32 bits of the cluster ID. The first keyspace with a name needs these too,
-//! because its tags are the ones that must not match later. The raw and the JSON representation
-//! share a tag; `Vary` distinguishes them.
+//! and created again. So in a keyspace that can be dropped, the tag also has a *scope*: the ID of
+//! the range (shard), which is never reused, and 32 bits of the cluster ID. Even a keyspace that
+//! was never dropped adds it, so that its tags cannot match in a successor. The raw and the JSON
+//! representation share a tag; `Vary` distinguishes them.
 //!
-//! After a split, a value keeps its revision. A tag of the parent also matches in the child.
+//! When a range splits, its values keep their revisions, and its tags also match in the new range.
 //!
 //! Clients also build tags from revisions. Such a tag matches that revision in any range.
 //!

@@ -3,6 +3,9 @@
 //! The body has a list of comparisons (`if`), the steps to run if they all hold (`then`), and the
 //! steps to run otherwise (`else`). This module converts it into a [`Txn`], and its result into
 //! JSON.
+//!
+//! A [`Problem`] is an error response. Each `*_base64` field is an alternative for bytes that are
+//! not UTF-8.
 
 use std::collections::BTreeMap;
 

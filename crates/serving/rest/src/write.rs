@@ -4,6 +4,9 @@
 //! with several ETags or with `keep_ttl`, depend on the current entry. They read it first, write on
 //! the condition that it is unchanged, and retry otherwise. The parameter `guard` also requires
 //! that the caller still holds a lock.
+//!
+//! A [`Tag`] is an ETag: the revision of a value and, optionally, its *range* (shard). The
+//! `subject` of a request is the key in its path, and a [`Problem`] is an error response.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -119,6 +122,7 @@ struct GivenEntry {
 }
 
 fn value_of(request: &mut ApiRequest) -> Result<Bytes, Problem> {
+    // `_arrival` keeps the body's memory reserved until it is parsed.
     let (body, _arrival) = request.take_body();
     if !is_json(&request.headers) {
         return Ok(body);

@@ -54,7 +54,9 @@ struct Reading {
     monotonic: Duration,
     wall: Duration,
     rate_permille: u32,
+    /// Whether the clock has stopped, and loses the time that passes.
     frozen: bool,
+    /// Whether the process is paused. It sees the clock jump ahead when it resumes.
     paused: bool,
 }
 

@@ -42,6 +42,7 @@ struct Version {
     is_truncation: bool,
 }
 
+/// One page: its content on the device, as readers see it, and its un-synced versions.
 #[derive(Clone, Debug, Default)]
 struct Slot {
     durable: Page,
@@ -49,6 +50,7 @@ struct Slot {
     versions: Vec<Version>,
 }
 
+/// An un-synced length of the file.
 #[derive(Clone, Copy, Debug)]
 struct Length {
     bytes: u64,

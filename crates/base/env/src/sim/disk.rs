@@ -105,12 +105,14 @@ pub(super) struct State {
     pub(super) tree: Tree,
     faults: Faults,
     pub(super) counters: DiskCounters,
+    /// The number of the mutation during which the power fails.
     cut_at: Option<u64>,
+    /// Whether the power has failed.
     is_cut: bool,
     capacity_bytes: Option<u64>,
     /// See [`SimDisk::set_inodes`].
     inodes_max: Option<u64>,
-    /// See [`SimDisk::copying`].
+    /// Whether the file system copies on write; see [`SimDisk::copying`].
     is_copying: bool,
     pub(super) locked: BTreeSet<Inode>,
 }
@@ -120,10 +122,12 @@ pub(super) enum Verdict {
     Proceed,
     /// The power fails during this call: a sync does not happen, any other call may or may not.
     Cut,
+    /// An injected fault affects this call.
     Strike(Effect),
 }
 
 impl State {
+    /// Counts a call, and decides whether a power cut or an injected fault affects it.
     pub(super) fn enter(&mut self, operation: Operation, path: &Path) -> io::Result<Verdict> {
         if self.is_cut {
             return Err(power_cut());

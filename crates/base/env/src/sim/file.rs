@@ -1,4 +1,7 @@
 //! Open files and held locks of a simulated disk.
+//!
+//! `announce` shows a call to the test's observers. `enter` then returns its [`Verdict`]: the call
+//! proceeds, the power fails during it (`Cut`), or an injected fault affects it (`Strike`).
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -59,8 +62,9 @@ impl File for SimFile {
         Ok(count)
     }
 
-    /// There is no page cache, except in simulations that shrink limits (`squeeze`): there, it
-    /// holds what begins at an even offset. Faults of the device do not reach it.
+    /// Reads from the simulated page cache. There is none, except in some simulations that shrink
+    /// limits (`squeeze`): there, every read at an even offset hits it. Injected faults do not
+    /// apply.
     fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
         if !crate::squeezed!("page cache", false, true) || !offset.is_multiple_of(2) {
             return false;

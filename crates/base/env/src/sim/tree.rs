@@ -55,8 +55,8 @@ impl Change {
     }
 }
 
-/// Files and names of changes, to find the others that depend on them among thousands: two changes
-/// of the same file or name have another meaning without each other.
+/// The files and names that a set of changes affects. Another change depends on the set if it
+/// affects one of them.
 #[derive(Default)]
 struct Touched<'a> {
     inodes: BTreeSet<Inode>,
@@ -75,6 +75,7 @@ impl<'a> Touched<'a> {
     }
 }
 
+/// The entries of a directory as readers see them (`live`), and as they are on the device.
 #[derive(Clone, Debug, Default)]
 struct Directory {
     live: BTreeMap<OsString, Inode>,
@@ -90,9 +91,12 @@ enum Node {
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     nodes: BTreeMap<Inode, Node>,
+    /// Changes of directories that have not been synced.
     pending: Vec<Change>,
+    /// The number of open handles of each file.
     handles: BTreeMap<Inode, usize>,
     next: u64,
+    /// The number of names removed since unreachable files were last freed.
     unlinked: usize,
 }
 

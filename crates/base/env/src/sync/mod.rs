@@ -9,7 +9,7 @@
 //! loom's atomics cannot be, since they are objects with an identity; and arc-swap and the block
 //! cache are third-party code that loom cannot look into. Here an atomic keeps its layout and gains
 //! a switch before every use. The price is the weak memory orders: shuttle runs only sequentially
-//! consistent schedules. The rules for those orders are written beside the code in `node.rs`.
+//! consistent schedules. The storage engine's `memtable/node.rs` explains its memory orders.
 //!
 //! Must never know: what is protected.
 

@@ -16,6 +16,7 @@ use super::der::{self, SEQUENCE, Value, Values};
 const OBJECT_ID: u8 = 0x06;
 /// Characters in UTF-8 or a subset of it: UTF8String, PrintableString, IA5String.
 const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
+// The DER tags of the kinds of subject alternative names.
 const DNS_NAME: u8 = 0x82;
 const URI: u8 = 0x86;
 const IP_ADDRESS: u8 = 0x87;

@@ -27,9 +27,9 @@ pub(super) fn stamps(files: &Files) -> Stamps {
 
 /// The metadata of the files at earlier checks.
 pub(super) struct FileChanges {
-    /// At the last check.
+    /// The stamps at the last check.
     last: Stamps,
-    /// Before they were read, with success or without.
+    /// The stamps just before the files were last read, whether or not that succeeded.
     read: Stamps,
     /// The time and the problem of the last read, if it failed.
     failed: Option<(Instant, Error)>,

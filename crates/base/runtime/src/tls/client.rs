@@ -1,4 +1,7 @@
 //! TLS for outgoing connections, of clients and of nodes that connect to their peers.
+//!
+//! A [`Keyring`] loads and reloads the certificate files, and [`Material`] is their current
+//! content.
 
 use std::io;
 use std::net::SocketAddr;
@@ -36,6 +39,7 @@ pub struct Servers {
 struct Shared {
     keyring: Arc<Keyring>,
     servers: Servers,
+    /// Rebuilt when the content of the files changes.
     config: Derived<ClientConfig>,
     /// The time of the last check of the files, unless the keyring is refreshed elsewhere. The
     /// inner value is `None` during a check.
@@ -122,14 +126,15 @@ impl ClientTls {
         let connecting = TlsConnector::from(config).connect(name.clone(), ReadAhead::new(carrier));
         let stream = connecting.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        // The identity in the server's verified certificate.
         let proven = proven(Some(chain), Some(&material.nodes));
         if self.0.servers.are_nodes && !proven.as_ref().is_some_and(|proven| proven.is_node) {
             let problem = format!("is not a node certificate: it lacks {}", material.nodes);
             let problem = problems::refusal(problem);
             return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
         }
-        // Files that are read as soon as they change may be half updated, so they close no
-        // connection.
+        // Only a keyring that is refreshed elsewhere closes connections when trust changes.
+        // `reload` reads files as soon as they change, and may find them half updated.
         let is_followed = self.0.checked_at.is_none();
         let are_nodes = self.0.servers.are_nodes;
         let peer =

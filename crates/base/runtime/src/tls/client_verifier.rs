@@ -23,9 +23,11 @@ use super::{ClientAuth, PortRules, Tenants, problems, versions};
 
 /// Verifies the certificate of one client or node that connects.
 pub(super) struct ClientVerifier {
+    /// The node's own certificate, key and trusted CAs.
     pub material: Arc<Material>,
     pub rules: PortRules,
     pub tenants: Arc<Tenants>,
+    /// The port and the server name (SNI) through which the client connects.
     pub entrance: Entrance,
     /// The tenant that the server name or the port selects.
     pub selected: Option<Arc<Tenant>>,
@@ -113,7 +115,8 @@ impl ClientCertVerifier for ClientVerifier {
         let is_ignored = match self.rules.client_auth {
             // Only tenants were asked.
             ClientAuth::None => true,
-            // Without tenants, the client would have known to withhold it.
+            // The request listed no CAs, because of the tenants. A client with a certificate of an
+            // unknown CA would otherwise have withheld it.
             ClientAuth::Optional if self.asks_for_any && self.selected.is_none() => {
                 verified.as_ref().err() == Some(&CertificateError::UnknownIssuer.into())
             }

@@ -1,5 +1,7 @@
 //! Loads and validates the CAs, certificate, key and revocation lists of a node or client, and
 //! reloads them when their files change.
+//!
+//! A *tenant* is a group of clients with a CA and a keyspace of their own.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -65,7 +67,9 @@ impl Demands {
 
 /// The validated content of the files.
 pub(super) struct Material {
+    /// Our certificate chain with its private key, if there is one.
     pub(super) key: Option<Arc<CertifiedKey>>,
+    /// The names that identify the certificate of a node.
     pub(super) nodes: NodeNames,
     pub(super) verifier: Arc<Verifier>,
     /// The number of certificates on the revocation lists that count.
@@ -91,6 +95,7 @@ pub struct Keyring {
     nodes: NodeNames,
     material: Mutex<Arc<Material>>,
     changes: Mutex<FileChanges>,
+    /// The connections to verify again when the files change.
     open: OpenConnections,
     /// Files that could not be used.
     bad_files: AtomicU64,

@@ -6,6 +6,9 @@
 //!
 //! Connections between nodes last forever. If they kept the certificates of a replaced CA, removing
 //! that CA would close all of them at once. So they are renewed earlier, one node at a time.
+//!
+//! [`Material`] is the loaded content of this node's certificate files, with a verifier for its
+//! CAs.
 
 use std::collections::HashMap;
 use std::io;
@@ -28,6 +31,7 @@ pub(super) struct PeerCertificate {
     pub(super) chain: Vec<CertificateDer<'static>>,
     /// The name under which it was dialled, if it is a server.
     dialled: Option<ServerName<'static>>,
+    /// The time of the handshake, at which the certificate is verified again.
     pub(super) since: UnixTime,
     /// The CA of our certificate at the handshake, if the connection is between nodes.
     own_ca: Option<Arc<[u8]>>,

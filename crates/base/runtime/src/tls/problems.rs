@@ -49,8 +49,8 @@ pub(super) fn of_certificate(error: &Error) -> String {
                 ),
             }
         }
-        // All but the first: a CA of the same name, but with another key. The verifier has ruled
-        // out that the key or the signature is of an unsupported kind.
+        // The last two mean that a trusted CA has the issuer's name, but another key. The verifier
+        // has ruled out that the key or the signature is of an unsupported kind.
         CertificateError::UnknownIssuer
         | CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {

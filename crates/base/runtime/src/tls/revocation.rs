@@ -29,11 +29,11 @@ const INTEGER: u8 = 0x02;
 const EXTENSIONS: u8 = 0xa0;
 /// The beginning of the remedy for a list of an unsupported kind.
 const REGENERATE: &str = "generate it again with `openssl ca -gencrl -md sha256`";
-/// 2.5.29.20
+/// The OID of the extension `cRLNumber`, 2.5.29.20.
 const NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
-/// 2.5.29.28
+/// The OID of `issuingDistributionPoint`, 2.5.29.28.
 const DISTRIBUTION_POINT: &[u8] = &[0x55, 0x1d, 0x1c];
-/// 2.5.29.35
+/// The OID of `authorityKeyIdentifier`, 2.5.29.35.
 const KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 0x23];
 
 /// The newest list of one CA, or of one part of its certificates.

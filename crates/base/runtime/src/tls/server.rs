@@ -1,5 +1,8 @@
 //! TLS for incoming connections: the handshake, the authentication of clients, and the selection of
 //! a *tenant*, a group of clients with a CA and a keyspace of their own.
+//!
+//! The [`Keyring`] holds the node's certificates. A [`Carrier`] is the byte stream of a connection,
+//! and [`Ends`] has its addresses and the client's verified identity (`proven`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +19,7 @@ use super::encrypted::Encrypted;
 use super::keyring::Keyring;
 use super::open::PeerCertificate;
 use super::tenants::{Directory, Entrance};
-use super::{Protocol, Proven, Tenancy, complaints, plain, problems, proven};
+use super::{Protocol, Proven, Tenancy, plain, problems, proven, refusal_log};
 use crate::carrier::Carrier;
 use crate::net::{BoxFuture, Ends, Listener, Net, OPENING_MAX, Stream};
 use crate::{Elapsed, timeout};
@@ -54,6 +57,7 @@ pub struct PortRules {
 struct Shared {
     keyring: Arc<Keyring>,
     rules: PortRules,
+    /// Whether the port serves tenants, and the keyspace to which it is dedicated.
     entrance: Entrance,
 }
 
@@ -77,8 +81,8 @@ impl ServerTls {
         Self(Arc::new(Shared { keyring: keyring.clone(), rules, entrance: Entrance::default() }))
     }
 
-    /// Lets the port serve tenants too. If it is dedicated to a `keyspace`, the others need their
-    /// server names.
+    /// Lets the port serve tenants too. If it is dedicated to a `keyspace`, clients of other
+    /// tenants must select theirs by its server name (SNI).
     #[must_use]
     pub fn with_tenants(self, keyspace: Option<&str>) -> Self {
         let keyspace = keyspace.map(Arc::from);
@@ -107,7 +111,7 @@ impl ServerTls {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {}
             _ => {
                 self.0.keyring.refused.fetch_add(1, Ordering::Relaxed);
-                complaints::refused(from, &error);
+                refusal_log::refused(from, &error);
             }
         }
         if let Some(carrier) = carrier {
@@ -204,7 +208,7 @@ impl ServerTls {
 pub(crate) fn note_stray(from: SocketAddr, first: u8) {
     if first == HANDSHAKE {
         let problem = "it uses TLS, but this port does not: set tls.dir, or connect without TLS";
-        complaints::refused(from, problem);
+        refusal_log::refused(from, problem);
     }
 }
 

@@ -23,13 +23,15 @@ use super::unsupported::Unsupported;
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    /// Has a root CA of every name.
+    /// The verifiers that trust the first root CA of each name.
     first: Pair,
+    /// The verifiers for further CAs of the same names, and for other orders of the lists.
     others: Vec<Pair>,
     roots: Vec<TrustAnchor<'static>>,
 }
 
-/// Verifiers with root CAs of distinct names, and with lists in one order.
+/// A server and a client verifier with the same root CAs, whose names are distinct, and the same
+/// order of revocation lists.
 #[derive(Debug)]
 struct Pair {
     servers: Arc<WebPkiServerVerifier>,

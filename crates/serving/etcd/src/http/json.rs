@@ -53,7 +53,8 @@ pub(super) fn method_of(path: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.service == *service && method.name == *name)
 }
 
-/// Calls `method` with a request from [`request_of`] and returns the response as JSON.
+/// Calls `method` with a request from [`request_of`] and returns the response as JSON. `reconnect`
+/// closes the client's connection after an error that calls for another node.
 pub(super) async fn respond(
     mut routes: Routes,
     method: &Method,
@@ -65,7 +66,9 @@ pub(super) async fn respond(
         Err(status) => return refusal(&status),
     };
     let Ok(mut response) = routes.call(request).await;
+    // A service supplies a very long message as a `Splice`, which becomes the body here.
     Splice::apply(&mut response);
+    // A large response has a reservation in the node's memory budget.
     let held = response.extensions_mut().remove::<HeldReservation>();
     let mut reader = MessageReader { reconnect, ..MessageReader::of(response) };
     if method.returns_stream {

@@ -48,7 +48,7 @@ pub struct Pages {
     node: OnceLock<RunningNode>,
 }
 
-/// A running node: its API, and the services on it.
+/// A running node: its gateway, which routes requests to replicas, and the gRPC services on it.
 #[derive(Debug)]
 struct RunningNode {
     gateway: Gateway,
@@ -61,6 +61,7 @@ struct Target<'a> {
     keyspace: &'a str,
     /// Whether the operator has opened the metrics of the keyspace to everyone on this port.
     is_published: bool,
+    /// The caller's identity and the deadline.
     call: Call,
 }
 
@@ -70,7 +71,7 @@ struct Target<'a> {
 pub(crate) struct Threads {
     json: Arc<OnceLock<Reactors>>,
     metrics: Arc<OnceLock<Reactors>>,
-    /// It is checked on the thread of the metrics.
+    /// The cached readiness of the node, which is computed on the metrics thread.
     readiness: readiness::Readiness,
 }
 

@@ -32,6 +32,7 @@ struct Open {
     left_bytes: usize,
     /// Number of the list whose items are being written.
     list: Option<u32>,
+    /// Whether its opening brace has been written.
     has_begun: bool,
 }
 
@@ -40,6 +41,7 @@ struct Head {
     number: u32,
     /// Length of the head, which includes the value of a number.
     bytes: usize,
+    /// Length of the bytes after the head; 0 for a number.
     content_bytes: usize,
 }
 

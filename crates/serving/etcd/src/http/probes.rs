@@ -2,6 +2,9 @@
 //!
 //! They need no credentials. A detailed reason may name any keyspace or range, so only callers who
 //! may monitor all keyspaces get one.
+//!
+//! [`Pages`] is the shared state of etcd's HTTP endpoints. A [`Target`] is the keyspace and the
+//! caller of one probe.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -41,9 +44,11 @@ enum Check {
     /// or has its replicas elsewhere, and a supervisor would then restart a node that serves other
     /// keyspaces.
     Threads,
+    /// No corruption alarm is raised, and this node's replica has not failed.
     Intact,
     SerializableRead,
     LinearizableRead,
+    /// This node's replica is not a Raft learner.
     NonLearner,
 }
 

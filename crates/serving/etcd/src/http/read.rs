@@ -99,6 +99,7 @@ impl<'de> Visitor<'de> for OfField {
         if field.is_list {
             return text.deserialize_any(List(field)).map(Some);
         }
+        // `One` reads a single value of the field's type.
         let Some(value) = One(&field.kind).deserialize(text)? else { return Ok(None) };
         let has_presence = field.oneof.is_some() || matches!(field.kind, Kind::Message(_));
         let mut encoded = Vec::new();
@@ -136,7 +137,7 @@ impl<'de> Visitor<'de> for List {
     }
 }
 
-/// A value, as far as it is encoded without its field.
+/// A protobuf value without its field number.
 enum Value {
     Number(u64),
     Bytes(Vec<u8>),

@@ -2,6 +2,9 @@
 //!
 //! The metrics of a tenant (a keyspace with its own CA) are private, unless the operator has
 //! published them on a metrics port.
+//!
+//! [`Pages`] is the shared state of etcd's HTTP endpoints. A [`Target`] is the keyspace and the
+//! caller of one scrape.
 
 use std::sync::Arc;
 
@@ -44,6 +47,7 @@ pub(super) async fn of_all(State(pages): State<Arc<Pages>>, head: Parts) -> Scra
     render(&pages, gateway.clone(), scope).await
 }
 
+/// Renders the page on the metrics thread. A panic fails only this scrape.
 async fn render(pages: &Pages, gateway: Gateway, scope: Scope) -> Scrape {
     let options = pages.options.clone();
     let page = async move {

@@ -54,9 +54,12 @@ impl Service {
         // The watch is authorized for these keys, and outlives the token that it was opened with.
         context.call.identity = Identity::system();
         let reader = Reader::new(&self, &context, header, false);
+        // Waits for a reservation in the node's memory budget for responses.
         let held =
             self.gateway.hold_answer(&context.keyspace, WORKING_BYTES, reader.deadline()).await?;
         let events = std::mem::take(&mut response.events);
+        // A `Source` says how the second pass obtains a part, and a `Measure` has its length and
+        // hash.
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for events in events.chunk_by(is_same_revision) {

@@ -45,7 +45,8 @@ enum Part {
         source: Source,
         measure: Measure,
     },
-    /// The memory of earlier parts, which is released when they have been sent.
+    /// The reservation of earlier parts in the node's memory budget. It is released when they have
+    /// been sent.
     Memory {
         _held: HeldReservation,
     },
@@ -53,7 +54,7 @@ enum Part {
 
 /// The way to obtain the items of a part.
 pub(super) enum Source {
-    /// Reading a range.
+    /// Reading an interval of keys.
     Range(EtcdRange),
     /// Looking up keys.
     Keys { keys: Vec<Bytes>, revision: i64 },
@@ -61,7 +62,8 @@ pub(super) enum Source {
     Entries(Vec<Entry>),
     /// Adding the previous versions to events of one revision.
     Events(Vec<Event>),
-    /// Unpacking changes of one revision, and adding their previous versions if they are wanted.
+    /// Unpacking changes of one revision, each of which may stand for many deleted keys, and adding
+    /// their previous versions if they are wanted.
     Packed { changes: Vec<holdfast_kv::Event>, previous: bool },
 }
 

@@ -14,6 +14,9 @@
 //! As in etcd, a *range* here is a read of an interval. A transaction first runs as a [`skeleton`],
 //! which returns no entries.
 //!
+//! The `hold_*` methods of the gateway reserve memory in the node's budget for responses, and
+//! `held` is such a reservation.
+//!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
 //! * A part that differs from the first pass is not sent, so the message stays incomplete.

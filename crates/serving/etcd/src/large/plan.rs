@@ -3,6 +3,9 @@
 //! The transaction has already run as a [skeleton](super::skeleton): with its compares and writes,
 //! but without returning entries. The planner walks the steps of the skeleton's response, and reads
 //! the entries that each step would have returned. As in etcd, a *range* is a read of an interval.
+//!
+//! A [`Layout`] lists the parts of the encoded response with their lengths. The second pass reads
+//! and sends them.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

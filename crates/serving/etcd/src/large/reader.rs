@@ -1,8 +1,8 @@
 //! The reads from which one large response is built.
 //!
-//! They are pinned to the revision that the request has seen, so both passes over the data get the
-//! same entries. As in etcd, a *range* is a read of an interval, except in `Header.range`, which is
-//! the keyspace's shard.
+//! A first pass measures the response, and a second pass sends it. All reads are pinned to the
+//! revision that the request has seen, so both passes get the same entries. As in etcd, a *range*
+//! is a read of an interval, except in `Header.range`, which is the keyspace's shard.
 
 use std::time::Duration;
 
@@ -74,7 +74,8 @@ impl Reader {
         Deadline::after(self.timeout)
     }
 
-    /// Returns a failure as the client must see it. Other errors would claim that nothing changed.
+    /// Returns a failure as the client must see it. If the request has written, that is an unknown
+    /// outcome, because any other error would imply that nothing changed.
     pub fn reported(&self, failure: Failure) -> Failure {
         if !self.has_changed {
             return failure;
@@ -124,6 +125,7 @@ impl Reader {
         let mut context = self.context.clone();
         context.call.deadline = self.deadline();
         let Header { range, revision, .. } = self.header;
+        // Any replica may respond once it has applied this revision.
         let min_points = vec![(range, Point { revision, clock_ms: 0 })];
         // The rate limit does not delay these reads, because other responses wait for the memory.
         let read = ReadOptions { min_points, is_admitted: true, ..read_options(true) };

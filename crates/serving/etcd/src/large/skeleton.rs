@@ -2,6 +2,9 @@
 //!
 //! The entries are read afterwards, at the revision before the transaction. That revision does not
 //! show what an earlier step has written, so a step that may see such a write stays as it is.
+//!
+//! This lets a transaction commit even if its response is too large for one read. An *entry* is a
+//! key with its value, and a *step* is one operation, such as a `Range` (a read of an interval).
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,10 @@
 //!
 //! Only the keys and their metadata are sorted in memory, and the second pass looks up the values.
 //! Sorting by value needs the values too.
+//!
+//! The first pass builds the [`Layout`] of the response: its parts, each with a [`Measure`]
+//! (encoded length and hash). A *range* is a read of an interval. *Spare* memory is taken from the
+//! node's budget for responses without waiting, and only while half of that stays free.
 
 use std::borrow::Borrow;
 
@@ -47,6 +51,7 @@ impl Sorter {
         range: &EtcdRange,
     ) -> Result<bool, Stop> {
         let (mut rows, held) = self.gather(reader, range).await?;
+        // Sorts the rows, and truncates them to the limit.
         let more = range.arrange(&mut rows);
         self.used_bytes += weight(&rows);
         let parts = split(rows.iter().map(|row| row.measure), PART_BYTES);

@@ -18,7 +18,7 @@ use holdfast_wire::v1::{BackupReadRequest, BackupReadResponse, CutRequest, Relea
 
 /// Time for which a mark is kept if its node crashes or its client stalls: one hour.
 const KEEP_MS: u64 = 3_600 * 1_000;
-/// Number of times that a mark is released.
+/// Number of times that the release is sent, since the first one may overtake the cut.
 const RELEASES: usize = 2;
 /// Timeout for creating or releasing a mark. A snapshot can succeed without either.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -27,6 +27,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Mark {
     gateway: Gateway,
     keyspace: String,
+    /// The unique name under which the mark is created and released; empty if there is no mark.
     holder: String,
 }
 
@@ -50,7 +51,7 @@ impl Mark {
             keep_ms: KEEP_MS,
             ..CutRequest::default()
         };
-        // It exists before the request, which the client may cancel at any moment.
+        // Built before the request is sent, so that a cancellation drops it and releases the mark.
         let mut mark = Self { gateway: gateway.clone(), keyspace: keyspace.to_owned(), holder };
         match gateway.cut(&system_call(Deadline::after(WAIT_MAX)), request).await {
             Err(ApiError::FailedPrecondition(_)) => {
@@ -72,6 +73,7 @@ impl Mark {
             prefix: page.prefix.clone(),
             since: Some(page.revision),
             upto: Some(page.revision),
+            // Includes each key's newest version at or before `since`.
             with_base: true,
             cursor: page.cursor.clone(),
             bytes_max: page.bytes_max,

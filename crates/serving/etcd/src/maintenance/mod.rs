@@ -103,6 +103,7 @@ impl maintenance_server::Maintenance for Service {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let started = self.gateway.now();
         let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
+        // A snapshot is charged to the node's memory budget for incoming requests.
         let budget = self.gateway.arrivals().of(request.extensions().get());
         let result =
             snapshot::snapshot(self.clone(), context, budget, self.cluster_version()).await;
@@ -129,6 +130,7 @@ impl maintenance_server::Maintenance for Service {
         if request.action() != DowngradeAction::Cancel {
             let target = minor_of(&request.version);
             let target = target.ok_or(EtcdError::WrongDowngradeVersionFormat)?;
+            // As in etcd, only the previous minor version is a valid target.
             if before(&cluster) != Some(target) {
                 return Err(EtcdError::InvalidDowngradeTargetVersion.into());
             }

@@ -32,8 +32,11 @@ const LEASE_BYTES: usize = 160;
 
 /// A snapshot that is being sent.
 struct Snapshot {
+    /// Reads the keyspace at the snapshot's revision.
     state: State,
+    /// Encodes the file, and requests values as it needs them.
     writer: Writer,
+    /// The limits on the values that are requested at once.
     batch: Batch,
     /// The bytes that the writer has produced and that have not been sent.
     unsent: Bytes,
@@ -41,7 +44,8 @@ struct Snapshot {
     _memory: Memory,
 }
 
-/// Returns the blobs of a snapshot of the requested keyspace.
+/// Returns the blobs of a snapshot of the requested keyspace. Its memory is charged to `budget`,
+/// the node's budget for incoming requests.
 ///
 /// # Errors
 /// Fails if the keys, leases or users cannot be read, or the index does not fit into memory.
@@ -124,6 +128,7 @@ impl Snapshot {
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
 struct Memory {
     budget: Arrivals,
+    /// The reservation in `budget`.
     taken: Arrival,
     bytes: usize,
 }
@@ -141,6 +146,7 @@ impl Memory {
         if bytes <= self.bytes {
             return Ok(());
         }
+        // Reserved only during this call, to check that `SPARED_BYTES` stay free.
         let mut spared = self.budget.begin(usize::MAX);
         // etcd's clients would show `Overloaded` only as "too many requests".
         spared.add(SPARED_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {

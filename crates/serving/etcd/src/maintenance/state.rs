@@ -46,7 +46,7 @@ enum Next {
 pub(super) struct State {
     service: Service,
     context: RequestContext,
-    /// `None` before the first read, which sets the revision too.
+    /// The keyspace's only shard; `None` before the first read, which sets the revision too.
     range: Option<RangeId>,
     revision: u64,
     mark: Option<Mark>,
@@ -54,7 +54,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Fixes the revision by a linearizable read, and returns the first keys.
+    /// Creates the mark, fixes the revision by a linearizable read, and returns the first keys.
     pub(super) async fn begin(
         service: Service,
         context: RequestContext,

@@ -40,6 +40,7 @@ pub(crate) struct Counted<S> {
 /// The body of a request.
 pub(crate) struct Received {
     body: Body,
+    /// The counters of the keyspace, if the caller is authorized.
     activity: Option<Arc<Activity>>,
 }
 
@@ -53,6 +54,7 @@ struct Sent {
 /// A call in flight. It counts as finished when this is dropped.
 struct OpenCall {
     service: Arc<Service>,
+    /// The counters of the call's keyspace, and whether the caller is authorized to affect them.
     attribution: Attribution,
     /// The index in [`METHODS`].
     method: usize,
@@ -140,13 +142,15 @@ impl OpenCall {
         }
     }
 
+    /// Awaits the response, and records its status.
     async fn follow(mut self, future: ResponseFuture) -> Result<Response<Body>, Infallible> {
         let mut response = future.await?;
         self.code = code_in(response.headers());
         if self.code.is_some() {
             return Ok(response);
         }
-        // Anyone can open a stream, so only the success of another call shows that it was allowed.
+        // A unary call that succeeds proves that its caller is authorized. A stream does not, since
+        // anyone can open one.
         if !METHODS[self.method].returns_stream {
             self.code = Some(Code::Ok);
             self.responded_at = Some(self.service.gateway.now());

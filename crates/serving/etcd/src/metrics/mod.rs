@@ -2,6 +2,9 @@
 //!
 //! A series exists only if this node measures its counterpart. So a node without a replica reports
 //! no log, size or disk, and a keyspace without a quota reports none.
+//!
+//! Each keyspace appears as one etcd cluster, and this node's replica of it as a *member*. The
+//! `*_figures` methods return current measurements.
 
 mod calls;
 mod text;

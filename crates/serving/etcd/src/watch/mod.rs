@@ -101,13 +101,13 @@ impl watch_server::Watch for Service {
 struct Multiplexer {
     service: Service,
     context: RequestContext,
+    /// Whether the request came through the JSON gateway.
     is_json: bool,
     /// Whether this is etcd's Go client. If an open watch is canceled for another reason than
     /// compaction, it closes the channel of the watch without an error.
     drops_reasons: bool,
-    /// The client's requests; `None` once it has closed its side. They are in a set, which polls
-    /// them only when they were woken, because the whole stream is polled three times for each
-    /// event.
+    /// The client's requests; `None` once it has closed its side. `SelectAll` wraps this one stream
+    /// so that it is polled only when woken, not three times for each event.
     requests: Option<SelectAll<Streaming<WatchRequest>>>,
     /// The watch that is being opened; requests behind it wait.
     opening: Option<BoxFuture<'static, Opened>>,

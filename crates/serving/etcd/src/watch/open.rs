@@ -3,6 +3,8 @@
 //! A *progress report* is an item without events, which says that the watch has delivered
 //! everything up to a revision. The gateway sends one each time a counter channel is incremented. A
 //! watch with `progress_notify` has its own channel; the others share the stream's.
+//!
+//! The *gateway* is the part of the node that routes requests to replicas.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -29,8 +31,11 @@ pub(super) struct RequestedWatch {
     pub id: i64,
     /// Whether the client left the choice of the id to the server.
     pub is_numbered_here: bool,
+    /// Whether the client wants periodic progress notifications.
     pub notify: bool,
+    /// Whether a large response may be sent in fragments.
     pub fragment: bool,
+    /// The request to the gateway.
     watch: Watch,
 }
 

@@ -53,6 +53,7 @@ impl Round {
     }
 }
 
+// A `Multiplexer` is one gRPC stream with its open watches, by ID.
 impl Multiplexer {
     /// Requests a report from every watch, unless an earlier round is still in progress.
     pub(super) fn begin_round(&mut self) {
@@ -103,6 +104,7 @@ impl Multiplexer {
             WatchResponse { header, watch_id, ..WatchResponse::default() }
         };
         let revision = lowest.revision;
+        // `sent` is the last revision that a watch has sent, `reported` that of its last report.
         if self.watches.values().all(|watch| (watch.sent..=watch.reported).contains(&revision)) {
             return vec![notification(BROADCAST_ID, revision)];
         }

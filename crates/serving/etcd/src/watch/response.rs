@@ -55,6 +55,8 @@ pub(super) fn with_events(
     WatchResponse { header: Some(header), watch_id, events, ..WatchResponse::default() }
 }
 
+/// Converts the change of one key. A *run*, which packs the deletions of many keys into one change,
+/// must have been unpacked.
 pub(crate) fn event(change: Change) -> Event {
     debug_assert!(change.run.is_none(), "a run is unpacked first");
     let kind = match change.kind {
@@ -64,6 +66,7 @@ pub(crate) fn event(change: Change) -> Event {
     let is_new = kind == EventType::Put && change.entry.version == 1;
     let previous = match change.previous {
         Previous::Loaded(previous) => previous.filter(|_| !is_new),
+        // The replica has not loaded the previous version.
         Previous::OnDemand => None,
     };
     Event {

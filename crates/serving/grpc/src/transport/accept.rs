@@ -45,6 +45,7 @@ struct Counted {
     stream: net::Stream,
     /// Set until the beginning of the connection has been read.
     opening: Option<Opening>,
+    /// Merges small frames in the bytes that are read.
     joining: FrameJoiner,
     _permit: OwnedSemaphorePermit,
 }

@@ -25,7 +25,8 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// `:authority`, named by the static table, with a value that enters the dynamic one.
 const AUTHORITY: u8 = 0x41;
-/// Shorter than any URL, so that the table here never drops an entry that the client's still has.
+/// The replacement. It is shorter than any URL, so the server's header table never evicts an entry
+/// that the client's table still has.
 const NAME: &[u8] = b"etcd";
 
 /// The bytes of a connection up to its first HEADERS frame, which is held until it is complete.

@@ -45,6 +45,7 @@ pub(super) async fn serve(
 ) {
     let builder = builder(port.has_pages());
     let reconnect = Reconnect::default();
+    // A connection above the limit of its tenant (a keyspace with its own CA) gets only errors.
     let is_refused = ends.refusal().is_some();
     if is_refused {
         reconnect.request();

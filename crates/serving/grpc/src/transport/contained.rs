@@ -18,7 +18,7 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-use super::leaving::PacedBody;
+use super::paced::PacedBody;
 use super::reconnect::Reconnect;
 use super::splice::Splice;
 
@@ -35,11 +35,13 @@ pub(super) struct Serving {
     response: Result<Contained<Served>, Panicked>,
     /// Whether the client expects plain HTTP, and would mistake gRPC's status 200 for success.
     is_page: bool,
+    /// Closes the connection if the response is an error that tells the client to reconnect.
     reconnect: Option<Reconnect>,
 }
 
 impl Serving {
-    /// Starts a request by calling `service`. The request is timed if `arrived` is given.
+    /// Starts a request by calling `service`. If `arrived`, its start time, is given, the request
+    /// is timed for the log of slow requests.
     pub(super) fn begin(
         arrived: Option<Arrived>,
         service: impl FnOnce() -> ResponseFuture,
@@ -99,7 +101,10 @@ impl Future for Serving {
         };
         Poll::Ready(match response {
             Ok(Ok(mut response)) => {
+                // A service supplies a very long message as a `Splice`, which becomes the body
+                // here.
                 Splice::apply(&mut response);
+                // A large response keeps its memory reservation until it has been sent.
                 let held = response.extensions_mut().remove::<HeldReservation>();
                 let mut response = response.map(|body| ResponseBody::new(request, body, held));
                 match self.reconnect.take() {

@@ -10,7 +10,7 @@
 //!
 //! These modules handle the response:
 //! * [`contained`] catches panics.
-//! * [`leaving`] sends large responses in pieces.
+//! * [`paced`] sends large responses in pieces.
 //! * [`splice`] sends messages that are too long to encode at once.
 //! * [`shutdown`] ends streams when the node stops.
 //! * [`reconnect`] closes the connection after certain errors.
@@ -21,14 +21,14 @@ mod connection;
 mod contained;
 mod guard;
 mod joining;
-mod leaving;
+mod paced;
 mod port;
 mod reconnect;
 mod shutdown;
 mod splice;
 
 pub use guard::{Guard, Guarded, ToStatus};
-pub use leaving::PacedBody;
+pub use paced::PacedBody;
 pub use port::{Direct, Port};
 pub use reconnect::Reconnect;
 pub use splice::{LongMessages, Splice};

@@ -77,7 +77,9 @@ where
 /// The services of the client port as one.
 pub struct Port {
     gateway: Gateway,
+    /// The services that bypass tonic's router.
     direct: Vec<Box<dyn Direct>>,
+    /// tonic's router, with all other services.
     others: Routes,
     /// The routes for requests that are not gRPC.
     pages: Option<Routes>,

@@ -18,18 +18,20 @@ use http_body::{Body, Frame};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::leaving::PacedBody;
+use super::paced::PacedBody;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// One or more gRPC messages with their prefixes, in parts of any size.
 pub struct LongMessages {
     parts: Parts,
+    /// Their reservation in the node's memory budget.
     held: HeldReservation,
 }
 
 /// The messages that are being sent.
 struct Sending {
+    /// `PacedBody` aborts the response if the client stops reading.
     parts: PacedBody<Parts>,
     /// Dropped with the messages, which wakes the stream that has inserted them.
     _sent: Option<oneshot::Sender<()>>,

@@ -70,6 +70,7 @@ struct LastEvent {
 /// The progress of a watch in all its spans.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
+    /// A hash of the watched key or prefix.
     fingerprint: u64,
     /// In the order of the ring.
     reached: Vec<SpanProgress>,

@@ -4,6 +4,9 @@
 //! ([`poll`]). Otherwise it is a stream of server-sent events ([`stream`]). Both read from a
 //! [`Source`], a watch of the gateway, and give the client IDs from which it can resume. An ID
 //! encodes a [`Cursor`].
+//!
+//! The *gateway* routes the watch to the *ranges* (shards) that hold its keys. Each range has its
+//! own revisions and its own replicated clock.
 
 mod cursor;
 mod poll;

@@ -1,7 +1,11 @@
 //! A watch as a long poll: one response with the changes since the client's last event ID.
 //!
-//! The request first catches up. It reads until every range has sent a progress report, which means
-//! that the range has no earlier changes left. If there were none, it waits for the next change.
+//! The request first catches up. It reads until every range (shard) has sent a progress report,
+//! which means that the range has no earlier changes left. If there were none, it waits for the
+//! next change.
+//!
+//! A [`Source`] is the open watch. Its [`Cursor`] records what was delivered from each range's
+//! *span* of key hashes, and is encoded as the event ID.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

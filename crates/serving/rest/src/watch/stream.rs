@@ -3,6 +3,9 @@
 //! The ID of each event encodes the [`Cursor`] just after it. If history compaction has removed
 //! changes that the client has not received, the stream sends a `compacted` event and continues
 //! with new changes.
+//!
+//! A [`Source`] is the open watch, a cursor records what it has delivered, and a [`Problem`] is an
+//! error in JSON.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -75,6 +78,7 @@ struct EventStream {
     query: WatchQuery,
     source: Source,
     chunks: mpsc::Sender<Bytes>,
+    /// One of the node's limited permits for requests that wait.
     _permit: OwnedSemaphorePermit,
     _counted: Counted,
 }

@@ -64,6 +64,7 @@ pub struct TenantUsage {
 pub(super) struct Counts {
     /// By [`Tenancy::is_certified`].
     open: [AtomicUsize; 2],
+    /// Connections above the limit that are open only to receive the error.
     excess: AtomicUsize,
     refused: AtomicU64,
 }
@@ -71,6 +72,7 @@ pub(super) struct Counts {
 /// The results of a handshake that must remain true while its connection is open.
 #[derive(Clone)]
 pub(in crate::tls) struct Handshake {
+    /// The port and the server name (SNI) through which the client has connected.
     pub entrance: Entrance,
     /// The ID of the tenant that the server name or the port selected.
     pub selected: Option<u64>,

@@ -1,5 +1,8 @@
 //! An immutable index of all *tenants* (groups of clients with a CA and a keyspace of their own),
 //! which finds the tenant of a connection by its server name, its port or its certificate.
+//!
+//! A [`Link`] is one parsed certificate of a chain. [`Material`] is the content of the node's own
+//! certificate files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

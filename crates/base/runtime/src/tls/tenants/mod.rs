@@ -34,6 +34,7 @@ use connections::Connections;
 /// The tenants that a node knows, and the connections that their changes can close.
 #[derive(Default)]
 pub struct Tenants {
+    /// The index of all tenants, which is replaced as a whole.
     directory: Mutex<Arc<Directory>>,
     /// The node's own certificates, that of the client port first.
     keyrings: Mutex<Vec<Weak<Keyring>>>,
@@ -53,8 +54,9 @@ impl Tenants {
         self.keyrings.lock().push(Arc::downgrade(keyring));
     }
 
-    /// Replaces the tenants and their `retired` CAs, and closes the connections that they no longer
-    /// accept. Only one caller at a time may do so. Cost: parsing the tenants that have changed.
+    /// Replaces the tenants and their `retired` CAs (those that they no longer use), and closes the
+    /// connections that they no longer accept. Only one caller at a time may do so. Cost: parsing
+    /// the tenants that have changed.
     pub fn replace(&self, all: &[TenantSettings<'_>], retired: BTreeSet<KeyHash>) {
         let previous = self.directory();
         let tenants = all.iter().filter_map(|settings| {
@@ -71,7 +73,8 @@ impl Tenants {
         let directory = Arc::new(Directory::of(tenants, retired));
         *self.directory.lock() = directory.clone();
         self.connections.verify_all(&directory);
-        // Only the node that stored a tenant has compared it with its own files.
+        // A tenant's CA may also be in this node's own files. Only the node that stored the tenant
+        // has checked for that, and only in its files.
         self.keyrings().iter().for_each(|keyring| keyring.compare_with(&directory));
     }
 
@@ -79,8 +82,8 @@ impl Tenants {
         self.keyrings.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Describes the files of this node that have a CA of a tenant, with the remedy. They name no
-    /// tenant.
+    /// Describes the files of this node that have a CA of a tenant, with the remedy. The
+    /// descriptions name no tenant.
     pub fn conflicts(&self) -> Vec<String> {
         self.keyrings().iter().filter_map(|keyring| keyring.conflict()).collect()
     }

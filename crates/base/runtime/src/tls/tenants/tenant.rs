@@ -65,13 +65,15 @@ pub(in crate::tls) struct Tenant {
     /// The certificates of `authorities`.
     pub(super) trusted: Vec<CertificateDer<'static>>,
     pub verifier: Verifier,
+    /// The chain and key that nodes present to its clients; `None` if they present their own.
     pub key: Option<Arc<CertifiedKey>>,
     pub(super) connections_max: usize,
     pub(super) expires_at_s: u64,
+    /// Its numbers of connections, which survive a change of its settings.
     pub(super) counts: Arc<Counts>,
 }
 
-/// A CA of a tenant, with the fields of [`Link`].
+/// A CA of a tenant: its name, its public key and the identifier of that key.
 pub(super) struct Authority {
     pub subject: Box<[u8]>,
     pub key: Arc<[u8]>,
