@@ -26,6 +26,7 @@ pub struct Bucket {
 #[derive(Clone)]
 enum Root {
     Page(u64),
+    /// A small bucket stores its one leaf page inside its own header value.
     Inline(Arc<[u8]>),
 }
 

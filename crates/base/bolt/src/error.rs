@@ -34,7 +34,8 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
-/// A mistake of the caller of a planner or writer. The output must be discarded.
+/// A mistake of the caller in either pass of writing a file: planning its layout, or producing its
+/// bytes. The output must be discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// A key or the name of a bucket is empty or too long.

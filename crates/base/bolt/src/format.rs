@@ -1,4 +1,5 @@
-//! The layout of a bbolt file. Numbers are little-endian, as on amd64 and arm64.
+//! The layout of a bbolt file, etcd's database. It holds *buckets*, each a B+ tree of keys and
+//! values. Numbers are little-endian, as on amd64 and arm64.
 //!
 //! ```text
 //! file      pages of one size; pages 0 and 1 are meta pages

@@ -29,6 +29,7 @@ pub(crate) struct Element {
 pub(crate) enum Content {
     Child(u64),
     Value(Range<u64>),
+    /// The header of a bucket, which is a nested B+ tree.
     Bucket(Range<u64>),
 }
 
@@ -65,7 +66,7 @@ impl Page {
         Ok(Self { id, span, elements, buffer })
     }
 
-    /// Decodes the page of an inline bucket.
+    /// Decodes the page of an inline bucket: a tree so small that its leaf is stored in its parent.
     pub(crate) fn inline(bytes: &[u8]) -> Result<Self, Error> {
         let corrupt = |what| Error::Corrupt { page: 0, what };
         let header = Header::decode(bytes).filter(|header| header.kind == LEAF);

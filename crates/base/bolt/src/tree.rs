@@ -17,7 +17,7 @@ const UNUSED_DIVISOR: usize = 8;
 pub(crate) struct Output {
     /// The ID of the next page.
     pub pages: u64,
-    /// Those that have not been taken yet; `None` while planning.
+    /// The pages that the caller has not taken yet; `None` while planning.
     pub bytes: Option<Vec<u8>>,
 }
 

@@ -1,4 +1,5 @@
-//! Writes a bbolt file as a stream, in two passes over the same buckets and records.
+//! Writes a bbolt file as a stream, in two passes over the same buckets (named B+ trees) and
+//! records.
 //!
 //! The meta pages come first but state the root and the size. So a [`Planner`] computes both from
 //! the lengths of the records, and a [`Writer`] then takes their bytes. The file has no free pages

@@ -9,8 +9,9 @@
 //! …         more records: one head, parts, one end
 //! padding   zeros, up to a multiple of 512 bytes
 //! ```
-//! An archive has the keys that existed at one revision, ordered by key, and the leases. The end
-//! record counts both, so that a missing part is noticed.
+//! An archive has the keys that existed at one revision, ordered by key, and the leases. The *head*
+//! record states the revision, and each *part* holds some keys and leases. The *end* record counts
+//! both, so that a missing part is noticed.
 
 use std::sync::Arc;
 

@@ -105,8 +105,9 @@ impl Snapshot {
         self.compacted
     }
 
-    /// Returns all versions of all keys, ordered by revision and `ordinal`. An archive has only one
-    /// version of each key, and returns them ordered by key, with `ordinal` 0.
+    /// Returns all versions of all keys, ordered by revision and `ordinal` (etcd's sub revision).
+    /// An archive has only one version of each key, and returns them ordered by key, with `ordinal`
+    /// 0.
     ///
     /// * At or below [`Self::compacted`], a key can have several versions, and a deletion can have
     ///   no version before it. The newest one is always the state at that revision.

@@ -48,7 +48,7 @@ pub enum Step {
     Done,
 }
 
-/// The records of a bucket.
+/// The records of a bucket, a named B+ tree of etcd's bbolt database.
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Produces a snapshot file. See [`Index::finish`].
@@ -58,8 +58,9 @@ pub struct Writer {
     written: usize,
     /// The keys of the last [`Step::Fetch`].
     wanted: Vec<KeyValue>,
+    /// The revision and sub revision of the last written key.
     last: Option<Position>,
-    /// The buckets that sort after `key`.
+    /// The buckets whose names sort after that of the bucket `key`, which holds the keys.
     later: Vec<(&'static str, Records)>,
     /// `None` once all pages have been produced.
     file: Option<bolt::Writer>,
@@ -84,6 +85,7 @@ impl Writer {
         for entry in &index.entries {
             planner.record(POSITION_BYTES, entry.record_bytes())?;
         }
+        // An empty record that raises the file's revision, if no key has the snapshot's revision.
         if let Some(key) = closing_key(&index) {
             planner.record(key.len(), 0)?;
         }

@@ -1,12 +1,13 @@
-//! The index of one group's log entries while recovery replays the journal.
+//! The index of the log entries of one group (the Raft log of one replica) while recovery replays
+//! the journal.
 //!
 //! Owns: a compact index that accepts entries in any order and is fastest in the usual one.
 //! Must never know: the other records of a group.
 //! Invariants:
 //! * Runs (sequences of entries with consecutive indexes) do not overlap.
-//! * Entries are not always replayed in index order: entries that were moved out of the oldest
-//!   segment are stored behind later ones. They form separate runs, which are adjacent once the
-//!   replay is complete.
+//! * Entries are not always replayed in index order. To free its oldest segment (file), the journal
+//!   *moves* needed entries to its end, behind later ones. They form separate runs, which are
+//!   adjacent once the replay is complete.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,6 +17,7 @@ use crate::ledger::RecordAddress;
 /// One entry: 24 bytes, since there may be many millions.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
+    /// The number of its record in the whole journal.
     sequence: u64,
     address: RecordAddress,
     bytes: u32,

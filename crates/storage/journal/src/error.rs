@@ -1,4 +1,6 @@
-//! Errors of the journal, grouped by who must act on them.
+//! Errors of the journal (the node's write-ahead log), grouped by who must act on them.
+//!
+//! A *group* is the Raft log of one replica, and a *segment* is a file of the journal.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +14,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 ///
 /// *Caller* errors changed nothing and state what to do differently. *Environment* errors come from
 /// the disk: [`Error::is_fatal`] reports which of them must stop the process. *Corruption* errors
-/// concern bytes that were once durable: the replica that they belong to is retired.
+/// concern bytes that were once durable: the replica that they belong to is *retired*, which means
+/// that it stops and must be replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     // Caller.
@@ -29,7 +32,7 @@ pub enum Error {
         /// Groups a journal with these options may hold.
         maximum: usize,
     },
-    /// An entry, vote or descriptor is larger than allowed.
+    /// An entry, vote or descriptor (the metadata that a group is created with) is too large.
     #[error("{what} of {bytes} bytes exceeds the limit of {maximum} bytes")]
     TooLarge {
         /// The kind of data: an entry, a vote or a descriptor.

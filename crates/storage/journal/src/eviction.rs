@@ -54,6 +54,7 @@ impl Writer {
         let mut state = self.journal.lock();
         if cursor.is_none() {
             let needed = state.queue.shrink();
+            // `idle` is the writer's spare buffer.
             self.idle.shrink(needed);
         }
         state.requeue_retained();
@@ -67,8 +68,8 @@ impl Writer {
 }
 
 impl JournalState {
-    /// Implements [`Journal::uncache_below`](crate::Journal::uncache_below). Returns the payloads,
-    /// which the caller must drop without the lock.
+    /// Evicts the payloads of `group` below `index`, which its readers have finished with. Returns
+    /// them, and the caller must drop them without the lock.
     pub(crate) fn uncache_below(&mut self, group: GroupId, index: u64) -> SmallVec<[Bytes; 2]> {
         let mut evicted = SmallVec::new();
         while evicted.len() < ITEMS_PER_STEP
@@ -81,9 +82,9 @@ impl JournalState {
         evicted
     }
 
-    /// Moves the items of payloads that stay cached from the front of the eviction order to its
-    /// back, and drops stale items. Otherwise the item of a quiet group would block all items
-    /// behind it.
+    /// Tidies `cache_order`, the eviction queue, whose items are a group and the last index of an
+    /// append. Moves the items of payloads that stay cached from the front to the back, and drops
+    /// stale items. Otherwise the item of a quiet group would block all items behind it.
     fn requeue_retained(&mut self) {
         for _ in 0..ITEMS_PER_STEP.min(self.cache_order.len()) {
             let Some((group, upto)) = self.cache_order.pop_front() else { return };

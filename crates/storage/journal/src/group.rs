@@ -20,7 +20,7 @@ use holdfast_model::{RangeId, ReplicaId};
 use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, record_bytes};
 
-/// One log: a replica of a range.
+/// Identifies one log: a replica of a range (shard).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
     pub range: RangeId,
@@ -94,31 +94,36 @@ const COPIED_BYTES: usize = 512;
 /// Unused capacity that an index may keep, in items.
 const SPARE_CAPACITY: usize = 512;
 
-/// The kinds of state records, in the order in which they are rewritten.
+/// The kinds of state records, in the order in which they are copied out of an old segment.
 pub(crate) const STATE_RECORD_KINDS: [RecordKind; 4] =
     [RecordKind::Created, RecordKind::Purge, RecordKind::Vote, RecordKind::Committed];
 
 #[derive(Debug, Default)]
 pub(crate) struct Group {
+    /// Sequence number of its last record. Records are numbered across all groups.
     pub(crate) last_sequence: u64,
+    /// Whether it may have lost a durable record. It can then only be destroyed.
     pub(crate) retired: bool,
+    /// The caller's metadata, given at its creation.
     pub(crate) descriptor: Bytes,
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<LogPosition>,
-    /// Whether `committed` waits to be queued.
+    /// Whether `committed` has changed and its record is yet to be queued for the writer.
     pub(crate) committed_waits: bool,
     pub(crate) purged: Option<LogPosition>,
     state_records: BTreeMap<RecordKind, RecordRef>,
+    /// The log index of the first of `slots`.
     first: u64,
     slots: VecDeque<Slot>,
     /// `end_bytes` of the entry before the first.
     start_bytes: u64,
     runs: VecDeque<Run>,
+    /// The payloads of the newest entries.
     cache: VecDeque<Bytes>,
     /// Payloads of lower indexes were already cached when [`Group::take_unused`] last reached the
     /// end of the log.
     seen: u64,
-    /// Cached payloads of lower indexes share their memory with nothing.
+    /// Cached payloads of lower indexes have their own allocation, and keep no larger buffer alive.
     detached: u64,
     /// Live bytes by segment.
     live: BTreeMap<u32, u64>,

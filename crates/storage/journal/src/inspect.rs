@@ -58,13 +58,14 @@ pub struct InspectedBatch {
     pub first_sequence: u64,
     /// Sequence number of the oldest segment that was needed when it was written.
     pub oldest: u32,
-    /// Whether it links to the previous batch in this file; always true for the first one.
+    /// Whether it contains the checksum of the previous batch in this file; always true for the
+    /// first one.
     pub linked: bool,
     /// Whether nothing in it is damaged.
     pub whole: bool,
     /// Its intact records.
     pub records: Vec<InspectedRecord>,
-    /// The groups a mark lists.
+    /// If it is a mark: the last record of each group.
     pub tails: Vec<Tail>,
 }
 
@@ -74,8 +75,10 @@ pub struct InspectedBatch {
 pub struct SegmentInspector {
     header: SegmentHeader,
     segment: Segment,
+    /// The read buffer.
     window: Window,
     offset: u64,
+    /// The checksum of the previous batch.
     link: Option<u64>,
 }
 

@@ -33,7 +33,9 @@ pub struct Journal {
     state: Mutex<JournalState>,
     /// Never changes, so that it can be read without the lock.
     entry_bytes_max: usize,
+    /// The writer sleeps on this.
     work: Condvar,
+    /// See [`Journal::set_wake`] and [`Journal::set_synced`].
     wake: OnceLock<Hook>,
     synced: OnceLock<Hook>,
 }
@@ -104,6 +106,7 @@ impl Journal {
         let was_wanted = state.queue.wants_writer();
         let work = state.has_work();
         let result = change(&mut state)?;
+        // A caller that waits wakes the writer. Other work does so only if no timer will soon.
         let has_new_work = !state.wakes_soon && state.has_work() != work;
         let wake = state.queue.wants_writer() != was_wanted || has_new_work;
         let parked = wake && std::mem::take(&mut state.parked);
@@ -132,11 +135,11 @@ impl Journal {
         self.append_waking(group, &entries, &mut Some(done), Wake::Now)
     }
 
-    /// Appends like [`Journal::append`], for a caller that is about to append more: the writer may
-    /// keep sleeping until [`Journal::release`], so that one sync covers all appends.
+    /// Appends like [`Journal::append`], for a caller that is about to append more. The wake-up of
+    /// the writer is *held* back until [`Journal::release`], so that one sync covers all appends.
     ///
-    /// Nothing else waits for the release: any other write includes these entries. Without a
-    /// release they are written when the next mark is due, some milliseconds later.
+    /// The entries themselves are not held back: any other write includes them. Without a release
+    /// they are written when the next mark is due, some milliseconds later.
     ///
     /// # Errors
     /// Those of [`Journal::append`], but `done` is taken only on success, so a retry can reuse it.

@@ -2,8 +2,9 @@
 //!
 //! The journal consists of files called *segments*: *short* ones under light load, *long* ones
 //! otherwise. *Spares* are preallocated files that wait to become segments, and the last spare is
-//! the *reserve* for records that must never fail. A *mark* is a batch that lists the last record
-//! of every *group* (the log of one replica).
+//! the *reserve* for records that must never fail. A *mark* is a small write after a burst, which
+//! proves that the burst was synced and lists the last record of every *group* (the log of one
+//! replica). To free the oldest segment, its *live* (still needed) records are *moved* to the end.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::segment::SEGMENT_HEADER_BYTES;
 
 /// Longest vote, bytes.
 pub const VOTE_BYTES_MAX: usize = 64;
-/// Longest group descriptor, bytes.
+/// Longest group descriptor (the metadata that a group is created with), bytes.
 pub const DESCRIPTOR_BYTES_MAX: usize = 4 * 1024;
 /// Client writes are rejected when this share of the limit is used, percent.
 pub const CLIENT_USAGE_PERCENT_MAX: u64 = 90;
@@ -36,8 +37,8 @@ pub(crate) const REWRITE_FACTOR_MAX: u64 = 4;
 pub(crate) const TAIL_BYTES: usize = 32;
 /// Maximum live bytes moved out of the oldest segment in one step.
 pub(crate) const REWRITE_BYTES_PER_STEP: u64 = 1024 * 1024;
-/// Bytes of a fresh segment that one step fills. While there is data to write, there is one such
-/// step for as many bytes written.
+/// Bytes of a new file that one step of the writer fills with zeros. Under load, there is one such
+/// step each time that as many bytes have been written to the log.
 pub(crate) const FILL_BYTES_PER_STEP: u64 = 512 * 1024;
 /// Delay before the allocation of a segment is retried on a full disk.
 pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(500);
@@ -140,9 +141,9 @@ impl JournalOptions {
         usize::try_from(self.limit_bytes / self.segment_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Maximum number of spare files. More than are prepared: if two segments begin before
-    /// the oldest ones are free, fresh files replace the spares, and the freed files would
-    /// have to be deleted.
+    /// Maximum number of spare files. It exceeds [`SPARES`], the number that is prepared. If two
+    /// segments begin before the oldest ones are free, new spares are created, and the freed files
+    /// would otherwise have to be deleted.
     pub(crate) fn spares_max(&self) -> usize {
         (self.segments_max() / SPARE_SHARE).max(2 * SPARES)
     }

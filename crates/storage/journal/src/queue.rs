@@ -31,7 +31,10 @@ const SHRINK_FACTOR: usize = 4;
 /// The moment at which an append wakes the writer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wake {
+    /// Immediately.
     Now,
+    /// At [`Queue::release`], which the caller calls after its last append, so that one sync covers
+    /// all of them.
     AtRelease,
 }
 
@@ -41,13 +44,15 @@ pub(crate) struct Queued {
     pub(crate) group: GroupId,
     pub(crate) kind: RecordKind,
     pub(crate) sequence: u64,
-    /// The sequence number under which the index has it until it is written.
+    /// The sequence number under which the group's index has the record until it is written. For a
+    /// moved record, this is the number of the original.
     pub(crate) replaced: u64,
     pub(crate) index: u64,
     /// Start of header (and payload, if it was copied) in the buffer.
     pub(crate) start: usize,
     /// Bytes of header and payload; what follows up to `bytes` is padding.
     pub(crate) checked_bytes: usize,
+    /// A large payload, which is not copied into the buffer.
     pub(crate) external: Option<Bytes>,
     /// Size in the segment, bytes.
     pub(crate) bytes: u64,
@@ -109,7 +114,8 @@ pub(crate) struct NewRecord {
     pub(crate) group: GroupId,
     pub(crate) position: LogPosition,
     pub(crate) payload: Bytes,
-    /// Sequence number of the record that this one moves; `None` if it moves none.
+    /// Sequence number of the original, if this record is a copy that *moves* it out of the oldest
+    /// segment (file).
     pub(crate) moves: Option<u64>,
 }
 
@@ -122,7 +128,8 @@ pub(crate) struct Queue {
     pub(crate) next_sequence: u64,
     /// Whether a caller waits for the queued records.
     pub(crate) urgent: bool,
-    /// Whether all such callers allow the writer to be woken later.
+    /// Whether the wake-up of the writer is held back, because all these callers are about to
+    /// append more.
     is_held: bool,
     /// The capacity that was needed since [`Queue::shrink`] was last called.
     needed: Capacity,

@@ -1,6 +1,6 @@
 //! Reads log entries: cached ones from memory, the others from the journal's files (segments).
 //!
-//! Owns: the plan of file reads for a range, the verification of what was read.
+//! Owns: the plan of file reads for a range of indexes, the verification of what was read.
 //! Invariants:
 //! * Planning needs the lock, reading does not.
 //! * A segment is not reused while it is read.
@@ -35,9 +35,11 @@ pub(crate) struct Stored {
 /// The file reads and cached entries that serve one read request.
 #[derive(Debug)]
 pub(crate) struct Plan {
+    /// The replica whose log is read.
     group: GroupId,
     stored: Vec<Stored>,
     cached: SmallVec<[Entry; 1]>,
+    /// Keep the segments, by number, from being reused during the read.
     guards: BTreeMap<u32, ReadGuard>,
 }
 

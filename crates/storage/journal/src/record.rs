@@ -23,11 +23,13 @@
 //!     64     n payload    entry, vote, created; else empty; then zeros to a multiple of 8
 //! ```
 //!
-//! One record per entry, although the entries of one append could share a header: the record is the
-//! unit that is checked, read, moved and linked, for 64 bytes each. Records have sequence numbers
-//! that count up from 1 over the journal's life; a batch header holds that of its first record.
+//! Each entry has its own record, although the entries of one append could share a header. The
+//! record is the unit that is checked, read and moved, at a cost of 64 bytes. Records have sequence
+//! numbers that count up from 1 over the journal's life. They are written in *batches* to
+//! *segments* (the journal's files), and a batch header holds the number of its first record.
 //!
-//! A moved (`rewritten`) record keeps its meaning. An entry is inserted by its index and truncates
+//! To free the oldest segment, records that are still needed are *moved*: appended again as
+//! `rewritten`. A moved record keeps its meaning. An entry is inserted by its index and truncates
 //! nothing; a vote is superseded by every later vote, because records are replayed in order.
 
 use holdfast_model::{RangeId, ReplicaId};
@@ -53,7 +55,7 @@ pub enum RecordKind {
     Purge = 4,
     /// The position known to be committed.
     Committed = 5,
-    /// The group begins; the payload is its descriptor.
+    /// The group is created; the payload is its descriptor, the caller's metadata.
     Created = 6,
     /// The group ends.
     Destroyed = 7,

@@ -1,8 +1,10 @@
 //! Opens a journal: scans all segments (its files), rebuilds the index, and resumes the writer.
 //!
-//! A *group* (the Raft log of one replica) that may have lost a durable record is *retired*. The
-//! *witness* is a small file that records which segments must exist. A *mark* is a batch that lists
-//! all groups. *Spare* files wait for reuse, and *fresh* ones were still being preallocated.
+//! A *group* (the Raft log of one replica) that may have lost a durable record is *retired*: it can
+//! only be destroyed. The *witness* is a small file that records which segments must exist. A
+//! *batch* is the records of one write. A *mark* is a batch that instead lists all groups, and
+//! proves that earlier batches were synced. *Spare* files wait for reuse, and *fresh* ones were
+//! still being preallocated.
 //!
 //! Owns: files found in the directory, the report, the state from which the writer continues.
 //! Invariants:
@@ -44,7 +46,7 @@ const WRITE_AGAIN_BYTES: usize = 64 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredGroup {
     pub group: GroupId,
-    /// The descriptor it was created with.
+    /// The caller's metadata, given at its creation.
     pub descriptor: Bytes,
     pub vote: Option<Bytes>,
     /// Its committed position; may be older than the one saved last.
@@ -111,6 +113,7 @@ impl Journal {
         let witnessed =
             files.witnessed.unwrap_or(WitnessState { journal: journal_id, ..<_>::default() });
         let witness = Witness::open(disk.as_ref(), directory, witnessed)?;
+        // The log ends in the last of `used`. Later segments hold nothing that was acknowledged.
         let used = segments.get(..=scanner.end.segment).unwrap_or_default();
         let later = segments.get(used.len()..).unwrap_or_default();
         let mut writer = Writer {

@@ -3,8 +3,9 @@
 //!
 //! Each record contains the sequence number of its group's previous record, so a group's records
 //! form a chain. Suppose that record 8 is damaged: every group becomes *suspect*. Record 9 of group
-//! A points to A's record 7, which clears A. Record 10 of group B points to 8, so B is *retired*. A
-//! mark, the batch that lists the last record of every group, decides for the idle groups.
+//! A points to A's record 7, which clears A. Record 10 of group B points to 8, so B is *retired*
+//! (made unusable). A *mark*, a write that lists the last record (*tail*) of every group, decides
+//! for the idle groups.
 //!
 //! Owns: the chain of every group's records, the decision to retire a group.
 //! Must never know: files, batches.
@@ -24,7 +25,9 @@ use crate::record::{RecordKind, RecordView};
 
 #[derive(Debug, Default)]
 struct ReplayedGroup {
+    /// Sequence number of its last replayed record.
     last: u64,
+    /// Whether its creation record was replayed.
     created: bool,
     /// Whether records were lost somewhere, and nothing replayed since proves that none of them
     /// belonged to this group.
@@ -36,6 +39,7 @@ struct ReplayedGroup {
     vote: Option<Bytes>,
     committed: Option<LogPosition>,
     purged: Option<LogPosition>,
+    /// The newest record of each kind other than entries.
     state_records: BTreeMap<RecordKind, RecordRef>,
     entries: Entries,
 }
@@ -100,7 +104,8 @@ impl Replay {
         for tail in tails {
             let known = self.groups.contains_key(&tail.group);
             let group = self.groups.entry(tail.group).or_default();
-            // All live records of the groups that an opening mark lists are yet to be replayed.
+            // A group that is still unknown is intact if its last record precedes the replay. Its
+            // needed records were then moved, and are yet to be replayed.
             let same = if known { group.last == tail.last } else { tail.last < self.origin };
             group.is_older |= !known;
             group.retired |= tail.retired || !same;
@@ -116,7 +121,8 @@ impl Replay {
         }
     }
 
-    /// Returns all groups, each intact or retired, and counts their records in `ledger`.
+    /// Returns all groups, each intact or retired, and adds the bytes of their records to `ledger`,
+    /// which counts them for each segment (file).
     pub(crate) fn finish(self, ledger: &mut Ledger) -> BTreeMap<GroupId, Group> {
         let groups = self.groups.into_iter();
         let groups = groups.map(|(id, group)| (id, group.into_group(ledger))).collect();

@@ -1,4 +1,5 @@
-//! The segment: one preallocated file of the journal.
+//! The segment: one preallocated file of the journal, the node's write-ahead log. It holds
+//! *batches*, each the records of one write.
 //!
 //! Owns: file names, the header below, the seed of every checksum in the file.
 //! Must never know: the logs of individual replicas.
@@ -21,7 +22,7 @@
 //!   8192       batches
 //! ```
 //!
-//! Files are named `0000000000000007.fresh` until they are allocated and filled, so that
+//! Files are named `0000000000000007.fresh` until they are allocated and filled with zeros, so that
 //! `fdatasync` has only data to write; `.journal` while in use; `.spare` while they wait for reuse.
 //! Used files become spares strictly oldest first.
 //!

@@ -10,8 +10,8 @@
 //!
 //! Owns: when segments become long, and how a quiet journal releases the disk space.
 //! Invariants:
-//! * The reserve is the longest spare, and no spare is shortened that a long segment may need: the
-//!   live records of the oldest segment must fit into it on a full disk.
+//! * The reserve is the longest spare, and stays long while a long segment is in use. On a full
+//!   disk, the needed records of the oldest segment must fit into it.
 //! * Spares shrink in place, so that the journal loses none of them on a full disk.
 
 use std::time::Duration;
@@ -33,7 +33,8 @@ const QUIET: Duration = Duration::from_secs(300);
 pub(crate) struct Sizing {
     /// Whether new files are long.
     pub(crate) is_long: bool,
-    /// Whether the last period ended without filling a segment, or space was wanted since.
+    /// Whether the last period ended without filling a segment, or the node has lacked disk space
+    /// since.
     is_quiet: bool,
     /// The start of the current period, and the bytes written since.
     began: Duration,
@@ -91,13 +92,15 @@ impl Writer {
         let is_long_used = state.ledger.has_longer_than(short_bytes);
         drop(state);
         let long = self.spares.longer_than(short_bytes);
+        // One long spare has to stay, as the reserve, while a long segment is in use.
         let is_long_surplus = long > usize::from(is_long_used);
         if self.spares.len() > SPARES {
             self.remove_spare(is_long_surplus)?;
         } else if is_long_surplus {
             self.spares.shorten(short_bytes)?;
         } else if self.current.bytes > short_bytes && self.spares.len() == SPARES {
-            // At this pace it would stay in use for hours, and a long reserve with it.
+            // Ends the long segment early. At this pace it would stay in use for hours, and so
+            // would the long reserve.
             self.rotate()?;
             self.sync_round()?;
         } else {

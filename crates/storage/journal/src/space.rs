@@ -75,6 +75,7 @@ impl Spare {
         self.file.sync_all().at("sync", &self.path)?;
         let path = FileName::InUse(header.sequence).path(directory);
         disk.rename(&self.path, &path).at("rename", &self.path)?;
+        // `defect!` is true only if a test enables this seeded bug: the sync is skipped.
         if !holdfast_env::defect!(SKIP_DIRECTORY_FSYNC) {
             disk.sync_dir(directory).at("sync directory", directory)?;
         }
@@ -104,7 +105,7 @@ pub(crate) struct Spares {
 /// Live entries of one group that are to be moved out of the oldest segment.
 struct EntriesToMove {
     group: GroupId,
-    /// Each with the sequence number under which the index has it.
+    /// Each with the sequence number under which the group's index has it.
     entries: Vec<(Stored, u64)>,
 }
 

@@ -1,8 +1,10 @@
 //! The journal's in-memory state, behind its one lock: what callers change and the writer reads.
 //!
-//! A *group* is the Raft log of one replica, and is *retired* if it is damaged. The log is stored
-//! in files called *segments*, which are *short* or *long*. *Spares* are preallocated segments. A
-//! *mark* is a batch that follows each burst of writes and lists all groups.
+//! A *group* is the Raft log of one replica, and is *retired* (made unusable) if it is damaged. The
+//! log is stored in files called *segments*, which are *short* under light load and otherwise
+//! *long*. *Spares* are preallocated segments. A *mark* is a small write that follows each burst
+//! and lists all groups. Records are *live* while a group needs them, and are *moved* to the end of
+//! the log to free the oldest segment.
 //!
 //! Owns: groups, queue, live bytes, cache bounds, free space; the effect of every operation on
 //! them.
@@ -26,7 +28,7 @@ use crate::queue::{Done, NewRecord, Queue, Queued, Wake};
 use crate::record::{RecordKind, record_bytes};
 use crate::stats::Stats;
 
-/// Number of records after which the allowance of lagging followers is computed again.
+/// Number of records after which the `allowance` for lagging followers is computed again.
 const ALLOWANCE_RECORDS: u64 = 1024;
 
 /// Maximum length of the eviction order, which has one item per append whose payloads are cached.
@@ -36,7 +38,9 @@ const CACHE_ORDER_MAX: usize = 64 * 1024;
 pub(crate) struct JournalState {
     pub(crate) options: JournalOptions,
     pub(crate) groups: BTreeMap<GroupId, Group>,
+    /// The live bytes of each segment.
     pub(crate) ledger: Ledger,
+    /// The records that wait for the writer.
     pub(crate) queue: Queue,
     /// Groups whose committed position waits to be queued.
     pub(crate) committed_waits: BTreeSet<GroupId>,
@@ -54,14 +58,16 @@ pub(crate) struct JournalState {
     pub(crate) long_spares: usize,
     /// Whether the last allocation of a segment failed for lack of disk space.
     pub(crate) disk_full: bool,
-    /// See [`Journal::want_space`](crate::Journal::want_space).
+    /// Whether the journal should release all the disk space that it can.
     pub(crate) is_space_wanted: bool,
+    /// The error of a failed write or sync, after which every call fails.
     pub(crate) poisoned: Option<String>,
     /// Whether the writer sleeps on the condition variable.
     pub(crate) parked: bool,
     /// Whether the writer must skip its next sleep, although there may be nothing to do.
     pub(crate) is_woken: bool,
-    /// Whether a probe of the disk was requested, and nothing has been synced since.
+    /// Whether a probe (a test write that detects a hanging disk) was requested, and nothing has
+    /// been synced since.
     pub(crate) is_probing: bool,
     /// Groups retired since the writer's last round, which the next mark must record.
     pub(crate) newly_retired: Vec<GroupId>,
@@ -149,7 +155,7 @@ impl JournalState {
 
     /// Like [`Self::has_space`], if there were `spares` prepared segments.
     fn fits(&self, bytes: u64, largest: u64, spares: usize) -> bool {
-        // While dead records are reclaimed, a full disk has no further segment: one is kept.
+        // A full disk yields no new spare while dead records are reclaimed, so one more is kept.
         let reserve = 1 + usize::from(self.disk_full);
         let Some(beyond_reserve) = spares.checked_sub(reserve) else { return false };
         let wanted = self.queue.bytes() + self.writing_bytes + bytes;

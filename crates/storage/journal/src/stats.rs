@@ -38,7 +38,7 @@ pub struct SyncTimes {
 pub struct Stats {
     /// Records written.
     pub records_written: u64,
-    /// Batches written, marks and fillers included.
+    /// Batches (appends to a segment) written, including marks and padding batches.
     pub batches_written: u64,
     /// Bytes written, headers and padding included.
     pub bytes_written: u64,
@@ -56,7 +56,7 @@ pub struct Stats {
     pub probe_time: Duration,
     /// The time at which the probe in progress began, if there is one.
     pub probe_began: Option<Duration>,
-    /// Live records moved out of the oldest segment.
+    /// Records that were still needed, and were copied out of the oldest segment to free it.
     pub rewritten_records: u64,
     /// Size of these records, bytes.
     pub rewritten_bytes: u64,

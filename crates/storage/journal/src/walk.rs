@@ -39,10 +39,14 @@ pub(crate) struct OpenSegment {
 /// The end of the log: the location of the next batch, and the values that it must continue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
+    /// The index of the segment in the scanner's list.
     pub(crate) segment: usize,
     pub(crate) offset: u64,
+    /// The number of the next batch.
     pub(crate) number: u64,
+    /// The sequence number of the next record.
     pub(crate) sequence: u64,
+    /// The checksum of the last batch, which the next one must contain.
     pub(crate) link: Option<u64>,
 }
 
@@ -52,7 +56,9 @@ pub(crate) struct Scanner<'a> {
     witness: Option<WitnessState>,
     /// The oldest segment that is needed, according to the latest batch.
     oldest: Option<u32>,
+    /// The read buffer.
     pub(crate) window: Window,
+    /// The replicas' logs, as rebuilt so far.
     pub(crate) replay: Replay,
     pub(crate) report: Recovery,
     pub(crate) end: End,
@@ -124,6 +130,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Records that durable records are missing at the end, so that any replica may have lost some.
     fn lose_end(&mut self) {
         self.report.lost_end = true;
         self.replay.lose();
@@ -160,6 +167,7 @@ impl<'a> Scanner<'a> {
         }
         // The rest are remains of batches that were never acknowledged.
         if first.is_some() {
+            // `sometimes!` only records that a simulation has reached this case.
             holdfast_env::sometimes!(TORN_TAIL_RECOVERED);
             self.report.torn_tail = true;
         }
@@ -284,6 +292,7 @@ impl<'a> Scanner<'a> {
             }
             return true;
         }
+        // `defect!` is true only if a test enables this seeded bug: a torn record is skipped.
         let accepts_torn = holdfast_env::defect!(ACCEPT_TORN_RECORD);
         if !damaged && !accepts_torn {
             return false;

@@ -7,17 +7,18 @@
 //! * Everything it states was durable before it was written.
 //! * While one of its two slots is written, the other one is intact.
 //!
-//! A later segment reveals damage to an earlier one. Only a separate file can reveal that the
-//! newest segment is missing or was rolled back, or that both the last batch and its mark (the
-//! batch that proves it was synced) are damaged. The batches reveal the loss of the oldest segment
-//! as well. No single fault may make a freed segment look like a lost one. So a segment is freed
-//! only after a batch *and* the witness have durably recorded that it is not needed (or both slots
-//! of the witness, until there is a batch).
+//! Damage to a segment is normally revealed by a later segment. Only a separate file can reveal
+//! that the newest segment is missing or was rolled back. The same holds if both the last *batch*
+//! (one write to the log) and its *mark* (the batch that proves it was synced) are damaged.
 //!
-//! It is written after the first sync in a segment, before the records of that sync are
-//! acknowledged; after every mark that ends a burst; before a segment is freed; for a probe of the
-//! disk; and once per [`WITNESS_PERIOD`] while writing never pauses. Without an intact slot no loss
-//! is detected, and the witness is created again.
+//! Batches also record the oldest segment that is needed. No single fault may make a freed segment
+//! look like a lost one. So a segment is freed only after a batch *and* the witness have durably
+//! recorded that it is not needed (or both slots of the witness, until there is a batch).
+//!
+//! The witness is written after the first sync in a segment, before the records of that sync are
+//! acknowledged; after every mark that ends a burst; before a segment is freed; to check that an
+//! idle disk responds; and once per [`WITNESS_PERIOD`] while writing never pauses. Without an
+//! intact slot no loss is detected, and the witness is created again.
 //!
 //! ```text
 //! offset bytes field

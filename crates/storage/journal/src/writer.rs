@@ -91,7 +91,7 @@ pub struct Writer {
     pub(crate) current: Arc<Segment>,
     /// Offset of the next batch.
     pub(crate) offset: u64,
-    /// Offset up to which the current segment was written since it came into use.
+    /// Offset up to which the current segment was written since it came into use, padding included.
     pub(crate) covered: u64,
     /// Number of the next batch.
     pub(crate) number: u64,
@@ -106,13 +106,15 @@ pub struct Writer {
     pub(crate) oldest_since: u64,
     pub(crate) witness: Witness,
     pub(crate) witnessed_at: Duration,
-    /// The last written record of every group.
+    /// The last written record of every group (the log of one replica).
     pub(crate) tails: BTreeMap<GroupId, Tail>,
     pub(crate) spares: Spares,
+    /// Chooses the size of new segments.
     pub(crate) sizing: Sizing,
     /// Whether there are acknowledged records that no later claim covers.
     pub(crate) unmarked: bool,
     pub(crate) last_sync: Duration,
+    /// Chooses the time of the next mark.
     pub(crate) pauses: Pauses,
     /// The round that [`Writer::half_step`] has begun.
     pub(crate) written: Option<Written>,
@@ -280,6 +282,8 @@ impl Writer {
             self.write_mark()?;
             self.pauses.note_mark();
         }
+        // `defect!` is true only if a test enables the seeded bug; here, callbacks precede the
+        // sync.
         if holdfast_env::defect!(ACKNOWLEDGE_BEFORE_FSYNC) {
             let early = std::mem::take(work);
             self.finish(early, mark);

@@ -2,14 +2,16 @@
 //!
 //! Inside a table, a large value would be rewritten at every level. So the record holds only a
 //! reference to its value. The value is written once by the flush, and once more if most of its
-//! file is dead when a compaction reads the record.
+//! file is no longer referenced when a compaction reads the record.
 //!
-//! In the format below, `birth` is a random id of the file. `epoch` increases with each split of
-//! the range, and shows whether the file may hold values that now belong to the other half.
+//! In the format below, `birth` is a random id of the file. The engine stores one *range* (shard),
+//! whose share of the keys is its *span*. `epoch` increases with each split of the range, and shows
+//! whether the file may hold values that now belong to the other half. *Range time* is the range's
+//! replicated clock.
 //!
 //! Invariants:
-//! * A blob file is never changed. It belongs to the tree as long as a table of the version refers
-//!   to it, and leaves the manifest in the edit that removes the last such table.
+//! * A blob file is never changed. It belongs to the LSM tree as long as a current table refers to
+//!   it, and leaves the manifest in the edit that removes the last such table.
 //! * Every reference is in exactly one table; tables count the bytes they refer to, per file.
 //!
 //! ```text
@@ -62,6 +64,7 @@ pub(crate) const REFERENCE_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlobRef {
     pub(crate) file: u64,
+    /// Offset and stored length of the value's block in that file.
     pub(crate) handle: Handle,
     /// Length of the value, bytes.
     pub(crate) raw: u32,
@@ -98,9 +101,11 @@ impl BlobRef {
 /// An open blob file.
 #[derive(Debug)]
 pub(crate) struct BlobFile {
+    /// The file's entry in the manifest.
     descriptor: FileDescriptor,
     path: PathBuf,
     context: FileContext,
+    /// The id under which its values and its open file are cached.
     cache_id: u64,
     span_epoch: u64,
     is_obsolete: AtomicBool,
@@ -114,7 +119,7 @@ impl BlobFile {
         descriptor: FileDescriptor,
     ) -> Result<Self> {
         let file = context.open(&path)?;
-        let actual = file.len().map_err(|e| Error::unreferenced("measure", &path, e))?;
+        let actual = file.len().map_err(|e| Error::io("measure", &path, e))?;
         if actual != descriptor.bytes {
             return Err(Error::corrupt(&path, actual, "blob file has the wrong length"));
         }

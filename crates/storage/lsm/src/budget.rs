@@ -19,7 +19,7 @@ const BURST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Maximum number of waits for one charge, whatever the clock says.
 const WAITS_MAX: u32 = 10_000;
-/// Number of flushes during a rewrite after which it stops waiting.
+/// Number of flushes during a rewrite (see [`RewriteBudget`]) after which it stops waiting.
 const FLUSHES_UNTIL_URGENT: u64 = 2;
 
 /// A token bucket for the I/O of compactions and flushes.
@@ -83,6 +83,7 @@ pub(crate) struct RewriteBudget {
     budget: Option<IoBudget>,
     /// Number of flushes of all engines, including those that have failed for lack of space.
     flushes: AtomicU64,
+    /// Whether the limit was switched off, so that running jobs finish soon.
     is_lifted: AtomicBool,
 }
 

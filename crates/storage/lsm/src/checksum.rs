@@ -32,6 +32,7 @@ impl FileChecksum {
 }
 
 fn seed(birth: BirthId, offset: u64) -> u64 {
+    // `defect!` is true only if a test enables this seeded bug: the position is ignored.
     if holdfast_env::defect!(CHECKSUM_WITHOUT_POSITION) {
         return 0;
     }

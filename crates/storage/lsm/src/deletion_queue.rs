@@ -19,7 +19,7 @@ use crate::memtable::Memtable;
 use crate::shared::Shared;
 use crate::table::CachedBlocks;
 
-/// Polls for work until failed deletions are retried: about a minute.
+/// Failed deletions are retried after workers have polled for jobs this often: about a minute.
 const RETRY_POLLS: u32 = 512;
 
 /// Something to delete.
@@ -41,8 +41,8 @@ impl Obsolete {
     /// Deletes it; succeeds if it is already gone.
     pub(crate) fn clear(&self, disk: &dyn Disk, shared: &Shared) -> Result<()> {
         let (path, outcome) = match self {
-            Self::Cached(leftover) => {
-                leftover.uncache(shared);
+            Self::Cached(blocks) => {
+                blocks.uncache(shared);
                 return Ok(());
             }
             Self::Memtable(_) => return Ok(()),
@@ -50,9 +50,7 @@ impl Obsolete {
             Self::Directory(path) => (path, disk.remove_dir_all(path)),
         };
         match outcome {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                Err(Error::unreferenced("delete", path, e))
-            }
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, e)),
             _ => Ok(()),
         }
     }
@@ -71,19 +69,21 @@ struct Inner {
     failed: (Vec<Obsolete>, u32),
     /// Flushed memtables that may still be read: at most about as many as there are readers.
     retired: Vec<Arc<Memtable>>,
-    /// Whether the next files are the input of a compaction that dropped foreign keys after a
-    /// split.
+    /// Whether the next files are the input of a *rewrite*: a compaction that drops the other
+    /// half's keys after a range (shard) has split. These files are deleted gradually.
     follows_rewrite: bool,
-    /// The number of files that have become obsolete, and those that still exist, each with the
-    /// number of files before it.
+    /// The number of files that have become obsolete so far.
     obsolete_files: u64,
+    /// The obsolete files that still exist, each with the value of `obsolete_files` before it.
     undeleted: BTreeMap<PathBuf, u64>,
+    /// Statistics of dropped tables: Bloom filter checks, and those that saved a search.
     filter_checks: u64,
     filter_useful: u64,
 }
 
 impl DeletionQueue {
-    /// Adds something to be deleted. At most two per table or generation the engine ever had.
+    /// Adds something to be deleted. The queue is bounded: each table or directory that the engine
+    /// ever had adds at most two items.
     pub(crate) fn push(&self, item: Obsolete) {
         self.inner.lock().items.push(item);
     }

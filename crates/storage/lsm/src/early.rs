@@ -15,9 +15,9 @@
 //! tables, it collects 12 tables of weight 1/3.
 //!
 //! A read, a lack of space, an exhausted quota or a restart restores the full weights. A pause in
-//! writes does not, or each burst would end in a compaction. The price of reduced memtables is that
-//! watches that catch up and searches for leases read more tables, and that a record without
-//! history is flushed more often.
+//! writes does not, or each burst would end in a compaction. Reduced memtables have a price.
+//! Watches that catch up and searches for leases read more tables. Records that keep no old
+//! versions are flushed more often.
 //!
 //! The node's memory budget may keep memtables small in a large tree, too. Level 0 then also
 //! collects more tables, despite point reads: a read only checks one more filter per table, whereas
@@ -52,8 +52,8 @@ const QUIET_BYTES_MIN: u64 = 2 << 20;
 /// A quiet memtable that is sealed has at least one in this many of the bytes of all data.
 const QUIET_SHARE: u64 = 8;
 
-/// Unless it is crowded, level 0 waits until it has one in this many of the bytes that its
-/// compaction would rewrite in the next level.
+/// Unless writes are close to stalling, level 0 waits until it has one in this many of the bytes
+/// that its compaction would rewrite in the next level.
 const MERGED_SHARE: u64 = 3;
 /// It does not wait if those are fewer than this, bytes.
 const MERGED_BYTES_MIN: u64 = 64 << 20;
@@ -82,7 +82,7 @@ impl UnreadBytes {
 
 impl Tree {
     /// Seals the active memtable of `state`, which has `bytes` and is not full, if that is
-    /// worthwhile after a write. The caller holds `writer`.
+    /// worthwhile after a write. The caller holds the lock `writer`.
     pub(crate) fn seal_early(&self, state: &TreeState, bytes: u64) {
         let version = &state.version;
         let sizes = SealSizes::of(version.bytes(), version.blobs().live_bytes(), &self.options);
@@ -110,7 +110,8 @@ impl Tree {
     }
 }
 
-/// Gives all tables of level 0 their full weight, whatever the size of the next level.
+/// Gives all tables of level 0 their full weight, and marks them *urgent*: their compaction does
+/// not wait until they are large relative to the next level.
 pub(crate) fn restore_weights(version: &Version) {
     for table in version.level(0).iter() {
         table.set_weight(FULL_WEIGHT);
@@ -143,6 +144,7 @@ pub(crate) fn level0_milli(version: &Version, options: &EngineOptions) -> u64 {
 
 /// Whether a level 0 of `bytes` is too small to rewrite `merged_bytes` of the next level for it.
 fn is_merge_early(bytes: u64, merged_bytes: u64) -> bool {
+    // `squeezed!` yields the constant, except in simulations that choose the small value.
     merged_bytes >= holdfast_env::squeezed!("merges of level 0", MERGED_BYTES_MIN, 4 << 10)
         && bytes < merged_bytes / MERGED_SHARE
 }

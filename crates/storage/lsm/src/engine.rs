@@ -2,9 +2,9 @@
 //!
 //! The engine has no write-ahead log; the *journal*, the node's Raft log, serves as one. Keys
 //! belong to *families* (like RocksDB's column families), of which only [`Family::Data`] keeps
-//! versions. A *read point* identifies the state after one batch. The *watermark* is the oldest
-//! revision that must stay readable. To *seal* a memtable is to make it immutable and queue it for
-//! a flush.
+//! versions. A *read point* (revision and log index) identifies the state after one batch, and is
+//! *published* when readers may see that state. The *watermark* is the oldest revision that must
+//! stay readable. To *seal* a memtable is to make it immutable and queue it for a flush.
 
 use std::cell::Cell;
 use std::convert::identity;
@@ -39,7 +39,8 @@ use crate::tree::{Durable, Tree, TreeState};
 use crate::types::{Batch, Cached, Change, Changes, Family, Placeholder, ReadPoint, Record};
 use crate::view::StateView;
 
-/// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
+/// The LSM tree of one replica. It has one writer (the thread that applies Raft entries), many
+/// readers, and no threads of its own.
 ///
 /// Writes stay in memory until a [`Job`] has flushed them; after a crash the caller applies the
 /// journal again from [`Engine::durable_point`] on.
@@ -51,8 +52,9 @@ impl Engine {
     /// Opens the engine in `dir`, creating it if there is none. The parent directory should be
     /// durable already; only the entry of `dir` itself is made durable here.
     ///
-    /// The engine calls `durable` before it makes anything durable, so that it never gets ahead of
-    /// the journal. Cost: every table's footer, index and filter is read.
+    /// `durable` returns the position up to which the journal is synced. The engine calls it before
+    /// it makes anything durable, so that it never gets ahead of the journal. Cost: every table's
+    /// footer, index and filter is read.
     ///
     /// # Errors
     /// [`Error::Option`] for bad options; environment errors; [`Error::Corrupt`]: the replica must
@@ -75,9 +77,9 @@ impl Engine {
     /// The versions of each data key must arrive in ascending order. A batch may have revisions
     /// that are published already, as an import does; readers may then see a part of it.
     ///
-    /// `gate` is the journal's logical end after the entries of this batch: the batch does not
-    /// become durable here before the journal is durable up to there. Cost: memory operations only;
-    /// never waits for a disk.
+    /// `gate` is the position in the journal after the entries of this batch. The batch is not
+    /// flushed before the journal is durable up to there. Cost: memory operations only; never waits
+    /// for a disk.
     ///
     /// # Panics
     /// If a data key is written twice in one revision or in one after `point`, or if `point`
@@ -133,8 +135,9 @@ impl Engine {
         self.get_cached_with(family, key, at, identity)
     }
 
-    /// Like [`Engine::get_cached`], but passes a value through `detach` unless it is from the row
-    /// cache. A row holds only its own key and value; other values may keep a block in memory.
+    /// Like [`Engine::get_cached`], but passes the value through `detach`, which can copy it so
+    /// that it does not keep a whole block in memory. Values from the row cache (which holds single
+    /// records) need no copy, and skip `detach`.
     ///
     /// # Errors
     /// As [`Engine::get`].

@@ -137,14 +137,14 @@ impl Error {
         Self::Corrupt { path: path.to_path_buf(), offset, what }
     }
 
-    /// Returns the error of an operation on files that nothing refers to yet: fatal only if the
-    /// device failed.
-    pub(crate) fn unreferenced(action: &'static str, path: &Path, source: io::Error) -> Self {
+    /// Returns the error of a file operation that cannot harm the durable state, such as a read or
+    /// the write of a new file: fatal only if the device failed.
+    pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         Self::classify(action, path, source, false)
     }
 
     /// Returns the error of a write or sync that the durable state depends on: always fatal.
-    pub(crate) fn durable(action: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(crate) fn fatal_io(action: &'static str, path: &Path, source: io::Error) -> Self {
         Self::classify(action, path, source, true)
     }
 

@@ -35,6 +35,7 @@ pub(crate) struct SchedulerState {
     pub(crate) is_flushing: bool,
     /// Whether a compaction reads from level 0; only one may, or older data could overtake newer.
     pub(crate) is_compacting_level0: bool,
+    /// Numbers of the tables that running compactions read.
     pub(crate) tables: BTreeSet<u64>,
     /// Compactions in progress.
     pub(crate) compactions: Vec<Arc<Compaction>>,
@@ -47,11 +48,13 @@ pub(crate) struct SchedulerState {
     /// compact. Hundreds of trees are polled often, so this result is cached. It stays true until
     /// one of the four changes or a job releases its tables.
     pub(crate) idle_at: Option<(u64, u64, u64, bool)>,
-    /// Version and newest watermark at which no compaction waited for a flush.
+    /// Version and newest watermark at which a flush was last found not to unblock a worthwhile
+    /// compaction. A cached result, like `idle_at`.
     pub(crate) free_at: Option<(u64, u64)>,
     /// The last log entry in the active memtable, and how many polls in a row found it there.
     pub(crate) quiet: (LogIndex, u32),
-    /// The version, and how many polls found that its watermark waits for a flush.
+    /// The version, and how many polls found that compactions cannot use the newest watermark
+    /// before the next flush.
     pub(crate) held_back: (u64, u32),
     /// The version, and how many polls during it found the memtable not empty while space was
     /// wanted.
@@ -59,14 +62,17 @@ pub(crate) struct SchedulerState {
     /// Whether space is worth any amount of rewriting; see
     /// [`Engine::want_space`](crate::Engine::want_space).
     pub(crate) wants_space: bool,
-    /// Whether compactions may write table format 3, as of the last pick; see
+    /// Whether compactions may write table format 3, as of the last choice of a compaction; see
     /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
     pub(crate) allows_summaries: bool,
-    /// Whether disk space was low at the last pick; see
+    /// Whether disk space was low at the last choice of a compaction; see
     /// [`Shared::set_disk_low`](crate::Shared::set_disk_low).
     pub(crate) is_disk_low: bool,
+    /// The jobs that estimate by sampling how many bytes compactions could free.
     pub(crate) surveys: Surveys,
+    /// The jobs that find runs of deleted keys, which scans can skip.
     pub(crate) gap_searches: GapSearches,
+    /// The goal of a manual compaction that is in progress.
     pub(crate) defragmenting: Option<DefragmentGoal>,
 }
 

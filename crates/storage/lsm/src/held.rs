@@ -1,7 +1,9 @@
-//! A long-lived, consistent view of the whole tree, which stays readable while writes continue.
+//! A *held state*: a long-lived, consistent view of the whole LSM tree, which stays readable while
+//! writes continue.
 //!
-//! The view begins with the sealed memtables and the tables of that moment. Once its newest
-//! memtable is flushed, it can switch to the resulting tables and release the memtables.
+//! The view begins with the sealed (immutable) memtables and the `Version` (set of tables) of that
+//! moment. Once its newest memtable is flushed, it can switch to the resulting tables and release
+//! the memtables.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -60,9 +62,10 @@ impl HeldState {
             tree.holds.0.lock().push((Arc::downgrade(newest), Arc::downgrade(&tables)));
         }
         // The tree's own active memtable gets the writes that follow.
-        let empty = Memtable::new(tree.context.shared.clone(), now.active.seal(), None);
+        let empty = Memtable::new(tree.context.shared.clone(), now.active.end(), None);
         let sealed = now.sealed.clone();
         let version = now.version.clone();
+        // An id under which the row cache has nothing: the tree's cached records may be newer.
         let rows = tree.context.shared.rows().new_set();
         let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, rows });
         Self { state, point: tree.published.load(), tables }
@@ -82,13 +85,13 @@ impl HeldState {
         self.state.sealed.is_empty()
     }
 
-    /// Returns the read point of the state.
+    /// Returns the revision and log index of the state.
     pub fn point(&self) -> ReadPoint {
         self.point
     }
 
-    /// Returns the live records of `family` in key order. The reads bypass the cache: this is for
-    /// callers that read all of them, and only once.
+    /// Returns the live records of a column family in key order. The reads bypass the cache: this
+    /// is for callers that read all of them, and only once.
     ///
     /// # Errors
     /// Environment and corruption errors; also from the iterator.

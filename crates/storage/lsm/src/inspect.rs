@@ -110,7 +110,7 @@ pub struct InspectedTable {
     pub floor: u64,
     /// Records that can be dropped once the watermark has passed them.
     pub garbage: u64,
-    /// The split epoch of the range when it was written.
+    /// The range's epoch, which increases with each split, when the table was written.
     pub span_epoch: u64,
     /// Fragments of range tombstones.
     pub range_tombstones: u64,
@@ -149,7 +149,7 @@ pub struct InspectedEdit {
     pub offset: u64,
     /// Its length, bytes.
     pub bytes: u64,
-    /// The durable read point after it.
+    /// The last revision and log index that the tables contain after this record.
     pub point: ReadPoint,
     /// Files it adds.
     pub added: Vec<InspectedFile>,
@@ -230,7 +230,7 @@ pub fn table(
 /// Environment errors. Damage is in [`InspectedManifest::problems`].
 pub fn manifest(disk: &dyn Disk, path: &Path) -> Result<InspectedManifest> {
     let mut found = InspectedManifest::default();
-    let failed = |error| Error::unreferenced("read", path, error);
+    let failed = |error| Error::io("read", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
     found.bytes = file.len().map_err(failed)?;
     // A manifest that is too long is rejected below, and not read to its end.
@@ -259,7 +259,7 @@ pub fn blob(disk: &dyn Disk, path: &Path, verify: bool) -> Result<InspectedBlob>
     let number = path.file_name().and_then(|name| blob_number(name.to_str()?));
     let mut references = Vec::new();
     if let (true, Some(number), Some(dir)) = (verify, number, path.parent()) {
-        let siblings = disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))?;
+        let siblings = disk.list(dir).map_err(|e| Error::io("list", dir, e))?;
         for path in siblings.iter().filter(|path| is_table(path)) {
             let table = table(disk, path, true, &mut |_| false)?;
             let own = table.references.into_iter().filter(|(file, ..)| *file == number);
@@ -275,7 +275,7 @@ fn read_blob(
     references: &[(u64, u64, u32, u32)],
 ) -> Result<InspectedBlob> {
     let mut found = InspectedBlob::default();
-    let failed = |error| Error::unreferenced("read", path, error);
+    let failed = |error| Error::io("read", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
     found.bytes = file.len().map_err(failed)?;
     let mut header = vec![0; blob::HEADER_BYTES.min(usize::try_from(found.bytes).unwrap_or(0))];
@@ -329,7 +329,7 @@ pub fn directory(disk: &dyn Disk, dir: &Path, verify: bool) -> Result<InspectedT
     }
     let dir = dir.join(generation_name(tree.generation));
     let path = dir.join(MANIFEST_NAME);
-    if !disk.exists(&path).map_err(|e| Error::unreferenced("look for", &path, e))? {
+    if !disk.exists(&path).map_err(|e| Error::io("look for", &path, e))? {
         record_problem(&mut tree.problems, Error::corrupt(&path, 0, "file is missing"))?;
         return Ok(tree);
     }
@@ -371,7 +371,7 @@ impl InspectedTree {
             self.problems.extend(blob.problems.iter().cloned());
             self.blobs.push((file, blob));
         }
-        let all = disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))?;
+        let all = disk.list(dir).map_err(|e| Error::io("list", dir, e))?;
         self.strays = all.into_iter().filter(|path| !listed.contains(path)).collect();
         Ok(())
     }
@@ -384,7 +384,7 @@ impl InspectedTree {
         file: &InspectedFile,
         verify: bool,
     ) -> Result<bool> {
-        if !disk.exists(path).map_err(|e| Error::unreferenced("look for", path, e))? {
+        if !disk.exists(path).map_err(|e| Error::io("look for", path, e))? {
             record_problem(&mut self.problems, Error::corrupt(path, 0, "file is missing"))?;
             return Ok(true);
         }

@@ -1,5 +1,5 @@
-//! Prepares the files for the new half of a range split: a staging directory with hard links to all
-//! files of this tree, like a checkpoint in RocksDB.
+//! Prepares the files for the new half when a range (shard) splits: a staging directory with hard
+//! links to all files of this LSM tree, like a checkpoint in RocksDB.
 //!
 //! Tables and blob files never change, so both trees can have a hard link to each. Each tree caches
 //! a file under its own id, and removes only its own link.
@@ -23,7 +23,7 @@ use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
 use crate::jobs::{JobOutput, write_unlisted};
 use crate::manifest::{LeveledTable, encode_manifest};
-use crate::memtable::{Memtable, Seal};
+use crate::memtable::{Memtable, MemtableEnd};
 use crate::replace::{Verified, create_empty};
 use crate::snapshot::PinnedFile;
 use crate::table::{Indexes, missing_is_corrupt, verify_file};
@@ -34,7 +34,7 @@ use crate::version::Version;
 /// Bytes that are copied at a time on a file system without hard links.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// See [`Engine::prepare_links`](crate::Engine::prepare_links).
+/// Reads the files' metadata into the page cache, so that the new half opens them quickly.
 pub(crate) fn prepare(tree: &Tree) -> Result<()> {
     let files = PinnedFile::all(&tree.state.load().version);
     files.iter().try_for_each(|file| match file {
@@ -44,10 +44,12 @@ pub(crate) fn prepare(tree: &Tree) -> Result<()> {
     })
 }
 
-/// See [`Engine::stage_links`](crate::Engine::stage_links).
+/// Creates `dir` with links to all files, a new table for `batch` (internal records of the new
+/// half), and a manifest that ends at `point`, a revision and log index.
 pub(crate) fn stage(tree: &Tree, dir: &Path, batch: &Batch, point: ReadPoint) -> Result<Verified> {
     let state = tree.state.load_full();
     let version = &state.version;
+    // Fails if the tree was destroyed, or replaced by a Raft snapshot.
     version.generation.check()?;
     if state.memtables().any(|memtable| !memtable.is_empty()) {
         return Err(Error::Unflushed);
@@ -95,6 +97,7 @@ fn populate(
     for file in &files {
         link_or_copy(tree.context.disk.as_ref(), file, &dir.join(file.name()))?;
     }
+    // The first record of a manifest, which lists all files.
     let mut base = version.to_base();
     base.point = point;
     base.added
@@ -111,9 +114,9 @@ fn write_batch(
     batch: &Batch,
     point: ReadPoint,
 ) -> Result<JobOutput> {
-    let seal = Seal { point, gate: 0 };
-    let memtable = Arc::new(Memtable::new(tree.context.shared.clone(), seal, None));
-    memtable.insert(batch, seal);
+    let end = MemtableEnd { point, gate: 0 };
+    let memtable = Arc::new(Memtable::new(tree.context.shared.clone(), end, None));
+    memtable.insert(batch, end);
     write_unlisted(tree, version, memtable)
 }
 
@@ -126,20 +129,20 @@ fn link_or_copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
         Err(error) if disk.exists(from).is_ok_and(|exists| !exists) => {
             return Err(missing_is_corrupt(error, from, "link"));
         }
-        Err(error) => return Err(Error::unreferenced("link", to, error)),
+        Err(error) => return Err(Error::io("link", to, error)),
     }
     let links = open_patiently(|| disk.open(to, OpenMode::Read)).and_then(|file| file.links());
-    if links.map_err(|e| Error::unreferenced("count the links of", to, e))? > 1 {
+    if links.map_err(|e| Error::io("count the links of", to, e))? > 1 {
         return Ok(());
     }
     // A file system that does not report the second link would let either tree truncate the file.
-    disk.remove_file(to).map_err(|e| Error::unreferenced("delete", to, e))?;
+    disk.remove_file(to).map_err(|e| Error::io("delete", to, e))?;
     copy(disk, file, to)
 }
 
 /// Copies `file` durably, and verifies both the original and the copy.
 fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
-    let failed = |action| move |e| Error::unreferenced(action, to, e);
+    let failed = |action| move |e| Error::io(action, to, e);
     let descriptor = file.descriptor();
     let target = open_patiently(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
     target.allocate(descriptor.bytes).map_err(failed("reserve"))?;

@@ -31,7 +31,7 @@ use crate::held::Holds;
 use crate::manifest::{
     Edit, LeveledTable, ManifestLog, read_current, read_manifest, write_current,
 };
-use crate::memtable::{Memtable, Seal};
+use crate::memtable::{Memtable, MemtableEnd};
 use crate::options::EngineOptions;
 use crate::point::PublishedPoint;
 use crate::sector;
@@ -46,6 +46,8 @@ use crate::watermark::Watermarks;
 /// Number of the first generation.
 const FIRST_GENERATION: u64 = 1;
 
+/// Opens the LSM tree in `dir`. `durable` returns the position up to which the journal (the
+/// write-ahead log) is synced.
 pub(crate) fn open_tree(
     disk: Arc<dyn Disk>,
     entropy: Arc<dyn Entropy>,
@@ -61,9 +63,13 @@ pub(crate) fn open_tree(
     let version =
         load_version(&context, entropy.as_ref(), &generation_dir, number, Indexes::Eager)?;
     delete_orphans(context.disk.as_ref(), dir, &version)?;
+    // The last revision and log index in the tables, and the oldest revision that they can serve.
     let point = version.point;
     let floor = version.floor;
-    let active = Arc::new(Memtable::new(context.shared.clone(), Seal { point, gate: 0 }, None));
+    // `gate` is the journal position that a flush must wait for; an empty memtable has none.
+    let active =
+        Arc::new(Memtable::new(context.shared.clone(), MemtableEnd { point, gate: 0 }, None));
+    // A new id, under which the node's row cache holds this engine's records.
     let rows = context.shared.rows().new_set();
     let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
     let published = PublishedPoint::default();
@@ -115,7 +121,7 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Opens the manifest and all tables of a generation.
+/// Opens the manifest and all tables of a generation. A `Version` is such a set of tables.
 pub(crate) fn load_version(
     context: &FileContext,
     entropy: &dyn Entropy,
@@ -127,7 +133,7 @@ pub(crate) fn load_version(
     let path = dir.join(MANIFEST_NAME);
     let bytes = sector::read(disk, &path, || disk.read(&path)).map_err(|e| match e.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(&path, 0, "manifest is missing"),
-        _ => Error::unreferenced("read", &path, e),
+        _ => Error::io("read", &path, e),
     })?;
     let read = read_manifest(&bytes, &path)?;
     let manifest = if read.is_torn {
@@ -136,6 +142,7 @@ pub(crate) fn load_version(
     } else {
         ManifestLog::reopen(disk, &path, &bytes, &read)?
     };
+    // All files that the manifest lists after its last edit.
     let base = read.base;
     let deletion_queue = context.deletion_queue.clone();
     let generation = Arc::new(Generation::new(
@@ -172,12 +179,12 @@ fn open_tables(
 
 /// Returns the current generation; creates the first one if there is none.
 fn current_generation(disk: &dyn Disk, entropy: &dyn Entropy, dir: &Path) -> Result<u64> {
-    disk.create_dir_all(dir).map_err(|e| Error::unreferenced("create", dir, e))?;
+    disk.create_dir_all(dir).map_err(|e| Error::io("create", dir, e))?;
     let current = dir.join(CURRENT_NAME);
     let named = match read_current(disk, &current) {
         Err(error) if error.is_fatal() => {
             let probed = sector::read(disk, &current, || disk.read(&current));
-            probed.map_err(|e| Error::unreferenced("read", &current, e))?;
+            probed.map_err(|e| Error::io("read", &current, e))?;
             read_current(disk, &current)
         }
         named => named,
@@ -201,15 +208,15 @@ fn create_first_generation(
         if list(disk, leftover)?.iter().any(|p| holds_data(name_of(p))) {
             return Err(Error::corrupt(current, 0, "file is missing"));
         }
-        disk.remove_dir_all(leftover).map_err(|e| Error::unreferenced("delete", leftover, e))?;
+        disk.remove_dir_all(leftover).map_err(|e| Error::io("delete", leftover, e))?;
     }
     let generation = dir.join(generation_name(FIRST_GENERATION));
-    disk.create_dir_all(&generation).map_err(|e| Error::unreferenced("create", &generation, e))?;
+    disk.create_dir_all(&generation).map_err(|e| Error::io("create", &generation, e))?;
     let base = Edit { is_base: true, next_file: 1, ..Edit::default() };
     ManifestLog::create(disk, entropy, &generation.join(MANIFEST_NAME), &base)?;
     // The process that created the directory may have ended before its name was durable.
     for dir in [dir, parent_of(dir)] {
-        disk.sync_dir(dir).map_err(|e| Error::durable("sync", dir, e))?;
+        disk.sync_dir(dir).map_err(|e| Error::fatal_io("sync", dir, e))?;
     }
     write_current(disk, current, FIRST_GENERATION)?;
     Ok(FIRST_GENERATION)
@@ -222,7 +229,7 @@ fn sync_directories(disk: &dyn Disk, dirs: &[&Path]) -> Result<()> {
         disk.sync_dir(dir).map_err(|source| {
             if holdfast_env::lacks_descriptor(&source) {
                 // Nothing was synced yet, so this can be repeated without a restart.
-                Error::unreferenced("sync", dir, source)
+                Error::io("sync", dir, source)
             } else {
                 Error::Unsynced { path: dir.to_path_buf(), source }
             }
@@ -236,7 +243,7 @@ fn delete_orphans(disk: &dyn Disk, dir: &Path, version: &Version) -> Result<()> 
     let generation = version.generation.dir();
     for path in list(disk, dir)? {
         if is_generation_name(name_of(&path)) && path != generation {
-            disk.remove_dir_all(&path).map_err(|e| Error::unreferenced("delete", &path, e))?;
+            disk.remove_dir_all(&path).map_err(|e| Error::io("delete", &path, e))?;
         }
     }
     let tables: BTreeSet<u64> = version.tables().map(|t| t.number()).collect();
@@ -246,14 +253,14 @@ fn delete_orphans(disk: &dyn Disk, dir: &Path, version: &Version) -> Result<()> 
         let is_unnamed_blob =
             blob_number(name).is_some_and(|number| !version.blobs().contains(number));
         if is_unnamed_table || is_unnamed_blob || path.extension() == Some(OsStr::new("tmp")) {
-            disk.remove_file(&path).map_err(|e| Error::unreferenced("delete", &path, e))?;
+            disk.remove_file(&path).map_err(|e| Error::io("delete", &path, e))?;
         }
     }
     Ok(())
 }
 
 fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>> {
-    disk.list(dir).map_err(|e| Error::unreferenced("list", dir, e))
+    disk.list(dir).map_err(|e| Error::io("list", dir, e))
 }
 
 fn name_of(path: &Path) -> &str {

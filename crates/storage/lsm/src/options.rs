@@ -13,7 +13,7 @@ pub enum Compression {
 }
 
 /// A function that returns the time at which a value of [`Family::Data`](crate::Family::Data)
-/// expires, in milliseconds of the range's clock; `None` is never. It only guides compactions.
+/// expires, in milliseconds of the replicated clock; `None` is never. It only guides compactions.
 #[derive(Clone, Copy, Debug)]
 pub struct ExpiresAt(pub fn(&[u8]) -> Option<u64>);
 
@@ -61,8 +61,8 @@ pub enum CompactionStyle {
 /// Options of one engine; they may differ from one opening to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
-    /// The active memtable is sealed for a flush at this size, bytes. In a tree with little data,
-    /// or whose newest records are not read, it is sealed earlier, from 16 MiB on.
+    /// The active memtable becomes immutable and is flushed at this size, bytes. In a tree with
+    /// little data, or whose newest records are not read, that happens earlier, from 16 MiB on.
     pub memtable_bytes: u64,
     /// A data block is closed at this size before compression, bytes.
     pub block_bytes: usize,

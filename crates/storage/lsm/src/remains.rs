@@ -1,6 +1,6 @@
 //! Deletes files gradually, by truncating them in small steps. It is used for the *remains* of a
-//! destroyed engine or of an aborted snapshot transfer, and for the files that the rewrite after a
-//! range split has replaced.
+//! destroyed engine or of an aborted snapshot transfer. It is also used for the input files of a
+//! *rewrite*, the compaction that drops the other half's keys after a range (shard) has split.
 //!
 //! A file system that is mounted with `discard` reports freed space to the device. Some devices do
 //! nothing else until they have processed it, which may take a millisecond or two for each MiB. So
@@ -41,10 +41,12 @@ impl Remains {
     /// # Errors
     /// Environment errors.
     pub fn find(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
+        // A destroyed engine's directory is renamed to `DIR.gone`.
         let gone = gone_path(dir);
-        let failed = |error| Error::unreferenced("list", &gone, error);
+        let failed = |error| Error::io("list", &gone, error);
         let mut files = Vec::new();
         let has_remains = disk.exists(&gone).map_err(failed)?;
+        // `defect!` is true only if a test enables the seeded bug; here, the files are kept.
         if has_remains && !holdfast_env::defect!(DROPPED_DATA_KEPT) {
             // It may have been moved a moment ago. A power cut must not bring the engine back under
             // its old name with shorter files.
@@ -54,7 +56,8 @@ impl Remains {
                 if is_generation_name(name) {
                     files.extend(disk.list(&path).map_err(failed)?);
                 } else if table_number(name).or(blob_number(name)).is_some() {
-                    // Of a snapshot that did not become a generation.
+                    // A file of a snapshot that was never installed, so it is in no `gen-`
+                    // directory.
                     files.push(path);
                 }
             }
@@ -76,7 +79,7 @@ impl Remains {
     pub fn shrink(&mut self) -> Result<bool> {
         let mut left = self.step_bytes;
         while let Some(path) = self.files.pop() {
-            let failed = |error| Error::unreferenced("shorten", &path, error);
+            let failed = |error| Error::io("shorten", &path, error);
             let file = self.disk.open(&path, OpenMode::Write).map_err(failed)?;
             let is_shared = file.links().map_err(failed)? > 1;
             if is_shared && !holdfast_env::defect!(LINKED_FILE_SHORTENED) {

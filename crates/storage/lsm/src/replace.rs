@@ -1,9 +1,9 @@
 //! Installs a Raft snapshot, and destroys an engine.
 //!
 //! The files of a snapshot are written to a *staging* directory and verified. That directory is
-//! then renamed to become the engine's next *generation*, and `CURRENT` is switched to it.
-//! Destroying an engine first renames its directory, which is atomic; these *remains* are deleted
-//! afterwards.
+//! then renamed to become the engine's next *generation* (its directory of tables), and the file
+//! `CURRENT` is switched to it. Destroying an engine first renames its directory, which is atomic;
+//! these *remains* are deleted afterwards.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use holdfast_env::{Disk, File, OpenMode, open_patiently};
 use crate::error::{Error, Result};
 use crate::generation::{CURRENT_NAME, MANIFEST_NAME, blob_name, generation_name, table_name};
 use crate::manifest::{Edit, read_manifest, write_current};
-use crate::memtable::{Memtable, Seal};
+use crate::memtable::{Memtable, MemtableEnd};
 use crate::open::{free_name, gone_path, load_version, parent_of};
 use crate::snapshot::SnapshotFile;
 use crate::table::{FileDescriptor, Indexes};
@@ -60,7 +60,7 @@ impl StagingFile {
         let file = disk
             .open(&path, OpenMode::CreateNew)
             .and_then(|file| file.allocate(descriptor.bytes).map(|()| file))
-            .map_err(|e| Error::unreferenced("reserve", &path, e))?;
+            .map_err(|e| Error::io("reserve", &path, e))?;
         let bytes = descriptor.bytes;
         let checksum = descriptor.checksum;
         let expected = SnapshotFile { name, bytes, checksum };
@@ -85,6 +85,7 @@ impl Staging {
     /// [`Error::Corrupt`] if the manifest is damaged; [`Error::NoSpace`] if the files cannot be
     /// reserved; environment errors.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, manifest: Bytes) -> Result<Self> {
+        // `base` lists all files of the snapshot.
         let base = read_manifest(&manifest, &dir.join(MANIFEST_NAME))?.base;
         create_empty(disk.as_ref(), dir)?;
         let mut files = BTreeMap::new();
@@ -117,7 +118,7 @@ impl Staging {
         }
         for name in old.into_keys() {
             let path = dir.join(&name);
-            disk.remove_file(&path).map_err(|e| Error::unreferenced("delete", &path, e))?;
+            disk.remove_file(&path).map_err(|e| Error::io("delete", &path, e))?;
         }
         for (name, file) in missing {
             files.insert(name.clone(), StagingFile::reserve(disk.as_ref(), &dir, name, file)?);
@@ -125,7 +126,7 @@ impl Staging {
         Ok(Self { disk, dir, manifest, point: base.point, files })
     }
 
-    /// Returns the read point of the snapshot.
+    /// Returns the last revision and log index that the snapshot contains.
     pub fn point(&self) -> ReadPoint {
         self.point
     }
@@ -149,7 +150,7 @@ impl Staging {
         staged
             .file
             .write_all_at(chunk, offset)
-            .map_err(|e| Error::unreferenced("write", &self.dir.join(name), e))?;
+            .map_err(|e| Error::io("write", &self.dir.join(name), e))?;
         // Otherwise the sync at the end writes all of it at once, and the journal waits for that.
         staged.file.write_out(offset, chunk.len() as u64);
         Ok(())
@@ -167,7 +168,7 @@ impl Staging {
         };
         let mut buffer = vec![0; bytes];
         let read = staged.file.read_exact_at(&mut buffer, offset);
-        read.map_err(|e| Error::unreferenced("read", &self.dir.join(name), e))?;
+        read.map_err(|e| Error::io("read", &self.dir.join(name), e))?;
         Ok(buffer.into())
     }
 
@@ -229,7 +230,7 @@ impl Verified {
                 file.sync_all()
             })
             .and_then(|()| disk.sync_dir(dir))
-            .map_err(|e| Error::unreferenced("write", &path, e))?;
+            .map_err(|e| Error::io("write", &path, e))?;
         Ok(Self { dir: dir.to_path_buf(), indexes })
     }
 
@@ -260,6 +261,7 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     let _manifest = old.manifest.lock();
     let number = old.number() + 1;
     let dir = tree.dir.join(generation_name(number));
+    // `defect!` is true only if a test enables the seeded bug; here, `CURRENT` switches too early.
     if holdfast_env::defect!(SNAPSHOT_INSTALL_NOT_ATOMIC) {
         write_current(disk, &tree.dir.join(CURRENT_NAME), number)?;
     }
@@ -280,7 +282,7 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
 /// Creates a directory for staged files. Files that were there are unlinked and never reused: they
 /// may be links to those of another engine.
 pub(crate) fn create_empty(disk: &dyn Disk, dir: &Path) -> Result<()> {
-    let failed = |action| move |e| Error::unreferenced(action, dir, e);
+    let failed = |action| move |e| Error::io(action, dir, e);
     if disk.exists(dir).map_err(failed("look for"))? {
         disk.remove_dir_all(dir).map_err(failed("delete"))?;
     }
@@ -294,14 +296,14 @@ fn named_files(base: &Edit) -> impl Iterator<Item = (String, FileDescriptor)> {
 }
 
 fn move_into_place(disk: &dyn Disk, staged: &Path, dir: &Path) -> Result<()> {
-    let failed = |action| move |e| Error::unreferenced(action, dir, e);
+    let failed = |action| move |e| Error::io(action, dir, e);
     // A leftover of an installation that failed before the switch; nothing refers to it.
     if disk.exists(dir).map_err(failed("look for"))? {
         disk.remove_dir_all(dir).map_err(failed("delete"))?;
     }
     disk.rename(staged, dir).map_err(failed("move"))?;
     for parent in [parent_of(dir), parent_of(staged)] {
-        disk.sync_dir(parent).map_err(|e| Error::durable("sync", parent, e))?;
+        disk.sync_dir(parent).map_err(|e| Error::fatal_io("sync", parent, e))?;
     }
     Ok(())
 }
@@ -309,7 +311,7 @@ fn move_into_place(disk: &dyn Disk, staged: &Path, dir: &Path) -> Result<()> {
 fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
     let point = version.point;
     let shared = tree.context.shared.clone();
-    let active = Arc::new(Memtable::new(shared, Seal { point, gate }, None));
+    let active = Arc::new(Memtable::new(shared, MemtableEnd { point, gate }, None));
     tree.watermarks.replace(version.floor);
     // The caller sets the span again once it has read the state.
     tree.span.store(None);
@@ -348,7 +350,7 @@ pub(crate) fn abandon(tree: &Tree) -> Result<PathBuf> {
 /// # Errors
 /// Environment errors: call again.
 pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
-    let failed = |action| move |e| Error::unreferenced(action, dir, e);
+    let failed = |action| move |e| Error::io(action, dir, e);
     let mut name = dir.to_path_buf();
     if disk.exists(dir).map_err(failed("look for"))? {
         name = free_name(disk, dir).map_err(failed("choose a name next to"))?;
@@ -362,7 +364,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
     }
     // Even if there is none: an earlier call may have moved it and failed here.
     let parent = parent_of(dir);
-    disk.sync_dir(parent).map_err(|e| Error::durable("sync", parent, e))?;
+    disk.sync_dir(parent).map_err(|e| Error::fatal_io("sync", parent, e))?;
     Ok(name)
 }
 
@@ -374,7 +376,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
 /// Environment errors: call again.
 pub fn remove_remains(disk: &dyn Disk, dir: &Path) -> Result<()> {
     let gone = gone_path(dir);
-    let failed = |action| move |e| Error::unreferenced(action, dir, e);
+    let failed = |action| move |e| Error::io(action, dir, e);
     let has_remains = disk.exists(&gone).map_err(failed("look for"))?;
     if has_remains && !holdfast_env::defect!(DROPPED_DATA_KEPT) {
         remove_busy_dir(disk, &gone).map_err(failed("delete"))?;

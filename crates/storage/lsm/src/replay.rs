@@ -6,8 +6,9 @@
 //! The blocks that were read the first time are no measure of that, because the caches were warm.
 //! Each memtable therefore counts the lookups that it could not serve itself.
 //!
-//! The limit is shared by all engines of a node. With many large ones, it would cause tiny flushes,
-//! and compactions that rewrite a level for each dozen of them. It is then exceeded instead.
+//! The limit is shared by all engines of a node. To meet it, memtables are *sealed*: made immutable
+//! and flushed. With many large engines, that would cause tiny flushes, and compactions that
+//! rewrite a level for each dozen of them. The limit is then exceeded instead.
 
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,6 +55,7 @@ impl Cost {
         let filters = (version.level(0).len() + sorted) as u64;
         let lookups = state.active.lookups();
         let missing = lookups.missing.load(Ordering::Relaxed);
+        // A missing key costs a read if it has a tombstone, or if a filter gives a false positive.
         let reads = lookups.found.load(Ordering::Relaxed)
             + missing.min(data().map(|f| f.tombstones).sum())
             + missing * filters / FALSE_POSITIVE_SHARE;
@@ -61,7 +63,8 @@ impl Cost {
     }
 }
 
-/// Implements [`Engine::count_lookups`](crate::Engine::count_lookups).
+/// Counts the lookups of a batch. Each has the revision that it found, or `None` for a missing key.
+/// Revisions that the active memtable holds cost no read.
 pub(crate) fn count_lookups(tree: &Tree, revisions: &mut dyn Iterator<Item = Option<Revision>>) {
     let state = tree.state.load();
     let sealed = state.newest_sealed_point().revision;
@@ -78,7 +81,8 @@ pub(crate) fn count_lookups(tree: &Tree, revisions: &mut dyn Iterator<Item = Opt
     }
 }
 
-/// Implements [`Engine::limit_replay`](crate::Engine::limit_replay).
+/// Seals the memtables whose replay costs most, until the rest is within [`READS_MAX`]. Returns
+/// whether it sealed any.
 pub(crate) fn limit(shared: &Shared, trees: &[&Tree]) -> bool {
     shared.unchecked_lookups.store(0, Ordering::Relaxed);
     let mut costs: Vec<_> = trees.iter().map(|tree| (Cost::of(&tree.state.load()), tree)).collect();
@@ -106,6 +110,7 @@ fn seal(tree: &Tree) -> bool {
         && state.version.level(0).len() + 1 < options.level0_tables_slow
         && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_SHARE;
     if is_affordable {
+        // The small table counts only in part towards the threshold for compacting level 0.
         state.active.set_weight(FULL_WEIGHT.div_ceil(REDUCTION_MAX));
         tree.rotate();
     }

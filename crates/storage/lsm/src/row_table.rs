@@ -8,7 +8,7 @@
 //! * Open addressing with linear probing: no slot is free between a row and the slot that its tag
 //!   (hash) selects. A quarter to three quarters of the slots are taken, in all but the smallest
 //!   table.
-//! * The rows weigh no more than the capacity.
+//! * The rows take no more memory than `bytes_max`.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const GOLDEN: u64 = 40_503;
 #[derive(Clone, Default)]
 struct Slot {
     tag: u32,
-    /// Whether the row was read or replaced since the hand passed it.
+    /// Whether the row was read or replaced since the clock hand passed it.
     is_used: bool,
     row: Option<Arc<[u8]>>,
 }

@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! * A row is the newest record of its key in its set. Only the engine's writer changes rows,
-//!   before it publishes the batch. Readers add none: theirs could be outdated by then.
+//!   before readers may see the batch. Readers add none: theirs could be outdated by then.
 //! * A change that concerns many keys invalidates all rows by switching the engine to a new set.
 //!   The rows of the old set stay until they are evicted.
 
@@ -46,7 +46,8 @@ const LINES_AHEAD: usize = 8;
 pub(crate) struct RowSet(u64);
 
 impl RowSet {
-    /// Returns a hash of it. With its number, the same key of many sets would fill adjacent slots.
+    /// Returns a hash of the id. With the plain id, the same key of many sets would fill adjacent
+    /// slots.
     fn scattered(self) -> u64 {
         self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
@@ -54,8 +55,9 @@ impl RowSet {
 
 /// The rows of all engines of a node.
 pub(crate) struct Rows {
-    /// None if it has no memory. Readers lock them, too, since they mark what they use.
+    /// Empty if the cache has no memory. Readers lock them, too, since they mark what they use.
     shards: Box<[Mutex<RowTable>]>,
+    /// The id of the next set.
     sets: AtomicU64,
 }
 
@@ -100,8 +102,8 @@ impl Rows {
         Some(Record { seq, ordinal, value })
     }
 
-    /// Brings the rows up to date with a batch that they [`can_follow`]. Keys for which `owns`
-    /// returns false get none.
+    /// Brings the rows up to date with a batch for which [`can_follow`] holds. Keys for which
+    /// `owns` returns false belong to another range since a split, and get no row.
     pub(crate) fn write(&self, set: RowSet, batch: &Batch, owns: impl Fn(&[u8]) -> bool) {
         if self.shards.is_empty() {
             return;
@@ -137,7 +139,7 @@ impl Rows {
 }
 
 /// Whether each change that `batch` makes to the data concerns one key, and is newer than the
-/// changes before it and than the `published` revision.
+/// changes before it and than `published`, the newest revision that readers can see.
 pub(crate) fn can_follow(batch: &Batch, published: Revision) -> bool {
     let seqs = batch.operations().iter().filter(|o| o.family == Family::Data).map(|o| o.seq);
     std::iter::once(published.0.saturating_add(1)).chain(seqs).is_sorted()

@@ -16,7 +16,7 @@ use holdfast_model::{LogIndex, Revision};
 use shuttle::scheduler::RandomScheduler;
 use shuttle::{Config, Runner, thread};
 
-use crate::memtable::{ChunkPool, Memtable, Seal};
+use crate::memtable::{ChunkPool, Memtable, MemtableEnd};
 use crate::point::PublishedPoint;
 use crate::shared::{Shared, SharedOptions};
 use crate::types::{Batch, Family, ReadPoint};
@@ -82,10 +82,10 @@ fn read_once(memtable: &Memtable, published: &PublishedPoint) {
 fn readers_of_a_memtable_see_all_that_was_published_in_every_schedule() {
     explore(1, || {
         let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
-        let memtable = Arc::new(Memtable::new(shared, Seal::default(), None));
+        let memtable = Arc::new(Memtable::new(shared, MemtableEnd::default(), None));
         let published = Arc::new(PublishedPoint::default());
         let write = |n| {
-            memtable.insert(&batch(n, 9), Seal { point: point(n), gate: n });
+            memtable.insert(&batch(n, 9), MemtableEnd { point: point(n), gate: n });
             published.store(point(n));
         };
         (1..=30).for_each(&write);
@@ -111,10 +111,10 @@ fn memory_of_a_memtable_serves_the_next_one_only_after_its_last_reader() {
         let chunks: Arc<ChunkPool> = shared.chunks().clone();
         let fill = |memtable: &Memtable, from: u64| {
             for n in from..from + 40 {
-                memtable.insert(&batch(n, 800), Seal { point: point(n), gate: n });
+                memtable.insert(&batch(n, 800), MemtableEnd { point: point(n), gate: n });
             }
         };
-        let old = Arc::new(Memtable::new(shared.clone(), Seal::default(), None));
+        let old = Arc::new(Memtable::new(shared.clone(), MemtableEnd::default(), None));
         fill(&old, 1);
         let reader = thread::spawn({
             let mut cursor = old.forward(Family::Data, None);
@@ -131,7 +131,7 @@ fn memory_of_a_memtable_serves_the_next_one_only_after_its_last_reader() {
             }
         });
         drop(old);
-        let next = Memtable::new(shared, Seal { point: point(40), gate: 40 }, None);
+        let next = Memtable::new(shared, MemtableEnd { point: point(40), gate: 40 }, None);
         fill(&next, 101);
         reader.join().unwrap();
         drop(next);

@@ -94,7 +94,7 @@ impl Scrubber {
         Ok(scrubbed)
     }
 
-    /// Returns the next file of the current version.
+    /// Returns the table or blob file with the next higher number; `None` at the end of the round.
     fn next_file(&self) -> Option<FileScrub> {
         let version = self.tree.state.load().version.clone();
         let next = PinnedFile::all(&version)

@@ -47,10 +47,10 @@ pub struct SharedOptions {
     pub memtable_budget_bytes: u64,
     /// Bytes per second that flushes may write and compactions may read and write, all engines of
     /// the node together; 0 for no limit. Compactions wait for their bytes. Flushes take theirs at
-    /// once, and compactions wait for these, too. The journal is not limited.
+    /// once, and compactions wait for these, too. The journal (the write-ahead log) is not limited.
     pub write_bytes_per_second: u64,
-    /// Bytes per second that the rewrites after splits may read, write and free, all engines of the
-    /// node together; 0 for no limit.
+    /// Bytes per second that may be read, written and freed to drop the other half's keys after
+    /// range splits, all engines of the node together; 0 for no limit.
     pub rewrite_bytes_per_second: u64,
     /// Free space that flushes and the journal should have at any time, bytes. A long compaction
     /// leaves it on the disk, or an eighth of what was free if that is less; 0 for none.
@@ -101,7 +101,7 @@ impl SharedOptions {
 /// The priority with which a table may pin its filters and indexes in memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum IndexPriority {
-    /// It leaves the reserve free.
+    /// It leaves free the reserve, the part of the memory for small tables and level 0.
     Ordinary,
     /// It may use the reserve. There can be any number of such tables, so the limit applies.
     Preferred,
@@ -162,6 +162,7 @@ impl Hasher for NumberHasher {
 enum Cached {
     /// The content of a data block, or a blob.
     Content(Arc<[u8]>),
+    /// The index and Bloom filter of some data blocks.
     Partition(Arc<Partition>),
 }
 

@@ -14,8 +14,8 @@ use crate::options::Compression;
 use crate::shared::Shared;
 use crate::table::{FileDescriptor, Handle, store_block};
 
-/// Bytes collected before they are written, and the most that the device gets at a time, because a
-/// sync of the journal has to wait for them.
+/// Bytes collected before they are written. The device gets no more at a time, because a sync of
+/// the write-ahead log has to wait for them.
 pub(crate) const WRITE_BYTES: usize = 256 << 10;
 /// Space is reserved in steps of this size, so that a full disk is noticed here and not at
 /// the sync.
@@ -25,6 +25,7 @@ pub(crate) const RESERVE_BYTES: u64 = 8 << 20;
 pub(crate) struct Sink {
     file: Arc<dyn File>,
     path: PathBuf,
+    /// The file's future entry in the manifest.
     descriptor: FileDescriptor,
     hasher: FileChecksum,
     pending: Vec<u8>,
@@ -39,7 +40,7 @@ pub(crate) struct Throttle {
     pub(crate) shared: Arc<Shared>,
     /// The generation (directory of the tree) that the job belongs to. Its end cancels the job.
     pub(crate) generation: Arc<Generation>,
-    /// Whether the job can wait for its bytes.
+    /// Whether the job waits for the rate limit. A flush does not.
     pub(crate) can_wait: bool,
     /// Set if the job only drops the keys that left the range in a split; a lower rate then
     /// applies.
@@ -70,9 +71,8 @@ impl Sink {
         birth: BirthId,
         throttle: Throttle,
     ) -> Result<Self> {
-        let file = disk
-            .open(path, OpenMode::CreateNew)
-            .map_err(|e| Error::unreferenced("create", path, e))?;
+        let file =
+            disk.open(path, OpenMode::CreateNew).map_err(|e| Error::io("create", path, e))?;
         Ok(Self {
             file,
             path: path.to_path_buf(),
@@ -85,6 +85,7 @@ impl Sink {
         })
     }
 
+    /// Returns the random id of the file, which seeds its checksums.
     pub(crate) fn birth(&self) -> BirthId {
         self.descriptor.birth
     }
@@ -120,13 +121,11 @@ impl Sink {
         self.throttle.take(self.pending.len() as u64)?;
         if end > self.reserved {
             self.reserved = if is_last { end } else { end.next_multiple_of(RESERVE_BYTES) };
-            self.file
-                .allocate(self.reserved)
-                .map_err(|e| Error::unreferenced("reserve", &self.path, e))?;
+            self.file.allocate(self.reserved).map_err(|e| Error::io("reserve", &self.path, e))?;
         }
         self.file
             .write_all_at(&self.pending, self.written)
-            .map_err(|e| Error::unreferenced("write", &self.path, e))?;
+            .map_err(|e| Error::io("write", &self.path, e))?;
         self.file.write_out(self.written, self.pending.len() as u64);
         self.hasher.update(&self.pending);
         self.written = end;
@@ -140,7 +139,7 @@ impl Sink {
         self.file
             .set_len(self.written)
             .and_then(|()| self.file.sync_all())
-            .map_err(|e| Error::unreferenced("sync", &self.path, e))?;
+            .map_err(|e| Error::io("sync", &self.path, e))?;
         let bytes = self.written;
         let checksum = self.hasher.digest();
         Ok(FileDescriptor { bytes, checksum, ..self.descriptor })

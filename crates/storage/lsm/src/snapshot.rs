@@ -73,8 +73,8 @@ impl PinnedFile {
     }
 }
 
-/// The files of one version and a manifest that names them. They stay until the snapshot
-/// is dropped.
+/// The files of one `Version` (the tree's set of tables at one moment) and a manifest that lists
+/// them. They stay until the snapshot is dropped.
 pub struct Snapshot {
     version: Arc<Version>,
     manifest: Bytes,
@@ -96,7 +96,8 @@ impl Snapshot {
         Self { version, manifest, files, pinned }
     }
 
-    /// Returns the read point of the snapshot: that of the tables, without the memtables.
+    /// Returns the last revision and log index in the snapshot: those of the tables, without the
+    /// memtables.
     pub fn point(&self) -> ReadPoint {
         self.version.point
     }

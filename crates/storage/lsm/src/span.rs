@@ -1,4 +1,4 @@
-//! The *span* of the tree: the keys that still belong to it after its range has split.
+//! The *span* of the LSM tree: the keys that still belong to it after its range (shard) has split.
 //!
 //! A split halves the span and increments its *epoch*. Both halves start with the same files, so
 //! each still stores keys of the other, which are *foreign*. Every table and blob file records the
@@ -6,11 +6,11 @@
 //! foreign records, and are rewritten in the background.
 //!
 //! Invariants:
-//! * A foreign key is dropped only in a state that already knows it is foreign: a merge or flush
-//!   uses the span if the durable state it results in covers the log entry that changed it. Earlier
-//!   entries may have to be applied again after a crash, and must find what they found before.
-//! * Readers hide foreign keys from that entry on, so it does not matter whether they are
-//!   still stored, nor whether a dropped tombstone uncovers an older record of such a key.
+//! * A compaction or flush drops foreign keys only if the resulting tables contain the log entry of
+//!   the split. Earlier entries may have to be applied again after a crash, and must find what they
+//!   found before.
+//! * Readers hide foreign keys from that entry on. So it does not matter whether they are still
+//!   stored, nor whether a dropped tombstone uncovers an older record of such a key.
 //! * Each epoch has half the span of the one before. A file has no record that is foreign at its
 //!   own epoch.
 
@@ -26,7 +26,7 @@ use crate::types::{Family, ReadPoint};
 /// which means the same.
 pub(crate) const FIRST_EPOCH: u64 = 1;
 
-/// A function that returns whether a key of a family belongs to the tree.
+/// A function that returns whether a key of a column family belongs to the tree.
 pub type Owns = Arc<dyn Fn(Family, &[u8]) -> bool + Send + Sync>;
 
 /// A span and the log entry from which on it is in force.
@@ -60,8 +60,8 @@ impl SpanFilter {
         self.epoch > FIRST_EPOCH
     }
 
-    /// Whether flushes and compactions drop the records of `key`. Only a split leaves foreign
-    /// records in the internal families.
+    /// Whether flushes and compactions drop the records of `key`. In the internal column families
+    /// (all but `Data`), only a split leaves foreign records.
     pub(crate) fn drops(&self, family: Family, key: &[u8]) -> bool {
         (family == Family::Data || self.is_split()) && !(self.owns)(family, key)
     }
@@ -89,7 +89,7 @@ impl SpanFilter {
         let mut begin = version.point;
         for memtable in state.sealed.iter().rev().chain([&state.active]) {
             add(memtable.bytes(), u64::from(!self.is_known_at(begin) && !memtable.is_empty()));
-            begin = memtable.seal().point;
+            begin = memtable.end().point;
         }
         foreign
     }

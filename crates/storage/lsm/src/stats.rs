@@ -41,8 +41,8 @@ pub struct Stats {
     pub level_tables: [u64; LEVELS],
     /// Bytes of each level.
     pub level_bytes: [u64; LEVELS],
-    /// About how many bytes of the tables are deletions of data without any other data beside them.
-    /// Those of the newest revision stay until a later one is compacted.
+    /// Estimated bytes of the tables whose client data consists only of deletions. Deletions of the
+    /// newest revision stay until history is compacted past it.
     pub deletion_bytes: u64,
     /// Records in all tables.
     pub records: u64,

@@ -1,5 +1,5 @@
-//! The pointer through which versions are replaced: arc-swap's, or one that a model checker
-//! schedules (see [`holdfast_env::sync`]).
+//! The atomic pointer through which the LSM tree's state is replaced. It is that of `arc_swap`, or
+//! in tests a wrapper that the model checker shuttle can schedule (see [`holdfast_env::sync`]).
 
 #[cfg(not(shuttle))]
 pub(crate) use arc_swap::ArcSwap;

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::generation::{Generation, MANIFEST_NAME};
 use crate::held::Holds;
 use crate::manifest::{Edit, ManifestLog};
-use crate::memtable::{Memtable, Seal};
+use crate::memtable::{Memtable, MemtableEnd};
 use crate::options::EngineOptions;
 use crate::point::PublishedPoint;
 use crate::read::{Direction, KeyRange, MemorySource, Source};
@@ -42,17 +42,21 @@ pub(crate) struct Tree {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) options: EngineOptions,
     pub(crate) durable: Durable,
+    /// The newest read point that readers may see.
     pub(crate) published: PublishedPoint,
     pub(crate) state: ArcSwap<TreeState>,
     /// Serialises replacement of `state`; held for memory operations only, never across I/O.
     pub(crate) swap: Mutex<()>,
     /// Serialises writers; a second writer is a mistake of the caller, but a harmless one.
     pub(crate) writer: Mutex<()>,
+    /// The oldest revision that must stay readable, as set by recent log entries.
     pub(crate) watermarks: Watermarks,
-    /// The keys that belong to the tree after splits of its range, if that was set.
+    /// The keys that belong to the tree after splits of its range (shard), if that was set.
     pub(crate) span: ArcSwapOption<SpanFilter>,
     pub(crate) counters: Counters,
+    /// Bytes written since the newest data was last read; unread memtables are flushed earlier.
     pub(crate) unread: UnreadBytes,
+    /// Long-lived views that wait for the flush of their memtables.
     pub(crate) holds: Holds,
 }
 
@@ -62,7 +66,7 @@ pub(crate) struct TreeState {
     /// Newest first.
     pub(crate) sealed: Vec<Arc<Memtable>>,
     pub(crate) version: Arc<Version>,
-    /// The cached rows that belong to this state.
+    /// The id under which the node's row cache holds the records of this state.
     pub(crate) rows: RowSet,
 }
 
@@ -71,7 +75,8 @@ impl TreeState {
         std::iter::once(&self.active).chain(&self.sealed)
     }
 
-    /// Returns streams of the records of `family` in `range` and `seqs`, newest source first.
+    /// Returns iterators over the records of a column family in `range` and with the sequence
+    /// numbers `seqs`, newest source first.
     pub(crate) fn sources(
         &self,
         family: Family,
@@ -80,8 +85,8 @@ impl TreeState {
         seqs: SeqRange,
     ) -> Result<Vec<Source>> {
         let mut sources = self.memory_sources(family, range, direction, seqs.max);
-        // Latest-only families: tables hold nothing unpublished, and no older record to fall
-        // back on.
+        // Other families keep only the latest record of a key. Tables hold nothing unpublished, and
+        // no older record to fall back on, so all their records are visible.
         let seqs = if family.keeps_versions() { seqs } else { SeqRange::ALL };
         self.version.sources(family, range, direction, seqs, &mut sources)?;
         Ok(sources)
@@ -175,7 +180,7 @@ impl Tree {
         );
         assert!(rows::is_covered(batch, point.revision), "a read point covers its batch");
         let state = self.state.load();
-        state.active.insert(batch, Seal { point, gate });
+        state.active.insert(batch, MemtableEnd { point, gate });
         let span = self.span.load();
         let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(Family::Data, key));
         if span.as_ref().is_some_and(|span| !span.is_known_at(before)) {
@@ -211,16 +216,15 @@ impl Tree {
     pub(crate) fn rotate(&self) {
         let _swap = self.swap.lock();
         let state = self.state.load();
-        let seal = state.active.seal();
+        let end = state.active.end();
         // A batch may have moved the point without writing anything; the tables should follow
         // it, too.
-        let moved = seal.point != state.newest_sealed_point();
+        let moved = end.point != state.newest_sealed_point();
         if state.active.is_empty() && !moved {
             return;
         }
         self.unread.count_sealed(state.active.bytes());
-        let active =
-            Arc::new(Memtable::new(self.context.shared.clone(), seal, Some(&state.active)));
+        let active = Arc::new(Memtable::new(self.context.shared.clone(), end, Some(&state.active)));
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
         let version = state.version.clone();
@@ -233,6 +237,8 @@ impl Tree {
     /// [`Error::Void`] if its generation has ended; environment errors.
     pub(crate) fn commit(&self, generation: &Generation, pending: PendingEdit) -> Result<()> {
         let mut manifest = generation.manifest.lock();
+        // `defect!` is true only if a test enables this seeded bug: the job of a replaced tree
+        // commits.
         if !holdfast_env::defect!(VOID_JOB_COMMITS) {
             generation.check()?;
         }
@@ -254,7 +260,7 @@ impl Tree {
         }
         let mut edit = Edit {
             is_base: false,
-            point: pending.flushed.as_ref().map_or(version.point, |m| m.seal().point),
+            point: pending.flushed.as_ref().map_or(version.point, |m| m.end().point),
             floor: version.floor.max(pending.floor),
             next_file: generation.next_file(),
             removed: pending.removed.iter().map(|t| t.number()).collect(),
@@ -346,7 +352,7 @@ impl Drop for Tree {
 
 impl TreeState {
     pub(crate) fn newest_sealed_point(&self) -> ReadPoint {
-        self.sealed.first().map_or(self.version.point, |m| m.seal().point)
+        self.sealed.first().map_or(self.version.point, |m| m.end().point)
     }
 }
 

@@ -1,4 +1,7 @@
 //! The vocabulary of the engine: families, read points, records and batches.
+//!
+//! An engine stores one replica of a *range*, a shard with its own Raft log. A *revision* counts
+//! the changes of the range's client data.
 
 use bytes::Bytes;
 use holdfast_model::{LogIndex, Revision};
@@ -22,7 +25,7 @@ pub enum Family {
     Lease = 3,
     /// Locks and their waiters. Latest only, numbered by log index.
     Lock = 4,
-    /// The range's own state: applied position, membership, span, clock. Latest only.
+    /// The range's own state: applied position, membership, share of the keys, clock. Latest only.
     Meta = 5,
 }
 
@@ -72,7 +75,7 @@ pub struct ReadPoint {
     pub revision: Revision,
     /// Index of the last applied log entry.
     pub index: LogIndex,
-    /// The range clock, milliseconds.
+    /// The replicated clock of the range, by which keys expire, milliseconds.
     pub clock_ms: u64,
 }
 

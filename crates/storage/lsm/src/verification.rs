@@ -42,7 +42,7 @@ impl Verification {
         // until the next power cut.
         let mut verifier = match std::mem::replace(self, Self::Damaged) {
             Self::Unknown => {
-                file.sync_all().map_err(|e| Error::unreferenced("sync", path, e))?;
+                file.sync_all().map_err(|e| Error::io("sync", path, e))?;
                 Box::new(Verifier::new(descriptor))
             }
             Self::InProgress(verifier) => verifier,

@@ -7,6 +7,9 @@
 //!   tombstone over the key that is older than such a version.
 //! * `floor`, the oldest readable revision, is the highest that any table was ever written with. It
 //!   is at most the revision of `point`: a read of the newest state is always possible.
+//!
+//! An `Edit` is a record of the manifest, which adds and removes files. A *base* is an edit that
+//! lists all files. *Blob files* hold large values.
 
 use std::sync::Arc;
 
@@ -27,6 +30,7 @@ use crate::types::{Family, ReadPoint};
 
 /// The tables, blob files and read point of the tree at one moment.
 pub(crate) struct Version {
+    /// The directory of these files, with its manifest.
     pub(crate) generation: Arc<Generation>,
     /// Counts the versions of the generation.
     number: u64,
@@ -39,7 +43,7 @@ pub(crate) struct Version {
     blobs: Arc<BlobMap>,
     /// The tables that have range tombstones: there are hardly any, and every scan needs them.
     with_range_tombstones: Box<[Arc<Table>]>,
-    /// The durable read point: everything up to it is in the tables.
+    /// The durable read point: the revision and log index up to which everything is in the tables.
     pub(crate) point: ReadPoint,
     pub(crate) floor: u64,
 }

@@ -15,8 +15,8 @@ use crate::types::{Family, ReadPoint, Record};
 
 /// The state that was the newest one when [`Engine::view`](crate::Engine::view) was called.
 ///
-/// It keeps its memtables and tables, so drop it at the end of the request. Memtables have every
-/// record that was written to them, and the read point hides the later ones.
+/// It keeps its memtables and tables, so drop it at the end of the request. The active memtable
+/// still receives writes, but the *read point* (the revision and log index of the view) hides them.
 pub struct StateView {
     state: Arc<TreeState>,
     point: ReadPoint,
@@ -24,7 +24,8 @@ pub struct StateView {
 
 impl StateView {
     pub(crate) fn new(tree: &Tree) -> Self {
-        // Otherwise the point could cover a memtable that the state lacks, or precede its tables.
+        // The lock keeps the state from being replaced. Otherwise the point could cover a memtable
+        // that the state lacks, or precede its tables.
         let _swap = tree.swap.lock();
         Self { state: tree.state.load_full(), point: tree.published.load() }
     }

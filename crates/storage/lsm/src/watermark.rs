@@ -5,11 +5,12 @@
 //! compactions keep using the previous watermark until a flush has covered entry 120.
 //!
 //! Invariants:
-//! * A version is dropped only from a state that no longer needs it: a merge or flush uses a
-//!   watermark if the durable state it results in covers the log entry that set it. Earlier entries
-//!   may have to be applied again after a crash, and must read what they read before.
-//! * Neither the watermark of a point nor the newest one moves back, until another state replaces
-//!   that of the tree.
+//! * A compaction or flush uses a watermark only if the resulting tables contain the log entry that
+//!   set it. Earlier entries may have to be applied again after a crash, and must read what they
+//!   read before.
+//! * Watermarks never move back, until a Raft snapshot replaces the tree's state.
+//!
+//! A `ReadPoint` is the revision and log index at which the tables end.
 
 use holdfast_env::defect;
 use holdfast_env::sync::{AtomicU64, Mutex, Ordering};
@@ -37,7 +38,7 @@ pub(crate) struct Watermarks {
 }
 
 impl Watermarks {
-    /// Creates the watermarks of a tree whose tables were written with `floor`.
+    /// Creates the watermarks of a tree whose tables were written with the watermark `floor`.
     pub(crate) fn of_tables(floor: u64) -> Self {
         let list = vec![Watermark { since: LogIndex(0), revision: floor }];
         Self { newest: AtomicU64::new(floor), list: Mutex::new(list) }
@@ -61,7 +62,7 @@ impl Watermarks {
         let passed = list.iter().take_while(|mark| mark.since <= durable.index).count();
         list.drain(..passed.saturating_sub(1));
         if list.len() > WAITING_MAX {
-            // A point between two of the remaining ones uses the earlier one.
+            // Drops every other watermark. That is safe: an earlier one applies instead.
             let mut number = 0;
             list.retain(|_| {
                 number += 1;
@@ -80,6 +81,7 @@ impl Watermarks {
     /// Returns the watermark for tables that end at `point`. It is never beyond what they hold, so
     /// that the newest durable state stays readable after a crash.
     pub(crate) fn at(&self, point: ReadPoint) -> u64 {
+        // `defect!` is true only if a test enables this seeded bug: no wait for the flush.
         if defect!(HISTORY_DROPPED_EARLY) {
             return self.newest().min(point.revision.0);
         }

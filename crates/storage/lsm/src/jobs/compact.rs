@@ -2,8 +2,9 @@
 //!
 //! A large compaction is divided by key into *parts* (subcompactions), each a job of its own.
 //! Versions that no reader at the *watermark* (the oldest readable revision) needs are dropped. So
-//! are *foreign* keys, which lie outside the range's *span* since a split. Each *family* (column
-//! family) is merged separately.
+//! are *foreign* keys, which a split has moved out of the *span*, the share of the keys that this
+//! range (shard) owns. The *span epoch* increases with each split, and every table records it. Each
+//! *family* (column family) is merged separately.
 
 use std::sync::Arc;
 
@@ -59,6 +60,7 @@ fn move_down(tree: &Tree, work: &CompactWork) -> Result<()> {
         floor: 0,
     };
     tree.commit(&work.generation, pending)?;
+    // `sometimes!` only records that a simulation has reached this case.
     holdfast_env::sometimes!(TABLE_MOVED);
     Counters::add(&tree.counters.moves, count);
     Ok(())
@@ -68,7 +70,7 @@ fn move_down(tree: &Tree, work: &CompactWork) -> Result<()> {
 fn rewrite(tree: &Tree, work: &CompactWork) -> Result<PartResult> {
     let plan = &work.compaction.plan;
     let table_bytes = tree.options.table_bytes;
-    // Without a span, as right after opening, the output has no more foreign keys than the inputs.
+    // Right after opening, no span is set. The output then takes the oldest epoch of the inputs.
     let inherited = plan.tables().map(|t| t.properties().span_epoch).min().unwrap_or(0);
     let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch).max(inherited);
     let written = WrittenWith { floor: plan.watermark, span_epoch, can_wait: true };
@@ -77,9 +79,11 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<PartResult> {
     output.reserve_space(
         work.compaction.reserved_bytes(|| disk_space::reserved_bytes(tree, plan.bytes())),
     );
+    // A compaction that only drops foreign keys has a lower rate limit.
     if plan.is_for_span {
         output.slow_down(work.compaction.start);
     }
+    // Table format 3 also stores key counts and a list of the newest keys.
     if plan.summarizes {
         output.summarize(plan.below.clone());
     }
@@ -96,6 +100,7 @@ fn commit(tree: &Tree, work: &CompactWork, mut results: Vec<PartResult>) -> Resu
         flushed: None,
         removed: plan.tables().cloned().collect(),
         added: tables.map(|table| (plan.output_level, table.clone())).collect(),
+        // The oldest readable revision rises only if history was dropped.
         floor: if dropped == 0 { 0 } else { plan.watermark },
     };
     let outcome = tree.commit(&work.generation, pending);

@@ -4,6 +4,10 @@
 //!
 //! The goal is a property of the files, not a list of steps. So ordinary jobs contribute to it,
 //! later writes cannot prolong it, and a second defragmentation rewrites nothing.
+//!
+//! The engine has no timers. Workers *poll* it for jobs a few times a second, so delays are counted
+//! in polls. A `Version` is the set of tables at one moment, and a `Generation` is their directory,
+//! which becomes *void* when a Raft snapshot replaces it. *Blob files* hold large values.
 
 use std::sync::{Arc, OnceLock};
 
@@ -50,7 +54,8 @@ type Outcome = Arc<OnceLock<Result<u64, DefragmentState>>>;
 #[derive(Default)]
 pub(crate) struct DefragmentGoal {
     pub(crate) watermark: u64,
-    /// Set once the tables are merged: blob files from this number on have only later dead data.
+    /// Set once the tables are merged. Blob files with lower numbers must be freed of dead data;
+    /// the others were written after that moment.
     pub(crate) blobs_below: Option<u64>,
     /// The last log entry that has to be in tables.
     index: LogIndex,

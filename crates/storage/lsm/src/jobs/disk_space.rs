@@ -4,9 +4,9 @@
 //! A compaction frees space only when it finishes. Its output size is unknown beforehand: anything
 //! from nearly nothing to its whole input. So it is simply tried, but leaves some space for flushes
 //! and the write-ahead log. Once a large compaction has run out of space, a compaction starts only
-//! if its whole input fits. Smaller ones continue, and a tiered tree leaves out its largest runs.
-//! After a while every compaction may be tried again, because much of its input may be dead by
-//! then.
+//! if its whole input fits. Smaller ones continue, and tiered compaction leaves out its largest
+//! sorted runs. After a while every compaction may be tried again, because much of its input may be
+//! *dead* (overwritten or deleted) by then.
 //!
 //! While the node reports low disk space, the limit covers small compactions too, which would
 //! otherwise fill the disk twice a second. Input that sampling has found dead does not count,
@@ -70,6 +70,8 @@ pub(crate) fn note_failure(tree: &Tree, generation: &Generation, plan: &Plan) {
     };
     let mut scheduler = generation.scheduler.lock();
     scheduler.space_limit = limit.or(scheduler.space_limit);
+    // If the estimate of its output was too low, estimates are distrusted until more history
+    // expires.
     if plan.fits_by_estimate {
         scheduler.misjudged_at = Some(plan.watermark);
     }
@@ -86,7 +88,7 @@ pub(crate) fn poll(tree: &Tree, generation: &Generation) {
         return;
     }
     scheduler.space_limit = next;
-    // Which compactions are due depends on the free space.
+    // Discards the scheduler's cached "nothing to do" results, which depend on the free space.
     (scheduler.idle_at, scheduler.free_at) = (None, None);
 }
 

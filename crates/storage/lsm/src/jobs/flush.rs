@@ -1,7 +1,11 @@
 //! Runs a flush: writes a sealed (immutable) memtable as a table of level 0.
 //!
 //! Like a compaction, it drops the versions that no reader at the *watermark* (the oldest readable
-//! revision) needs, and keys that lie outside the range's *span* since a split.
+//! revision) needs. It also drops keys that a split has moved out of the *span*, the share of the
+//! keys that this range (shard) owns. The span's *epoch* increases with each split.
+//!
+//! A memtable's *gate* is the position of its last batch in the journal (the write-ahead log). The
+//! *floor* is the highest watermark with which history was actually dropped.
 
 use std::sync::Arc;
 
@@ -18,17 +22,19 @@ use crate::types::Family;
 use crate::version::Version;
 
 pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
-    let is_logged = (tree.durable)() >= work.memtable.seal().gate
+    // `defect!` is true only in a test that seeds the bug of flushing too early.
+    let is_logged = (tree.durable)() >= work.memtable.end().gate
         || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     assert!(is_logged, "a memtable is flushed only after the journal is durable up to its gate");
     tree.context.shared.rewrites.note_flush();
-    let point = work.memtable.seal().point;
+    let point = work.memtable.end().point;
     let watermark = tree.watermarks.at(point);
     let span = tree.span_for(point);
     let span_epoch = span.as_ref().map_or(0, |span| span.epoch);
     let written = WrittenWith { floor: watermark, span_epoch, can_wait: false };
     // One table, whatever its size: reads would have to search each of several in level 0.
     let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
+    // Table format 3 stores key counts. They need to know whether each record creates its key.
     if tree.context.shared.allows_summaries() && work.memtable.has_weights() {
         output.summarize(tree.state.load().version.clone());
     }
@@ -95,6 +101,7 @@ fn write_records(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) 
                 dropped += u64::from(family.keeps_versions());
             }
             if family == Family::Data {
+                // For key counts: passes on whether the key had a value before this record.
                 output.inherit(entry.key, is_kept, Some(entry.existed));
             }
             cursor.next();

@@ -6,6 +6,8 @@
 //! are deleted and 901 is live, one probe finds the gap up to 901. Deletions that are scattered
 //! among older keys follow each other too, so probes become rarer while they find nothing.
 //!
+//! A `Version` is the tree's set of tables at one moment, and a *family* is a column family.
+//!
 //! Invariants:
 //! * A table is searched at most once while it is open, and a search writes nothing.
 //! * Older tables are searched first, so that a probe can skip their gaps.
@@ -32,13 +34,15 @@ use crate::version::Version;
 
 /// Stepping over a tombstone costs about as much as loading this many bytes of a block.
 const STEP_BYTES: usize = 128;
-/// A probe begins after one in this many of the tombstones of the shortest gap.
+/// A probe begins after `keys_min / PROBE_SHARE` consecutive tombstones, where `keys_min` is the
+/// length of the shortest gap that is worth recording.
 const PROBE_SHARE: u64 = 8;
 /// Maximum number of consecutive tombstones between two probes.
 const PROBE_DISTANCE_MAX: u64 = 256;
-/// A family of a table is searched if it has the tombstones of this many of the shortest gaps.
+/// A family of a table is searched if it has more than this many times `keys_min` tombstones.
 const SEARCHED_GAPS_MIN: u64 = 8;
-/// Fewer are enough if they are one in this many of its records: they may join older gaps.
+/// Fewer tombstones are enough if they are one in this many of the family's records, because they
+/// may extend the gaps of older tables.
 const SEARCHED_SHARE: u64 = 4;
 
 /// The scheduling state of the searches in one tree.
@@ -60,8 +64,9 @@ pub(super) fn claim(tree: &Tree, version: &Version, scheduler: &mut SchedulerSta
     searches.is_running
 }
 
-/// Whether scans have stepped over more tombstones of the active memtable than its flush and its
-/// share of the next compaction would write bytes. A step takes far longer than writing a byte.
+/// Whether the active memtable should be flushed for the sake of scans. That is so once scans have
+/// stepped over more of its tombstones than the flush and its share of the next compaction would
+/// write bytes. A step takes far longer than writing a byte.
 pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let (steps, options) = (state.active.tombstone_steps(), &tree.options);
     let merged = || level0_merge_bytes(&state.version, options) / options.level0_tables as u64;

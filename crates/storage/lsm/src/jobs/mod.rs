@@ -56,12 +56,13 @@ use crate::tree::{Tree, TreeState};
 /// Polls without a new log entry after which a memtable counts as no longer written to. Several
 /// threads poll a few times a second each.
 const QUIET_POLLS: u32 = 16;
-/// Polls after which a watermark has waited long enough for a memtable that is still written to:
-/// about a minute.
+/// Compactions can use a new watermark only after the next flush. A memtable that is still written
+/// to may delay them for this many polls: about a minute.
 const HELD_BACK_POLLS: u32 = 512;
 /// A compaction that is picked because of dead data frees at least one in this many bytes it reads.
 const DEAD_SHARE: u64 = 4;
-/// If space is wanted, a memtable of at least this many bytes is flushed: it is smaller as a table.
+/// While a quota or the disk lacks space, a memtable of at least this many bytes is flushed: it is
+/// smaller as a table.
 const RECLAIM_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
 /// The kind of work of a [`Job`].
@@ -89,7 +90,8 @@ enum Work {
     Survey(Arc<Generation>),
     FindGaps(Arc<Generation>),
     Clean(Vec<Obsolete>),
-    /// Like `Clean`, but truncates the files in small steps, at the rate limit of rewrites.
+    /// Like `Clean`, but truncates the files in small steps, at the rate limit of the rewrites that
+    /// follow a range split.
     Free(Vec<Obsolete>),
 }
 
@@ -101,6 +103,7 @@ pub(crate) struct FlushWork {
 pub(crate) struct CompactWork {
     pub(crate) generation: Arc<Generation>,
     pub(crate) compaction: Arc<Compaction>,
+    /// The index of the subcompaction (interval of keys) that this job runs.
     pub(crate) part: usize,
     was_run: bool,
 }
@@ -151,6 +154,7 @@ fn claim_freeing(tree: &Tree) -> Option<Work> {
         .map(Work::Free)
 }
 
+/// Claims a job that only reads: a survey or a search for gaps.
 fn claim_analysis(tree: &Tree) -> Option<Work> {
     let state = tree.state.load();
     let generation = &state.version.generation;
@@ -195,7 +199,7 @@ fn holds_split(tree: &Tree, state: &TreeState) -> bool {
     tree.span.load().as_ref().is_some_and(|span| {
         span.is_split()
             && !span.is_known_at(state.version.point)
-            && span.is_known_at(state.active.seal().point)
+            && span.is_known_at(state.active.end().point)
     })
 }
 
@@ -229,7 +233,7 @@ fn compaction_awaits_flush(tree: &Tree, state: &TreeState) -> bool {
         return false;
     }
     let mut scheduler = version.generation.scheduler.lock();
-    let last = state.active.seal().point.index;
+    let last = state.active.end().point.index;
     count_poll(&mut scheduler.quiet, last);
     count_poll(&mut scheduler.held_back, version.number());
     let is_quiet = scheduler.quiet.1 >= QUIET_POLLS;
@@ -252,8 +256,9 @@ fn claim_flush(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerState) -
         return None;
     }
     let memtable = state.sealed.last()?;
+    // `defect!` is true only if a test enables the seeded bug; here, a flush ahead of the journal.
     let may_flush =
-        (tree.durable)() >= memtable.seal().gate || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
+        (tree.durable)() >= memtable.end().gate || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     if !may_flush {
         return None;
     }

@@ -8,6 +8,8 @@
 //! A flush adds its data to the block cache if the memtable was read, and always adds the records
 //! of leases, locks, sessions and expiry. A compaction replaces cached blocks with its output, but
 //! for user data only if the input table was read. Neither adds blocks with only old versions.
+//!
+//! A *family* is a column family, and *blob files* hold large values.
 
 use std::collections::VecDeque;
 use std::io;
@@ -90,11 +92,11 @@ pub(crate) struct Output<'a> {
     finished_blobs: Vec<FileDescriptor>,
     /// Blob files that records may keep their references to.
     kept_blobs: Vec<Arc<BlobFile>>,
-    /// See [`Output::reserve_space`].
+    /// Free disk space that the job must leave, bytes.
     reserved_bytes: u64,
-    /// See [`Output::slow_down`].
+    /// Set if the job only drops the other half's keys after a range split, at a lower rate limit.
     rewrite: Option<RewriteStart>,
-    /// See [`Output::summarize`].
+    /// Set if the tables get summaries: the tree's tables, in which `existed` bits are looked up.
     below: Option<Arc<Version>>,
     /// Whether the `existed` bit of the last record has to be looked up, unless an older version of
     /// its key follows.
@@ -164,6 +166,7 @@ impl<'a> Output<'a> {
     pub(crate) fn inherit(&mut self, key: &[u8], was_added: bool, existed: Option<bool>) {
         let (Some(writer), Some(_)) = (&mut self.writer, &self.below) else { return };
         let is_last = |(_, last): &(Family, Vec<u8>)| last == key;
+        // `defect!` is true only if a test enables this seeded bug: the bit is not inherited.
         if was_added
             || self.last_key.as_ref().is_some_and(is_last)
                 && !holdfast_env::defect!(SURVIVOR_KEEPS_ITS_BIT)
@@ -196,7 +199,7 @@ impl<'a> Output<'a> {
         let dir = self.generation.dir();
         match self.tree.context.disk.space(dir) {
             Ok(space) if space.available_bytes < self.reserved_bytes => {
-                Err(Error::unreferenced("write", dir, io::ErrorKind::StorageFull.into()))
+                Err(Error::io("write", dir, io::ErrorKind::StorageFull.into()))
             }
             // If the free space is unknown, a failing write will report a full disk.
             _ => Ok(()),
@@ -443,7 +446,7 @@ impl<'a> Output<'a> {
         }
         let dir = self.generation.dir();
         if !holdfast_env::defect!(SKIP_DIRECTORY_FSYNC) {
-            self.tree.context.disk.sync_dir(dir).map_err(|e| Error::durable("sync", dir, e))?;
+            self.tree.context.disk.sync_dir(dir).map_err(|e| Error::fatal_io("sync", dir, e))?;
         }
         let mut blobs = std::mem::take(&mut self.kept_blobs);
         for descriptor in &self.finished_blobs {

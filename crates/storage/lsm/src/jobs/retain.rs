@@ -25,6 +25,7 @@ pub(crate) struct Retain {
     watermark: u64,
     family: Option<Family>,
     key: Vec<u8>,
+    /// The keys that the range (shard) owns; all others are foreign.
     span: Option<Arc<SpanFilter>>,
     /// Range tombstones of the family; only those at or below its watermark apply.
     ranges: Fragments,
@@ -74,6 +75,7 @@ impl Retain {
         if self.is_covered || self.is_foreign || is_hidden {
             return false;
         }
+        // `defect!` is true only if a test enables this seeded bug: older versions are overlooked.
         let older_below = || older_below() && !holdfast_env::defect!(TOMBSTONE_DROPPED_EARLY);
         if !family.keeps_versions() {
             self.is_covered = true;

@@ -36,7 +36,7 @@ pub(crate) struct KeyInterval {
 }
 
 impl KeyInterval {
-    /// Returns its range of keys in `family`; `None` if it has none there.
+    /// Returns its range of keys in a column family; `None` if it has none there.
     pub(crate) fn range(&self, family: Family) -> Option<KeyRange> {
         let mut range = KeyRange::default();
         match &self.after {
@@ -56,12 +56,14 @@ impl KeyInterval {
 /// The result of one part.
 pub(crate) struct PartResult {
     pub(crate) produced: JobOutput,
+    /// Number of records that were left out.
     pub(crate) dropped: u64,
 }
 
 /// A compaction and the progress of its parts.
 pub(crate) struct Compaction {
     pub(crate) plan: Plan,
+    /// The moment at which it began, for the rate limit of compactions after a range split.
     pub(crate) start: RewriteStart,
     parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
@@ -113,8 +115,9 @@ impl Compaction {
         Some(part)
     }
 
-    /// Whether the part that was just taken should yield to other compactions. Once other parts
-    /// have begun it must not, because the tables would stay reserved meanwhile.
+    /// Whether the part that was just taken should yield to other compactions. Only the cleanup
+    /// after a range split (`is_for_span`) yields, and only before its first part, because the
+    /// tables would otherwise stay reserved meanwhile.
     pub(crate) fn can_wait(&self) -> bool {
         self.plan.is_for_span && self.progress.lock().waiting.len() + 1 == self.parts.len()
     }

@@ -8,6 +8,9 @@
 //! are. A survey needs nothing from writers or from the format, so it also works after a restart
 //! and for the files of any release.
 //!
+//! The engine has no timers. Workers *poll* it for jobs a few times a second, so delays are counted
+//! in polls. Compactions can use a new watermark only after the next flush.
+//!
 //! Invariants:
 //! * A table is sampled once while it is open. Surveys stop while tables and watermark are the
 //!   same.
@@ -43,7 +46,8 @@ pub(crate) struct Surveys {
     pub(super) is_running: bool,
     /// The samples of each table, by its number. A running survey has taken them.
     probes: BTreeMap<u64, Vec<Probe>>,
-    /// Version and watermark of the last one, if it covered all tables.
+    /// The tree's version (set of tables) and watermark at the last survey, if it covered all
+    /// tables.
     complete_at: Option<(u64, u64)>,
     /// Polls since the last survey, and the number of its samples.
     polls: usize,
@@ -71,6 +75,7 @@ pub(crate) struct DeadSample {
     /// Number of the table that has it.
     pub(crate) table: u64,
     pub(crate) bytes: u64,
+    /// Whether these bytes are in a blob file (a file of large values).
     pub(crate) is_blob: bool,
     /// The revision of the later change.
     since: u64,
@@ -103,7 +108,8 @@ impl DeadData {
         all.filter(move |dead| dead.since <= watermark)
     }
 
-    /// Adds a sample of `table`. Compactions can use the watermark `durable` so far.
+    /// Adds a sample of `table`. `durable` is the watermark that compactions can use without a
+    /// flush.
     fn add(&mut self, table: u64, sample: &Sample, change: Change, durable: u64) {
         assert!(change.seq > sample.seq, "only a later change makes a sample dead");
         let Sample { bytes, is_blob, .. } = *sample;

@@ -25,10 +25,10 @@ const BYTES: usize = 32;
 
 /// Returns the generation that `path` names; `None` if there is no such file.
 pub(crate) fn read_current(disk: &dyn Disk, path: &Path) -> Result<Option<u64>> {
-    if !disk.exists(path).map_err(|e| Error::unreferenced("look for", path, e))? {
+    if !disk.exists(path).map_err(|e| Error::io("look for", path, e))? {
         return Ok(None);
     }
-    let bytes = disk.read(path).map_err(|e| Error::unreferenced("read", path, e))?;
+    let bytes = disk.read(path).map_err(|e| Error::io("read", path, e))?;
     decode(&bytes)
         .map(Some)
         .map_err(|what| newer(path, &bytes).unwrap_or_else(|| Error::corrupt(path, 0, what)))
@@ -51,10 +51,10 @@ fn newer(path: &Path, bytes: &[u8]) -> Option<Error> {
 pub(crate) fn write_current(disk: &dyn Disk, path: &Path, generation: u64) -> Result<()> {
     let temporary = path.with_extension("tmp");
     write_synced(disk, &temporary, &encode(generation))
-        .map_err(|e| Error::unreferenced("write", &temporary, e))?;
+        .map_err(|e| Error::io("write", &temporary, e))?;
     disk.rename(&temporary, path)
         .and_then(|()| path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent)))
-        .map_err(|e| Error::durable("replace", path, e))
+        .map_err(|e| Error::fatal_io("replace", path, e))
 }
 
 /// Writes a file that nothing refers to yet, over what an earlier attempt may have left there.

@@ -46,7 +46,9 @@ pub(crate) struct ManifestLog {
     file: Arc<dyn File>,
     path: PathBuf,
     birth: BirthId,
+    /// Offset after the last record.
     end: u64,
+    /// Length of the file, including preallocated space.
     reserved: u64,
     /// Length right after the last rewrite.
     base_bytes: u64,
@@ -64,24 +66,25 @@ impl ManifestLog {
         let birth = entropy.u128();
         let content = encode_manifest(base, birth);
         let temporary = path.with_extension("tmp");
-        let unreferenced = |action| {
+        let failed = |action| {
             let path = temporary.clone();
-            move |e| Error::unreferenced(action, &path, e)
+            move |e| Error::io(action, &path, e)
         };
-        let file = disk.open(&temporary, OpenMode::CreateOrOpen).map_err(unreferenced("create"))?;
+        let file = disk.open(&temporary, OpenMode::CreateOrOpen).map_err(failed("create"))?;
         let end = content.len() as u64;
         let reserved = end.next_multiple_of(RESERVE_BYTES);
         file.set_len(0)
             .and_then(|()| file.allocate(reserved))
             .and_then(|()| file.write_all_at(&content, 0))
             .and_then(|()| {
+                // `defect!` is true only if a test enables this seeded bug: the sync is skipped.
                 if holdfast_env::defect!(RENAME_BEFORE_SYNC) { Ok(()) } else { file.sync_all() }
             })
-            .map_err(unreferenced("write"))?;
+            .map_err(failed("write"))?;
         let directory = path.parent().unwrap_or(path);
         disk.rename(&temporary, path)
             .and_then(|()| disk.sync_dir(directory))
-            .map_err(|e| Error::durable("replace", path, e))?;
+            .map_err(|e| Error::fatal_io("replace", path, e))?;
         let path = path.to_path_buf();
         Ok(Self { file, path, birth, end, reserved, base_bytes: end, is_poisoned: false })
     }
@@ -101,8 +104,7 @@ impl ManifestLog {
         bytes: &[u8],
         read: &ReadManifest,
     ) -> Result<Self> {
-        let file =
-            disk.open(path, OpenMode::Write).map_err(|e| Error::unreferenced("open", path, e))?;
+        let file = disk.open(path, OpenMode::Write).map_err(|e| Error::io("open", path, e))?;
         let found = bytes.get(..read.end as usize).unwrap_or(bytes);
         file.set_len(read.end)
             .and_then(|()| file.write_all_at(found, 0))
@@ -133,16 +135,14 @@ impl ManifestLog {
         let end = self.end + record.len() as u64;
         if end > self.reserved {
             let reserved = end.next_multiple_of(RESERVE_BYTES);
-            self.file
-                .allocate(reserved)
-                .map_err(|e| Error::unreferenced("reserve", &self.path, e))?;
+            self.file.allocate(reserved).map_err(|e| Error::io("reserve", &self.path, e))?;
             self.reserved = reserved;
         }
         let outcome = self
             .file
             .write_all_at(&record, self.end)
             .and_then(|()| self.file.sync_all())
-            .map_err(|e| Error::durable("sync", &self.path, e));
+            .map_err(|e| Error::fatal_io("sync", &self.path, e));
         self.is_poisoned = outcome.is_err();
         outcome?;
         self.end = end;

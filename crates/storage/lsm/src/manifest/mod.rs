@@ -8,15 +8,15 @@
 //! Invariants:
 //! * An edit is synced before anything relies on it; the next one is written only after that. So at
 //!   most the last edit can be torn, and a damaged edit followed by a good one is corruption.
-//! * The first record is a base that needs nothing before it.
+//! * The first record is a *base*: it lists all files, and needs nothing before it.
 //! * After a failed write or sync of unknown effect nothing more is written.
 //! * Files found when opening, and their directory entries, are made durable again before anything
 //!   relies on them: after a failed sync the page cache may show data that is not on the disk.
 //! * Read points and floors never go back.
 //!
 //! The manifest cannot distinguish a damaged *last* edit from a torn one. The journal (the Raft
-//! log) can: it knows up to which entry it was purged, and that is never beyond the engine's
-//! durable point.
+//! log) can. It is never purged beyond the read point of a synced edit, so a manifest that ends
+//! before the purge position has lost such an edit.
 
 mod current;
 mod edit;

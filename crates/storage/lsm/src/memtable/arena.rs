@@ -78,7 +78,7 @@ impl Drop for Chunk {
     }
 }
 
-/// Chunks of [`CHUNK_BYTES_MAX`] that wait for the next arena, and tables for the next index.
+/// Chunks of [`CHUNK_BYTES_MAX`] that wait for the next arena, and hash tables for the next index.
 #[derive(Debug)]
 pub(crate) struct ChunkPool {
     pooled: Mutex<Pooled>,

@@ -26,9 +26,9 @@ const SLOTS_LOG2_MIN: usize = 6;
 const SLOTS_LOG2_MAX: usize = 31;
 /// Each table is this many times (as a power of two) larger than the one before.
 const GROWTH_LOG2: usize = 2;
-/// The first table is this many steps smaller than the expected keys need. So a list that gets far
-/// fewer keys than the one before takes little memory, and one that gets as many has to copy only a
-/// small part of them.
+/// The first table is this many growth steps smaller than the expected keys need. The expectation
+/// is the key count of the previous memtable. A list that gets far fewer keys then takes little
+/// memory, and one that gets as many has to copy only a small part of them.
 const STEPS_SAVED: usize = 3;
 /// Eighths of the slots that are taken when the next table is begun.
 const FULL_EIGHTHS: usize = 3;

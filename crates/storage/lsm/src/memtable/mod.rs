@@ -40,10 +40,10 @@ use crate::table::key_hash;
 use crate::tombstone::{RangeTombstone, Stamp};
 use crate::types::{Batch, Family, ReadPoint, Record};
 
-/// Range tombstones of a family at which a memtable is sealed: an insert copies up to twice as
-/// many pieces.
+/// Range tombstones of a family at which a memtable is sealed. Overlapping ones are cut into
+/// fragments, and an insert copies up to twice as many fragments.
 const RANGES_MAX: usize = 1_024;
-/// The same for the family that keeps versions, where the number of pieces grows with its square.
+/// The same for the family that keeps versions, where the number of fragments grows quadratically.
 const VERSIONED_RANGES_MAX: usize = 128;
 
 /// Deletions that make a memtable worth a flush.
@@ -80,7 +80,7 @@ impl Deletions {
 /// The newest state a memtable holds, and the position up to which the journal must be durable
 /// before the memtable is flushed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seal {
+pub(crate) struct MemtableEnd {
     pub(crate) point: ReadPoint,
     pub(crate) gate: u64,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Seal {
 /// inserted, so that their cache misses overlap.
 const HASHES_AHEAD: usize = skiplist::SEARCHES_MAX;
 
-/// Maximum number of log entries between two checks for which a memtable counts as quiet.
+/// Maximum number of log entries between two checks for which a memtable counts as quiet (idle).
 const QUIET_ENTRIES: u64 = 50;
 
 /// Number of hits from which a memtable counts as read.
@@ -117,27 +117,32 @@ pub(crate) struct Memtable {
     /// The lists of the families that have records: a list takes 1 KB, and an empty range has
     /// records of one family.
     lists: [OnceLock<Arc<SkipList>>; Family::COUNT],
+    /// The range tombstones of each family.
     ranges: [Ranges; Family::COUNT],
     /// Deletions of data.
     deletions: Deletions,
     /// Deletions of any family that came in bulk.
     bulk_deletions: Deletions,
+    /// Counts of its tombstones, and of the steps that scans take over them.
     tombstones: Tombstones,
+    /// Counts of the table lookups that a replay of its writes would repeat after a crash.
     lookups: Lookups,
     hits: Hits,
+    /// Reasons why keys cannot be counted without a scan.
     count_obstacles: CountObstacles,
-    seal: Mutex<Seal>,
+    end: Mutex<MemtableEnd>,
     /// The last log entry at the last call of [`Memtable::is_quiet`].
     last_checked_index: AtomicU64,
-    /// See [`Memtable::weight`].
+    /// The share that its table will contribute to the threshold for compacting level 0.
     weight: AtomicU64,
+    /// Bytes charged to the node's memtable budget so far.
     charged: Mutex<u64>,
     shared: Arc<Shared>,
 }
 
 impl Memtable {
-    /// Creates an empty memtable that begins at `seal` and expects keys like those of `before`.
-    pub(crate) fn new(shared: Arc<Shared>, seal: Seal, before: Option<&Self>) -> Self {
+    /// Creates an empty memtable that begins at `end` and expects keys like those of `before`.
+    pub(crate) fn new(shared: Arc<Shared>, end: MemtableEnd, before: Option<&Self>) -> Self {
         let list = |family: usize| {
             let before = before.and_then(|before| before.lists[family].get());
             let like = |before: &Arc<SkipList>| {
@@ -154,7 +159,7 @@ impl Memtable {
             lookups: Lookups::default(),
             hits: Hits::default(),
             count_obstacles: CountObstacles::default(),
-            seal: Mutex::new(seal),
+            end: Mutex::new(end),
             last_checked_index: AtomicU64::new(0),
             weight: AtomicU64::new(FULL_WEIGHT),
             charged: Mutex::new(0),
@@ -166,7 +171,7 @@ impl Memtable {
     ///
     /// # Panics
     /// If a key of [`Family::Data`] is written twice in one revision.
-    pub(crate) fn insert(&self, batch: &Batch, seal: Seal) {
+    pub(crate) fn insert(&self, batch: &Batch, end: MemtableEnd) {
         let mut operations = batch.operations();
         while let Some(first) = operations.first() {
             let family = first.family;
@@ -202,8 +207,8 @@ impl Memtable {
             self.ranges[family.index()].insert(tombstone);
         }
         self.tombstones.count(batch);
-        self.count_deletions(batch, seal.point);
-        *self.seal.lock() = seal;
+        self.count_deletions(batch, end.point);
+        *self.end.lock() = end;
         self.charge();
     }
 
@@ -289,8 +294,8 @@ impl Memtable {
         &self.lookups
     }
 
-    pub(crate) fn seal(&self) -> Seal {
-        *self.seal.lock()
+    pub(crate) fn end(&self) -> MemtableEnd {
+        *self.end.lock()
     }
 
     /// Returns the newest entry of `key`, whose [`key_hash`] is `hash`, with at most this
@@ -347,7 +352,7 @@ impl Memtable {
 
     /// Whether hardly anything was written since the last call, or the start of the log.
     pub(crate) fn is_quiet(&self) -> bool {
-        let last = self.seal().point.index.0;
+        let last = self.end().point.index.0;
         let before = self.last_checked_index.swap(last, Ordering::Relaxed);
         last.saturating_sub(before) <= QUIET_ENTRIES
     }
@@ -402,14 +407,15 @@ mod tests {
     #[test]
     fn families_without_records_have_no_lists_and_read_as_empty() {
         let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
-        let following =
-            |before: Option<&Memtable>| Memtable::new(shared.clone(), Seal::default(), before);
+        let following = |before: Option<&Memtable>| {
+            Memtable::new(shared.clone(), MemtableEnd::default(), before)
+        };
         let lists = |memtable: &Memtable| memtable.lists.iter().filter_map(OnceLock::get).count();
         let memtable = following(None);
         assert_eq!((lists(&memtable), memtable.is_empty()), (0, true));
         let mut batch = Batch::new();
         batch.put(Family::Meta, Bytes::from("applied"), 1, 0, Bytes::from("7"));
-        memtable.insert(&batch, Seal::default());
+        memtable.insert(&batch, MemtableEnd::default());
         assert!(memtable.forward(Family::Meta, None).entry().is_some());
         assert!(memtable.forward(Family::Data, None).entry().is_none());
         assert!(memtable.backward(Family::Data, None).entry().is_none());

@@ -6,6 +6,9 @@
 //! * A link points only to nodes of its own list, which live until the list is dropped. So code
 //!   that may borrow a link may also borrow the node it points to.
 //!
+//! `seq` is the record's sequence number, and `ordinal` its position among the records of that
+//! number.
+//!
 //! ```text
 //! node, 8-byte aligned:
 //!   0  prefix       u64   the part of the key that decides most comparisons, see `Prefix`

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! * Only the engine's one writer inserts.
-//! * `latest` is replaced before the batch is published; a reader that finds it too new falls back
-//!   to the log.
+//! * `latest` is replaced before readers may see the batch. A reader that finds it too new falls
+//!   back to the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ use holdfast_env::lock::Mutex;
 
 use crate::tombstone::{Fragments, RangeTombstone, Stamp};
 
-/// The range tombstones of one family in a memtable.
+/// The range tombstones of one column family in a memtable.
 #[derive(Default)]
 pub(super) struct Ranges {
     /// The newest tombstone over every key.
@@ -57,7 +57,8 @@ impl Ranges {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the newest one that covers `key` with a sequence number of at most `seq_max`.
+    /// Returns sequence number and ordinal of the newest tombstone that covers `key` with a
+    /// sequence number of at most `seq_max`.
     #[inline]
     pub(super) fn covering(&self, key: &[u8], seq_max: u64) -> Option<Stamp> {
         if self.is_empty() { None } else { self.find(key, seq_max) }

@@ -40,12 +40,13 @@ const COLD_FROM_NODES: usize = 256;
 /// Cache lines that hold what a search reads of a node, and a whole record of usual length.
 const SEARCH_LINES: usize = 2;
 const RECORD_LINES: usize = 5;
-/// Nodes of a log that are prefetched before they are read.
+/// Nodes that are prefetched ahead of a reader that follows the insertion order.
 const LOGGED_AHEAD: usize = 8;
 
 /// A skip list. See the module's invariants.
 pub(crate) struct SkipList {
     head: [Link; HEIGHT_MAX],
+    /// The prefix that most keys share. Nodes cache the key bytes that follow it.
     prefix: Prefix,
     index: KeyIndex,
     height: AtomicUsize,
@@ -63,6 +64,7 @@ pub(crate) struct SkipList {
 struct Finger {
     /// The tag of the keys inserted here, see [`finger_tag`].
     tag: u64,
+    /// The predecessor at every level.
     splice: [NodeId; HEIGHT_MAX],
 }
 
@@ -78,14 +80,17 @@ fn finger_tag(target: &Target<'_>, is_tombstone: bool) -> u64 {
 /// The part of the list that only the writer touches.
 struct Inner {
     nodes: Nodes,
+    /// State of the generator of node heights.
     random: u64,
     /// The positions of earlier inserts: the next node often belongs right after one of them.
     fingers: Vec<Finger>,
     /// The finger of the last insert.
     last: usize,
+    /// All nodes in insertion order.
     log: NodeLog,
     /// The nodes that create or delete their keys.
     weighted: NodeLog,
+    /// Progress in filling the next larger hash table of the index.
     growth: Growth,
 }
 

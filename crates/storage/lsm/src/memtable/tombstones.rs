@@ -11,13 +11,14 @@ pub(super) struct Tombstones {
     written: AtomicU64,
     /// The number of tombstones that makes an idle memtable worth a flush.
     flush_threshold: u64,
+    /// Times that scans have stepped over one of them.
     steps: AtomicU64,
 }
 
 impl Tombstones {
-    /// Creates the counters of the memtable that follows `before`. After a mass deletion, a few
-    /// more tombstones justify a flush: if they are scattered, their keys break up the gap of all
-    /// others.
+    /// Creates the counters of the memtable that follows `before`. After a mass deletion, the
+    /// threshold is lower. Its last few tombstones may be in this memtable, and until they are
+    /// flushed, their keys look live in the tables and cut the gap into pieces.
     pub(super) fn after(before: Option<&Memtable>) -> Self {
         let before = before.map_or(0, |before| before.tombstones.written.load(Ordering::Relaxed));
         let flush_threshold = if before >= DELETIONS_MIN { BULK_MIN } else { DELETIONS_MIN };

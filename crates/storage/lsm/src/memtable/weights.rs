@@ -2,8 +2,9 @@
 //!
 //! A record has the *weight* +1 if it creates its key, −1 if it deletes it, and 0 otherwise. The
 //! weights of all memtables and tables add up to the number of live keys (`table/sum.rs`). That
-//! fails if a record has no weight, or if a key is *foreign*: outside the range's span since a
-//! split.
+//! fails if the writer did not state whether a key existed, so that its record has no weight. It
+//! also fails if a key is *foreign*: a split has moved it out of the *span*, the share of the keys
+//! that this range (shard) owns.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,8 +16,8 @@ use crate::types::{Batch, Family};
 /// are prefetched.
 const STEP_COST: usize = 8;
 
-/// The reasons why the weights of a memtable may not add up to its keys. They are set before the
-/// read point that they concern is published.
+/// The reasons why the weights of a memtable may not add up to its keys. They are set before
+/// readers can see the batch that causes them.
 #[derive(Default)]
 pub(super) struct CountObstacles {
     has_unweighted: AtomicBool,

@@ -1,5 +1,8 @@
 //! Collects the changes of client data between two revisions, in the order they were made and in
 //! bounded memory. Watches that catch up read these.
+//!
+//! A `Source` iterates over a memtable, table or level. A record's `seq` is its revision, and its
+//! `ordinal` is its position within that revision.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,8 @@ const CHANGE_OVERHEAD_BYTES: usize = 128;
 /// Values from this size on share the memory they were read into, bytes.
 const SHARE_BYTES_MIN: usize = 4 * 1024;
 
-/// Collects the changes that `sources` hold of revisions in `(since, upto]`.
+/// Collects the changes that `sources` hold of revisions in `(since, upto]`. `ranges` are the range
+/// tombstones of these revisions.
 ///
 /// Tables are in key order, so every source is read to its end. Memory stays bounded because the
 /// newest revisions are dropped whenever more than `bytes_max` is held. At least one revision is

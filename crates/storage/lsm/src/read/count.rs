@@ -9,8 +9,9 @@ use crate::table::{Table, Tally};
 use crate::tree::TreeState;
 use crate::types::Family;
 
-/// Returns the number of keys of `range` that are live at `seq_max`; `None` if the weights do not
-/// add up to it. `span_epoch` increases with each split of the range.
+/// Returns the number of keys of `range` that are live at revision `seq_max`; `None` if the weights
+/// do not add up to it, so that the caller has to scan. `span_epoch` increases with each split of
+/// the shard, and `is_wanted` returns false to cancel the count.
 pub(crate) fn count_keys(
     state: &TreeState,
     range: &KeyRange,
@@ -23,7 +24,8 @@ pub(crate) fn count_keys(
     }
     let is_touched = |table: &&Table| table.family(Family::Data).is_some_and(|f| range.touches(f));
     let tables = || state.version.tables().map(AsRef::as_ref).filter(is_touched);
-    // Range tombstones have no weight, and keys that left in a split are dropped table by table.
+    // Range tombstones have no weight. A table of an older epoch may still count keys that a split
+    // has moved away.
     let is_known = state.memtables().all(|memtable| memtable.can_count())
         && !state.version.hides_data_ranges()
         && tables().all(|table| table.has_sums() && table.properties().span_epoch == span_epoch);

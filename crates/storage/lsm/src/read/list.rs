@@ -1,6 +1,7 @@
 //! Produces the records of a *list*: a scan that reads the outlines of tables where it can. An
 //! *outline* has the newest record of each key without its value (`table/outline.rs`), so the value
-//! comes from the row cache or from a separate lookup.
+//! comes from the row cache (the cache of single records) or from a separate lookup. A `Source` is
+//! the iterator over one memtable, table or level.
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ const BUFFER_BYTES: usize = 4 << 10;
 /// The state of a scan that [`Engine::list`](crate::Engine::list) has begun.
 pub(crate) struct List {
     shared: Arc<Shared>,
+    /// The id under which the row cache holds this engine's records.
     rows: RowSet,
     /// Unused memory for keys; an allocation for each would cost more than finding it.
     buffer: BytesMut,
@@ -39,8 +41,8 @@ impl List {
         Ok(value.map(|value| (self.copy(source.key()), value)))
     }
 
-    /// Returns the value of a record of an outline from the row cache. Its block would fill the
-    /// block cache mostly with older versions.
+    /// Returns the value of a record of an outline, if the row cache has it. Loading its data block
+    /// instead would fill the block cache mostly with older versions.
     fn row(&self, source: &Source) -> Option<Bytes> {
         let source = source.table().filter(|table| table.is_outline())?;
         let (key, seq) = (source.key(), source.seq());

@@ -1,4 +1,5 @@
-//! The merging iterator: combines the sorted streams of memtables and tables into one.
+//! The merging iterator: combines the sorted streams (*sources*) of memtables and tables into one.
+//! The *head* is the source that has the next record.
 
 use std::cmp::Ordering;
 
@@ -63,8 +64,8 @@ impl Merge {
     /// Moves forward past all records of the key at the head. Returns the number of sources that
     /// had any. `key` is a buffer, which the caller keeps to save allocations.
     ///
-    /// The oldest source moves first. If they have the next key in common too, they then keep their
-    /// order, whereas one by one each would have to pass all others.
+    /// The oldest source moves first. Sources that also share the next key then keep their order in
+    /// the list, which saves comparisons.
     pub(crate) fn pass_key(&mut self, key: &mut Vec<u8>) -> Result<usize> {
         let first = self.order.iter().rposition(|slot| !slot.is_tied).unwrap_or(0);
         let end = self.order.len();
@@ -94,6 +95,9 @@ impl Merge {
     /// If the head is in a gap (a run of deleted keys) of its table, moves that source and all
     /// older ones past the gap, and returns its number of keys. Newer sources may have live keys
     /// there, and stay where they are.
+    ///
+    /// `seq_max` is the reader's sequence number, and `version` the number of its set of tables. A
+    /// gap applies only to readers that are new enough in both.
     pub(crate) fn skip_gap(
         &mut self,
         family: Family,

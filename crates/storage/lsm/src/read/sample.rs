@@ -35,7 +35,7 @@ impl Spread {
     }
 }
 
-/// See [`Engine::sample_keys`](crate::Engine::sample_keys).
+/// Returns up to `count` keys. Each memtable and table contributes in proportion to its bytes.
 pub(crate) fn sample_keys(state: &TreeState, count: usize) -> Result<Vec<Bytes>> {
     let in_files: u64 = state.version.tables().map(|table| table_bytes(table)).sum();
     let memtable_total: u64 = state.memtables().map(|memtable| memtable.bytes()).sum();

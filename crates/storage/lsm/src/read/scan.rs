@@ -20,8 +20,9 @@ use crate::tombstone::{Fragments, successor};
 use crate::tree::TreeState;
 use crate::types::{Family, Record};
 
-/// A scan reports its steps over tombstones of the active memtable in units of this many. Fewer
-/// cost less than the rest of a request.
+/// A scan reports its steps over tombstones to the active memtable, which is flushed early if they
+/// become expensive. It reports them in units of this many; fewer cost less than the rest of a
+/// request.
 const STEPS_REPORTED: u64 = 256;
 
 /// A function that returns whether the caller still waits for a read.
@@ -60,7 +61,7 @@ impl KeyRange {
         !self.is_passed(key, Direction::Forward) && !self.is_passed(key, Direction::Backward)
     }
 
-    /// Whether a family with these bounds can hold keys of the range.
+    /// Whether a table's column family with these bounds can hold keys of the range.
     pub(crate) fn touches(&self, family: &FamilyProperties) -> bool {
         self.lower.as_ref().is_none_or(|l| *l <= family.key_max)
             && self.upper.as_ref().is_none_or(|u| family.key_min < *u)
@@ -99,11 +100,12 @@ impl ReadProgress {
     }
 }
 
-/// Iterates over live records. Owns the version it began with, so flushes and compactions do not
-/// disturb it. Ends after the first error.
+/// Iterates over live records. Owns the memtables and tables it began with, so flushes and
+/// compactions do not disturb it. Ends after the first error.
 pub struct Scan {
     merge: Merge,
     family: Family,
+    /// Records with higher sequence numbers are invisible.
     seq_max: u64,
     range: KeyRange,
     direction: Direction,

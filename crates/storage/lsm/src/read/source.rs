@@ -2,7 +2,8 @@
 //! level. Scans and compactions merge several of them.
 //!
 //! Forward streams are sorted by key ascending, then sequence number descending; backward ones are
-//! in exactly the reverse order.
+//! in exactly the reverse order. A record's *ordinal* is its position among the records of its
+//! sequence number.
 
 use bytes::Bytes;
 
@@ -71,7 +72,8 @@ impl Source {
         }
     }
 
-    /// Whether the key was live before the record, if that is known. Only for the streams of jobs.
+    /// Whether the key was live before the record, if that is known. Only for the streams of
+    /// background jobs.
     #[inline]
     pub(crate) fn existed(&self) -> Option<bool> {
         self.table().and_then(TableSource::existed)
@@ -147,6 +149,7 @@ impl Source {
             Self::Table(s) => Some(s),
             Self::Level(s) => s.current_mut(),
         };
+        // An outline has one record per key, so a single step is enough there.
         if table.is_some_and(TableSource::step_in_outline) {
             return Ok(true);
         }

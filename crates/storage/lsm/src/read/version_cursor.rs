@@ -48,7 +48,8 @@ pub struct VersionQuery {
     pub end: Bound<Bytes>,
     /// Versions after this revision are returned, tombstones included.
     pub since: Revision,
-    /// Versions up to this revision are returned. It must be published, and at least `since`.
+    /// Versions up to this revision are returned. It must be visible to readers, and at least
+    /// `since`.
     pub upto: Revision,
     /// Whether each key's newest version at or before `since` is returned too, unless it is a
     /// tombstone. Without it, tables and blocks that have nothing after `since` are not read.
@@ -67,10 +68,11 @@ enum Phase {
     End,
 }
 
-/// A cursor over the versions of [`Family::Data`]. Owns the state it began with, so flushes,
-/// compactions and the watermark do not disturb it. Drop it after an error.
+/// A cursor over the versions of [`Family::Data`], the keys of clients. Owns the memtables and
+/// tables it began with, so flushes and compactions do not disturb it. Drop it after an error.
 pub struct VersionCursor<'a> {
     state: Arc<TreeState>,
+    /// Returns whether the versions of a key are wanted.
     selects: &'a dyn Fn(&[u8]) -> bool,
     upper: Option<Bytes>,
     since: u64,
@@ -83,6 +85,7 @@ pub struct VersionCursor<'a> {
     run: Vec<Change>,
     phase: Phase,
     passed: ReadProgress,
+    /// The cursor pauses after it has examined this many records.
     records_max: usize,
     /// Whether the position has moved. Until then the cursor does not pause.
     has_moved: bool,
@@ -114,8 +117,8 @@ impl<'a> VersionCursor<'a> {
         }
     }
 
-    /// Makes the cursor fail with [`Error::Canceled`](crate::Error::Canceled) soon after `is_wanted`
-    /// returns false.
+    /// Makes the cursor fail with [`Error::Canceled`](crate::Error::Canceled) soon after
+    /// `is_wanted` returns false.
     #[must_use]
     pub fn while_wanted(mut self, is_wanted: Option<IsWanted>) -> Self {
         self.passed.is_wanted = is_wanted;
@@ -273,7 +276,7 @@ impl<'a> VersionCursor<'a> {
     fn merge(&self, range: &KeyRange, direction: Direction, seqs: SeqRange) -> Result<Merge> {
         let key = range.lower.as_deref().unwrap_or_default();
         let mut sources = Vec::new();
-        for memtable in self.state.memtables().filter(|m| m.seal().point.revision.0 >= seqs.min) {
+        for memtable in self.state.memtables().filter(|m| m.end().point.revision.0 >= seqs.min) {
             let cursor = match direction {
                 Direction::Forward => memtable.forward(Family::Data, Some((key, seqs.max))),
                 Direction::Backward => memtable.backward(Family::Data, Some((key, seqs.min - 1))),

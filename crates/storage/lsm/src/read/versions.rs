@@ -8,7 +8,8 @@ use crate::read::merge::Merge;
 use crate::read::source::{Direction, Source};
 use crate::types::Change;
 
-/// Collects the newest versions of `key` from `sources`, which begin there and go forward.
+/// Collects the newest versions of `key` from `sources`: forward iterators over memtables and
+/// tables, positioned at that key.
 ///
 /// At most `limit`, and no more once they hold `bytes_max` bytes.
 pub(crate) fn collect_versions(

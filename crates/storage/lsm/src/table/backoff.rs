@@ -1,8 +1,9 @@
 //! Skips the compression of a table's blocks while their data does not shrink.
 //!
-//! Encrypted or compressed values fail in every block, and in every compaction again. The attempts
-//! would be a third of its time. So they become rarer the longer they have failed. The gaps between
-//! them are irregular: regular ones could miss every block that shrinks in data with a pattern.
+//! Encrypted or compressed values fail to shrink in every block, and in every compaction again.
+//! These attempts would take a third of a compaction's time. So they become rarer the longer they
+//! have failed. The gaps between them are irregular: regular ones could miss every block that
+//! shrinks in data with a pattern.
 //!
 //! Invariants:
 //! * At most [`SKIPPED_MAX`] blocks in a row are not tried.
@@ -15,9 +16,10 @@ use crate::options::Compression;
 const STEP_BYTES: usize = 32 << 10;
 /// Maximum number of blocks between two attempts.
 const SKIPPED_MAX: usize = 32;
-/// A byte that is saved pays for failed attempts at this many.
+/// Each byte that compression saves earns this many bytes of *credit*: failed attempts that cause
+/// no backoff.
 const CREDIT_FACTOR: usize = 16;
-/// Maximum number of bytes that are paid for in advance.
+/// Maximum credit, bytes.
 const CREDIT_BYTES_MAX: usize = 4 << 20;
 
 /// The choice of the blocks of a table that are compressed.

@@ -9,6 +9,9 @@
 //! A hash index in the block was the alternative. It would replace the search among the heads,
 //! which takes one cache line that is loaded anyway, and cost a byte per record.
 //!
+//! `seq` is a record's sequence number, and `ordinal` its position among the records of that
+//! number. "Version" means the version of the table format.
+//!
 //! ```text
 //! header:
 //!    0  base_seq    u64
@@ -116,6 +119,7 @@ pub(crate) struct Position {
 /// One record of a block, its key relative to the record before it.
 #[derive(Clone, Debug)]
 pub(crate) struct Parsed {
+    /// Bytes that its key has in common with the previous key. `key` locates the rest.
     pub(crate) shared: usize,
     pub(crate) key: Range<usize>,
     pub(crate) value: Range<usize>,

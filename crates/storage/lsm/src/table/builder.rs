@@ -14,8 +14,8 @@ use crate::table::block::{
 };
 use crate::table::sum::{Sum, weight};
 
-/// Sequence numbers from this one on exist only after a restore or a recovery has advanced the
-/// revision, which requires a cluster version whose nodes all read version 2 of tables.
+/// Sequence numbers from this one on exist only after a restore or a disaster recovery has made the
+/// revision jump ahead. By then, all nodes can read version 2 of the table format.
 const ADVANCED_SEQ_MIN: u64 = 1 << 48;
 
 /// A restart: the range of its whole key in `keys`, and the offsets of its record and its value.
@@ -37,7 +37,8 @@ pub(crate) struct BlockBuilder {
     seq_min: u64,
     seq_max: u64,
     records: u32,
-    /// Whether any block so far has a record with its own base.
+    /// Whether any block so far has a record with its own base, because it is too far from
+    /// `base_seq`.
     has_own_bases: bool,
     /// The `existed` bits, without zero bytes at the end.
     existed: Vec<u8>,
@@ -114,8 +115,9 @@ impl BlockBuilder {
         }
     }
 
-    /// Whether the block can express `seq`. Keys with old and with advanced revisions alternate, so
-    /// they have to share blocks: otherwise most blocks would hold one or two records.
+    /// Whether the block can encode `seq`. After a jump of the revision, keys with old and new
+    /// revisions alternate. They share blocks by means of own bases: otherwise most blocks would
+    /// hold one or two records.
     pub(crate) fn fits(&self, seq: u64) -> bool {
         self.is_empty() || self.delta(seq).is_some() || seq.max(self.base_seq) >= ADVANCED_SEQ_MIN
     }

@@ -103,13 +103,15 @@ pub(crate) struct TableSource {
     loading: Loading,
     /// Blocks not visited yet; taken from the front going forward, from the back going backward.
     blocks: Range<usize>,
-    /// The partition of the current block.
+    /// The partition (a piece of the table's index) that lists the current block.
     partition: Option<Arc<Partition>>,
+    /// The location of the current block in the file.
     handle: Handle,
     /// Whether the current block was in the cache.
     is_warm: bool,
+    /// The position within the current block.
     walk: BlockWalk,
-    /// The key at which the first block is entered; the others are entered at their edge.
+    /// The key at which the first block is entered. Later blocks are read from their start or end.
     edge: Option<Bytes>,
 }
 

@@ -49,7 +49,8 @@ impl ExpiryHistogram {
         self.buckets = wide;
     }
 
-    /// Returns the bytes in buckets that have expired as a whole at range time `clock_ms`.
+    /// Returns the bytes in buckets that have expired as a whole at `clock_ms` of the replicated
+    /// clock.
     pub(crate) fn expired_bytes(&self, clock_ms: u64) -> u64 {
         let behind = u128::from(clock_ms) + 1;
         let is_over = |(number, _): &&(u64, u64)| (u128::from(*number) + 1) << self.shift <= behind;

@@ -36,8 +36,11 @@ impl Keys {
 /// Sorted keys in a searchable form: 12 bytes for each, and its bytes after the common prefix.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
+    /// The prefix of all keys.
     common: Box<[u8]>,
+    /// The next eight bytes of each key, as a number.
     heads: Box<[u64]>,
+    /// The keys without the prefix, one after another, and the offset at which each ends.
     rests: Box<[u8]>,
     ends: Box<[u32]>,
 }

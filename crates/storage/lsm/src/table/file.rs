@@ -58,6 +58,7 @@ impl FileContext {
         let file = opened.map_err(|error| {
             if self.is_destroyed() { Error::Void } else { missing_is_corrupt(error, path, "open") }
         })?;
+        // `Probed` distinguishes a bad sector from a failed disk when a read fails.
         Ok(Arc::new(Probed { file, disk: self.disk.clone(), path: path.to_path_buf() }))
     }
 

@@ -37,7 +37,7 @@ impl Line {
     }
 }
 
-/// The filter of a partition. Clones share the bits.
+/// The filter of a partition, a run of a table's data blocks. Clones share the bits.
 #[derive(Clone, Debug)]
 pub(crate) struct Filter {
     lines: Arc<[Line]>,
@@ -67,6 +67,7 @@ impl Filter {
     /// Returns false only if no key with this hash was added.
     #[inline]
     pub(crate) fn may_contain(&self, hash: u64) -> bool {
+        // `defect!` is true only if a test enables this seeded bug: false negatives.
         if holdfast_env::defect!(BLOOM_FALSE_NEGATIVE) && hash.is_multiple_of(64) {
             return false;
         }

@@ -1,6 +1,9 @@
 //! The block trailer and the footer of a table file.
 //!
-//! The *birth id* is a random id of the file. The *top* is the top-level index.
+//! The *birth id* is a random id of the file. The *top* is the top-level index. *Sums* are stored
+//! counts of keys, and an *outline* lists the newest record of each key. A record has its *own
+//! base* if its sequence number is too far from the others in its block to be stored as a
+//! difference.
 //!
 //! ```text
 //! stored block:

@@ -4,9 +4,9 @@
 //! Compactions do not help: tombstones must stay as long as their revisions are readable, and
 //! dropping a few kilobytes of them can mean rewriting whole levels.
 //!
-//! A gap describes its table together with all older ones. Nothing newer can get beneath a table
-//! within its bounds, so a gap is valid as long as the table exists, and writers need not know it.
-//! Gaps are kept only in memory; `jobs/gaps.rs` finds them.
+//! A gap describes its table together with all older ones. Compactions never move newer records of
+//! the table's key range below it. So a gap is valid as long as the table exists, and writes need
+//! not update it. Gaps are kept only in memory; `jobs/gaps.rs` finds them.
 
 use bytes::Bytes;
 
@@ -23,7 +23,8 @@ pub(crate) struct Gap {
     pub(crate) end: Bytes,
     /// Readers below this sequence number may see keys in it.
     pub(crate) seq_min: u64,
-    /// So may readers of earlier versions of the tree: after a split, compactions drop live keys.
+    /// So may readers whose set of tables has a lower version number. After a range split,
+    /// compactions drop the other half's live keys, which can create a gap.
     pub(crate) version_min: u64,
     /// The approximate number of deleted keys.
     pub(crate) keys: u64,

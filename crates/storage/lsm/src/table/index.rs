@@ -33,7 +33,7 @@ struct IndexEntry {
     seq_max: u64,
     /// The offset of its end, counted from the start of the first block.
     end: u32,
-    /// [`Sum::keys`]
+    /// Keys that the block creates, minus those that it deletes.
     keys: i32,
 }
 
@@ -45,7 +45,8 @@ pub(crate) struct Index {
     /// The offset of the first block.
     start: u64,
     entries: Box<[IndexEntry]>,
-    /// [`Sum::final_from`] of each entry, which gets do not need; empty if all are 0.
+    /// For each block, the sequence number of its newest creation or deletion; empty if all are 0.
+    /// Kept apart because point reads do not need it.
     final_from: Box<[u64]>,
 }
 

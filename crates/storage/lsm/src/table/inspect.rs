@@ -44,7 +44,7 @@ pub(crate) fn inspect(
     visit: Visit<'_>,
 ) -> Result<InspectedTable> {
     let file = disk.open(path, OpenMode::Read).map_err(|e| missing_is_corrupt(e, path, "open"))?;
-    let bytes = file.len().map_err(|e| Error::unreferenced("measure", path, e))?;
+    let bytes = file.len().map_err(|e| Error::io("measure", path, e))?;
     let mut walk = Inspector {
         file: file.as_ref(),
         path,
@@ -64,6 +64,7 @@ struct Inspector<'a> {
     path: &'a Path,
     descriptor: FileDescriptor,
     found: InspectedTable,
+    /// Whether the visitor wants more records.
     is_wanted: bool,
 }
 
@@ -73,12 +74,14 @@ struct Counts {
     records: u64,
     tombstones: u64,
     last: Option<(Bytes, u64)>,
-    /// Set for the data of a table with sums.
+    /// The sums and outline recomputed from the records. Set for the client data of a table with
+    /// sums.
     implied: Option<Implied>,
 }
 
 impl Inspector<'_> {
-    /// Reads everything but partitions and data. The birth id is the one in the file itself.
+    /// Reads everything but partitions and data. The birth id (the random id that seeds checksums)
+    /// is taken from the file itself.
     fn open(&mut self) -> Result<Parts> {
         let Some(offset) = self.found.bytes.checked_sub(FOOTER_BYTES as u64) else {
             return Err(Error::corrupt(self.path, 0, "file is truncated"));

@@ -17,6 +17,7 @@ pub(crate) struct LevelMap {
 struct FamilyMap {
     /// Number of the first table that has records or range tombstones of the family.
     first: usize,
+    /// The largest key of each such table, packed for binary search.
     largest: Fence,
 }
 

@@ -1,4 +1,7 @@
 //! The iterator over a sorted level, whose tables do not overlap: it opens one table after another.
+//!
+//! It reads one column family. A `TableSource` is the iterator over a single table, and a
+//! `SeqRange` selects sequence numbers.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,15 +18,15 @@ use crate::types::Family;
 
 /// Ways to open the tables of a level.
 enum SourceKind {
-    /// [`TableSource::new`]
+    /// Through the block cache.
     Cached,
-    /// [`TableSource::newest`]
+    /// Through the block cache; all but the newest version of each key may be left out.
     Newest,
-    /// [`TableSource::for_job`]
+    /// With read-ahead instead of the cache, and rate-limited: for a background job.
     ForJob(Throttle),
-    /// [`TableSource::once`]
+    /// With read-ahead instead of the cache: for a caller that reads everything once.
     Once,
-    /// [`TableSource::blocks`]
+    /// Bypassing the cache, and returning all records of the blocks that may match.
     Blocks,
 }
 
@@ -52,7 +55,8 @@ impl LevelSource {
         Self::within(tables, family, range, direction, seqs, SourceKind::Cached)
     }
 
-    /// Creates a stream like [`TableSource::newest`] over `tables`, which are in key order.
+    /// Creates a forward stream with at least the newest version up to `seq_max` of each client key
+    /// in `range`. `tables` are in key order.
     pub(crate) fn newest(
         tables: &Arc<[Arc<Table>]>,
         range: &KeyRange,
@@ -62,7 +66,8 @@ impl LevelSource {
         Self::within(tables, Family::Data, range, Direction::Forward, seqs, SourceKind::Newest)
     }
 
-    /// Creates a stream like [`TableSource::blocks`] over `tables`, which are in key order.
+    /// Creates an uncached stream of all records of the blocks that may have client keys in `range`
+    /// and `seqs`; the reader filters them. `tables` are in key order.
     pub(crate) fn blocks(
         tables: &Arc<[Arc<Table>]>,
         range: &KeyRange,

@@ -42,6 +42,7 @@ pub(super) struct OutlineBuilder {
 
 struct Outlined {
     key: Range<usize>,
+    /// Sequence number, and position among the records of that number.
     stamp: Stamp,
     value: Value,
 }
@@ -51,6 +52,7 @@ enum Value {
     Tombstone,
     /// The head follows the key, and has this length.
     Head(usize),
+    /// An index into `references`.
     Reference(usize),
 }
 

@@ -26,6 +26,7 @@ pub(crate) struct Partition {
     /// Number of its first block in the table.
     first: usize,
     filter: Filter,
+    /// The separator of each block: a key between its last key and the next block's first.
     fence: Fence,
     index: Index,
 }
@@ -146,6 +147,7 @@ pub(crate) struct PartitionBuilder {
     index: IndexBuilder,
     hashes: Vec<u64>,
     seqs: Option<(u64, u64)>,
+    /// Creations minus deletions of keys, if the table stores such counts.
     sum: Option<Sum>,
 }
 

@@ -24,8 +24,9 @@ use crate::types::Family;
 /// The part of a table that belongs to one family, or its outline.
 #[derive(Debug)]
 pub(super) struct Section {
+    /// The numbers of its partitions.
     pub(super) parts: Range<usize>,
-    /// The separators of these partitions.
+    /// The separators (upper key bounds) of these partitions, packed for binary search.
     pub(super) fence: Fence,
     pub(super) blocks: Range<usize>,
     pub(super) properties: FamilyProperties,
@@ -51,14 +52,13 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn load(file: &dyn File, path: &Path, descriptor: &FileDescriptor) -> Result<Self> {
-        let actual = file.len().map_err(|e| Error::unreferenced("measure", path, e))?;
+        let actual = file.len().map_err(|e| Error::io("measure", path, e))?;
         if actual != descriptor.bytes || actual > TABLE_BYTES_MAX || actual < FOOTER_BYTES as u64 {
             return Err(Error::corrupt(path, actual, "table has the wrong length"));
         }
         let footer_offset = actual - FOOTER_BYTES as u64;
         let mut bytes = [0; FOOTER_BYTES];
-        file.read_exact_at(&mut bytes, footer_offset)
-            .map_err(|e| Error::unreferenced("read", path, e))?;
+        file.read_exact_at(&mut bytes, footer_offset).map_err(|e| Error::io("read", path, e))?;
         let footer = Footer::decode(&bytes, actual, descriptor.birth).map_err(|what| {
             let newer = Footer::newer(path, &bytes, footer_offset);
             newer.unwrap_or_else(|| Error::corrupt(path, footer_offset, what))
@@ -223,7 +223,7 @@ pub(crate) fn missing_is_corrupt(
         std::io::ErrorKind::NotFound => Error::corrupt(path, 0, "file is missing"),
         std::io::ErrorKind::UnexpectedEof => Error::corrupt(path, 0, "file is truncated"),
         _ if is_damage(&error) => Error::corrupt(path, 0, "the file system reports corruption"),
-        _ => Error::unreferenced(action, path, error),
+        _ => Error::io(action, path, error),
     }
 }
 

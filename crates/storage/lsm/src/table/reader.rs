@@ -21,11 +21,11 @@ use crate::error::{Error, Result};
 use crate::shared::{BlockKey, IndexPriority, Shared};
 use crate::sink::Throttle;
 use crate::table::block::{Block, BlockSearch, Parsed, Stored};
+use crate::table::cached_blocks::CachedBlocks;
 use crate::table::file::{FileContext, TableFile};
 use crate::table::filter::{Filter, key_hash};
 use crate::table::format::{Handle, load_block};
 use crate::table::gaps::Gaps;
-use crate::table::leftover::CachedBlocks;
 use crate::table::partition::{PartRef, Partition, PinnedPartition};
 use crate::table::parts::{
     Parts, Section, Sections, load_partition, missing_is_corrupt, read_block, with_scratch,
@@ -37,7 +37,7 @@ use crate::table::writer::FileDescriptor;
 use crate::tombstone::{Fragments, RangeTombstone};
 use crate::types::{Family, Placeholder, Record};
 
-/// Longest block that a thread reads if it must not wait, bytes.
+/// Longest block that a thread which must not wait reads from the page cache, bytes.
 const RESIDENT_BYTES_MAX: u32 = 16 << 10;
 
 /// Whether a read may wait for the disk.
@@ -45,7 +45,7 @@ const RESIDENT_BYTES_MAX: u32 = 16 << 10;
 pub(crate) enum ReadMode {
     /// It may; blocks that are read go to the cache.
     FromDisk,
-    /// It may, but not for values in blob files: it gets a placeholder for each.
+    /// It may, but not for large values, which are in blob files: it gets a placeholder for each.
     SkipBlobs(Placeholder),
     /// It may not: only what is cached can be read.
     CacheOnly,
@@ -107,9 +107,10 @@ pub(crate) struct Table {
     blobs: Vec<Arc<BlobFile>>,
     smallest: FamilyKey,
     largest: FamilyKey,
+    /// Runs of deleted keys that scans can skip, once a background job has searched for them.
     gaps: OnceLock<Gaps>,
     counts: Counts,
-    /// See [`Table::weight`].
+    /// The share that it contributes to the threshold for compacting level 0.
     weight: AtomicU64,
 }
 
@@ -150,9 +151,10 @@ impl KeyPosition<'_> {
 struct Counts {
     checks: AtomicU64,
     useful: AtomicU64,
-    /// See [`Table::is_read`].
+    /// Whether a reader has needed a block of client data since the table was opened.
     is_read: AtomicBool,
-    /// See [`Table::is_urgent`].
+    /// Whether it should leave level 0 even at a high cost, because it was scanned or space is
+    /// short.
     is_urgent: AtomicBool,
 }
 

@@ -1,9 +1,9 @@
 //! Samples the client records of a table such that every stored byte has the same chance. The
-//! samples serve to estimate how much of the table is dead (`jobs/survey.rs`).
+//! samples serve to estimate how much of the table is overwritten or deleted (`jobs/survey.rs`).
 //!
-//! Blocks and blob files are sampled separately. The index has the length of each block, so only
-//! the chosen ones are read. References to blob files can be in any block, so a table with many
-//! bytes in such files is read as a whole, but without the values.
+//! Blocks and blob files (files of large values) are sampled separately. The index has the length
+//! of each block, so only the chosen ones are read. References to blob files can be in any block,
+//! so a table with many bytes in such files is read as a whole, but without the values.
 
 use std::sync::Arc;
 
@@ -35,7 +35,9 @@ pub(crate) struct Sample {
 struct Strata {
     stride: u64,
     seed: u64,
+    /// Positions returned so far.
     taken: u64,
+    /// Bytes of the sequence so far.
     passed: u64,
 }
 

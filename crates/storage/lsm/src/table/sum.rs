@@ -4,7 +4,7 @@
 //! has a value. The *weight* of a record is +1 if it creates its key, −1 if it deletes it, and 0
 //! otherwise. The weights of a key up to a revision add up to 1 if it is live then, and to 0 if it
 //! is not. So a count is a sum over records in any order: tables need not be merged, and the sums
-//! of blocks and partitions can be stored in the indexes.
+//! of blocks and *partitions* (runs of blocks) can be stored in the indexes.
 //!
 //! Example: "create `a`, update `a`, create `b`, delete `a`" adds up to 1 + 0 + 1 − 1 = 1 key.
 //!
@@ -67,6 +67,7 @@ impl Sum {
 pub(crate) struct Tally<'a> {
     pub(crate) range: &'a KeyRange,
     pub(crate) seq_max: u64,
+    /// Counts the records read, and checks whether the read was canceled.
     pub(crate) passed: &'a mut ReadProgress,
 }
 

@@ -1,5 +1,6 @@
 //! The range tombstones of a table: read when it is opened, and kept in memory while it is open.
-//! They are stored per column family, as fragments (*pieces*).
+//! They are stored per column family, as fragments (*pieces*). `seq` is the sequence number of a
+//! deletion, and `ordinal` its position among the changes of that number.
 //!
 //! ```text
 //! content of the tombstones block, which is left out if there are none:

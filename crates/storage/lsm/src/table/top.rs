@@ -44,7 +44,7 @@ impl Top {
         self.index.entry(part)
     }
 
-    /// Whether the table stores counts of keys: sums in its indexes, `existed` bits in its blocks.
+    /// Whether the table stores counts of keys (*sums*) in its indexes, as format 3 does.
     pub(crate) fn has_sums(&self) -> bool {
         self.has_sums
     }

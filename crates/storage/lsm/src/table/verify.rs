@@ -29,7 +29,7 @@ impl Verifier {
     pub(crate) fn read_some(&mut self, disk: &dyn Disk, path: &Path, bytes: u64) -> Result<bool> {
         let file = open_patiently(|| disk.open(path, OpenMode::Read));
         let file = file.map_err(|e| missing_is_corrupt(e, path, "open"))?;
-        let actual = file.len().map_err(|e| Error::unreferenced("measure", path, e))?;
+        let actual = file.len().map_err(|e| Error::io("measure", path, e))?;
         if actual != self.descriptor.bytes {
             return Err(Error::corrupt(path, actual, "file has the wrong length"));
         }

@@ -88,8 +88,8 @@ impl BlockWalk {
         self.record.as_ref()
     }
 
-    /// Returns the `existed` bit of the record. The block must have been entered forward before its
-    /// first record.
+    /// Returns whether the record's key had a value before it. The block must have been entered
+    /// forward before its first record.
     #[inline]
     pub(crate) fn existed(&self) -> bool {
         self.block.as_ref().is_some_and(|block| block.existed(self.steps.wrapping_sub(1)))

@@ -1,8 +1,9 @@
 //! Writes one table file from records in order; the layout is in `mod.rs`.
 //!
 //! Each *family* (column family) gets its own blocks. A *partition* is the index and filter of some
-//! blocks. Format 3 adds *sums*, counts of keys based on each record's `existed` bit, and may add
-//! an *outline*, the newest record of each key with only the head of its value.
+//! blocks. Format 3 adds *sums*, counts of keys. They are based on each record's `existed` bit,
+//! which says whether its key had a value before. It may also add an *outline*, the newest record
+//! of each key with only the first bytes of its value.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub(crate) struct WriterOptions {
 pub(crate) struct WrittenWith {
     /// The watermark: the oldest revision that had to stay readable.
     pub(crate) floor: u64,
-    /// The split epoch of the range, 0 if none was set.
+    /// The epoch of the range (shard), which increases with each split; 0 if none was set.
     pub(crate) span_epoch: u64,
     /// Whether the writer can wait for its share of the I/O budget.
     pub(crate) can_wait: bool,
@@ -65,6 +66,7 @@ pub(crate) struct WrittenWith {
 pub(crate) struct FileDescriptor {
     pub(crate) number: u64,
     pub(crate) bytes: u64,
+    /// A random id of the file, which seeds its checksums.
     pub(crate) birth: BirthId,
     /// Checksum of the whole file.
     pub(crate) checksum: u64,
@@ -80,6 +82,7 @@ struct OpenEntry {
 
 /// Writes a table file from records sorted by family, key, then sequence number descending.
 pub(crate) struct TableWriter {
+    /// The buffered output file.
     sink: Sink,
     options: WriterOptions,
     block: BlockBuilder,
@@ -98,8 +101,9 @@ pub(crate) struct TableWriter {
     open_entry: Option<OpenEntry>,
     /// Finished blocks of the family or outline that is being written.
     section_blocks: u32,
-    /// Whether the records that are being added have weights.
+    /// Whether the records that are being added count towards the sums.
     is_weighted: bool,
+    /// Decides when the newest version of a key gets a block of its own.
     history: History,
     /// `None` if the table gets no outline.
     outline: Option<OutlineBuilder>,

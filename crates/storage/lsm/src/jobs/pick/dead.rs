@@ -4,6 +4,9 @@
 //! A change *hides* the older versions of its key, and merging the two tables drops them. A
 //! *survey* estimates by sampling how many bytes each table hides (`jobs/survey.rs`). A
 //! *defragmentation* needs no estimate: it merges all changes up to the watermark down.
+//!
+//! `Picker` holds the inputs of one choice, among them the `Version` (the current set of tables). A
+//! `Plan` describes the chosen compaction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,10 +42,13 @@ pub(crate) fn is_merged(version: &Version, watermark: u64) -> bool {
     })
 }
 
+/// Whether changes in `table` up to `watermark` may hide versions in older tables.
 fn may_hide_below(version: &Version, level: usize, table: &Arc<Table>, watermark: u64) -> bool {
     has_changes(table, watermark) && (level == 0 || !is_bottommost(version, level, table))
 }
 
+/// Whether `table` may itself hold dead versions or tombstones. `floor` is the watermark that it
+/// was written with, and `ranges` counts its range tombstones.
 fn may_hide_own(table: &Table, watermark: u64) -> bool {
     let properties = table.properties();
     properties.garbage + properties.ranges > 0
@@ -50,6 +56,7 @@ fn may_hide_own(table: &Table, watermark: u64) -> bool {
         && has_changes(table, watermark)
 }
 
+/// Whether `table` has a change of client data at or below `watermark`.
 fn has_changes(table: &Table, watermark: u64) -> bool {
     let mut ranges = table.tombstones(Family::Data).into_iter().flat_map(|all| all.pieces());
     table.family(Family::Data).is_some_and(|data| data.seq_min <= watermark)
@@ -90,6 +97,7 @@ impl Picker<'_> {
         })
     }
 
+    /// Plans to merge `table` down or to rewrite it in its level, if either frees enough.
     fn surveyed_table(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
         let own = self.hidden(table, |number| number == table.number());
         let below = self.hidden(table, |number| number != table.number());
@@ -123,6 +131,7 @@ impl Picker<'_> {
         let dead = &self.scheduler.surveys.dead;
         let hidden = plan.tables().flat_map(|table| dead.hidden_by(table, self.watermark));
         let dropped = hidden.filter(|dead| !dead.is_blob && numbers.contains(&dead.table));
+        // `misjudged_at` is the watermark at which such an estimate has proved too low.
         self.scheduler.misjudged_at != Some(self.watermark)
             && self.has_space(plan.bytes().saturating_sub(dropped.map(|dead| dead.bytes).sum()))
     }

@@ -9,9 +9,12 @@
 //! at worst the disk holds the whole and both halves.
 //!
 //! Level 0 is merged down, and other tables are rewritten in their level. The remaining values of
-//! older blob files move to new ones, about 256 MiB per compaction. A file that is no longer shared
-//! is freed in steps of 512 KiB. A job stops waiting for the rate of rewrites after two flushes on
-//! its node, because other compactions may need its worker by then.
+//! older blob files (files of large values) move to new ones, about 256 MiB per compaction. A file
+//! that is no longer shared is freed in steps of 512 KiB. Rewrites are rate-limited. A job stops
+//! waiting for that limit after two flushes on its node, because other compactions may need its
+//! worker by then.
+//!
+//! `Picker` holds the inputs of one choice, and a `Plan` describes the chosen compaction.
 
 use crate::blob_map::UsedBlob;
 use crate::early::is_level0_due;
@@ -27,7 +30,8 @@ impl Picker<'_> {
         if epoch == 0 || self.must_yield() {
             return None;
         }
-        // Other compactions leave these values where they are, so that they stay short.
+        // Treats foreign blob files as dead, so that their values move. Other compactions do not
+        // move these values, because that would take them too long.
         let is_foreign = |used: &&UsedBlob| splits_between(used.file.span_epoch(), epoch) > 0;
         let blobs = self.version.blobs().iter().filter(is_foreign).collect();
         self.dead_blobs = in_order(self.version, self.options, blobs);
@@ -40,8 +44,9 @@ impl Picker<'_> {
         Some(Plan { is_for_span: true, ..plan })
     }
 
-    /// Whether the table was written before the span changed last. Without a split it has no
-    /// foreign records, but counts need its data under the epoch of the span.
+    /// Whether the table was written before the span changed last. If that change was no split, the
+    /// table has no foreign records. It is still rewritten if it has client data, because stored
+    /// key counts are used only from tables of the current epoch.
     pub(super) fn is_foreign(&self, table: &Table) -> bool {
         let (written, epoch) = (table.properties().span_epoch, self.epoch());
         splits_between(written, epoch) > 0
@@ -61,7 +66,9 @@ impl Picker<'_> {
     /// Returns the epoch of the span, or 0 if there is none.
     fn epoch(&self) -> u64 {
         let epoch = self.span.as_ref().map_or(0, |span| span.epoch);
-        // The new half of a split installs its files like a snapshot, so its generation is above 1.
+        // `defect!` is true only if a test enables this seeded bug: the new half of a split forgets
+        // its epoch. That half installs its files like a snapshot, so its generation (directory
+        // number) is above 1.
         if holdfast_env::defect!(CHILD_EPOCH_RESTARTS) && self.version.generation.number() > 1 {
             return epoch.min(FIRST_EPOCH);
         }

@@ -1,8 +1,9 @@
 //! Picks the next compaction. In order of priority: a level that is over its target size, a
-//! requested defragmentation, dead data, and the foreign keys that a range split left behind.
+//! requested defragmentation (manual compaction), dead data, and *foreign* keys, which belong to
+//! the other half since a split of the range (shard).
 //!
-//! Data is *dead* if no reader at the *watermark* (the oldest readable revision) needs it. There
-//! are two strategies for the sizes of the levels.
+//! Data is *dead* if no reader at the *watermark* (the oldest readable revision) needs it. *Blob
+//! files* hold large values. There are two strategies for the sizes of the levels.
 //!
 //! Leveled: the sizes of the levels follow from the largest one. Each level above it is smaller by
 //! the multiplier, up to the first that would be below the base size; level 0 compacts directly
@@ -57,7 +58,8 @@ const FREED_SHARE_LEVEL0: u64 = 64;
 /// unless their records are tiny or compress very well.
 const MOVED_SHARE: u64 = 8;
 
-/// If space is wanted, at least one in this many of the bytes to be rewritten has to be freed.
+/// While a quota or the disk lacks space, a compaction has to free only one in this many of the
+/// bytes that it rewrites.
 pub(crate) const WANTED_SHARE: u64 = 32;
 
 /// The tables of one level that take part in a compaction.
@@ -78,14 +80,15 @@ pub(crate) struct Plan {
     /// Whether the disk has space only for the estimated output, not for the whole input.
     pub(crate) fits_by_estimate: bool,
     pub(crate) watermark: u64,
+    /// The keys that the range owns; all others are foreign.
     pub(crate) span: Option<Arc<SpanFilter>>,
     /// Blob files that are mostly dead; the values in them that the tables refer to are moved.
     pub(crate) collected_blobs: BTreeSet<u64>,
     /// Bytes of these values.
     pub(crate) moved_bytes: u64,
-    /// Whether the output has the key counts and outlines of table format 3.
+    /// Whether the output has table format 3, which adds key counts and a list of the newest keys.
     pub(crate) summarizes: bool,
-    /// The version it was picked from, used to look up what is below the output.
+    /// The set of tables it was picked from, used to look up what is below the output.
     pub(crate) below: Arc<Version>,
 }
 
@@ -103,6 +106,7 @@ impl Plan {
         self.inputs.iter().any(|input| input.level == 0)
     }
 
+    /// Reserves the input tables, so that no other compaction picks them.
     pub(crate) fn claim(&self, scheduler: &mut SchedulerState) {
         let is_alone = !(scheduler.is_compacting_level0 && self.reads_level0());
         assert!(is_alone, "one compaction at a time reads from level 0");
@@ -121,6 +125,7 @@ impl Plan {
             let was_claimed = scheduler.tables.remove(&table.number());
             assert!(was_claimed, "tables stay claimed until their compaction has ended");
         }
+        // Discards the scheduler's cached "nothing to do" results.
         scheduler.idle_at = None;
         scheduler.free_at = None;
     }

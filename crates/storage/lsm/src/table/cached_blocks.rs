@@ -12,8 +12,11 @@ use crate::table::top::Top;
 /// The locations of the blocks of a table that is gone.
 #[derive(Debug)]
 pub(crate) struct CachedBlocks {
+    /// The id under which the table's blocks are cached.
     pub(super) cache_id: u64,
+    /// The top-level index. It lists the *partitions*, each the index of some data blocks.
     pub(super) top: Top,
+    /// The partitions that the table kept in memory, outside the cache.
     pub(super) pinned: Box<[OnceLock<PinnedPartition>]>,
 }
 
