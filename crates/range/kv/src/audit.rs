@@ -29,7 +29,7 @@ pub enum Step {
     },
     /// A stored part ran this branch, and was deleted.
     Finished(Option<bool>),
-    /// The home responded with this branch.
+    /// The home was queried for the decision, and responded with this branch.
     Resolved(Option<bool>),
     /// A stored decision was deleted.
     Forgotten,
@@ -40,7 +40,7 @@ pub enum Step {
 pub struct Applied {
     /// The ID of the attempt.
     pub attempt: u128,
-    /// The span of the range at that entry.
+    /// The arc of the hash ring that the range owned at that entry.
     pub span: Span,
     /// The index of the entry.
     pub index: u64,

@@ -56,8 +56,9 @@ pub(crate) struct BackupState {
     /// Whether auth records have been imported since the range was suspended.
     #[prost(bool, tag = "7")]
     pub has_imported_users: bool,
-    /// Leases and locks of a lower generation predate a restore or a recovery, and cannot be
-    /// renewed. It is 0 if no `Advance` has set it.
+    /// Leases and locks have a *generation*: the value of this field when a lease was granted, or a
+    /// lock's fencing token. Those below this value are *stale*: they predate a restore or a
+    /// recovery, and cannot be renewed. It is 0 if neither has set it.
     #[prost(uint64, tag = "8")]
     pub stale_below: u64,
 }
@@ -84,8 +85,8 @@ impl BackupState {
         generation < self.stale_below
     }
 
-    /// Returns the expiry of a lease with this record. Resuming renews all leases in this way,
-    /// without rewriting their records.
+    /// Returns the expiry of a lease whose record has the expiry `stored_ms`. The end of a
+    /// suspension restarts the TTLs of all leases in this way, without rewriting their records.
     pub fn lease_expiry_ms(&self, stored_ms: u64, ttl_ms: u64) -> u64 {
         match self.resumed_at_ms {
             0 => stored_ms,

@@ -116,7 +116,10 @@ impl Claims {
         }
     }
 
+    /// Adds the claims of a transaction that is being prepared.
     pub(crate) fn add_part(&mut self, txn: &Txn) {
+        // `defect!` is true only if a test enables that seeded bug. Here, keys that are only
+        // compared are not claimed.
         if defect!(COMPARE_UNCLAIMED) { self.add_steps(txn) } else { self.add_txn(txn) }
     }
 
@@ -132,8 +135,8 @@ impl Claims {
     }
 
     fn add_txn(&mut self, txn: &Txn) {
-        // The guard on a lock of the client API needs no claim, because it is checked in the entry
-        // that decides.
+        // A compare that requires the client to hold a lock of the lock API needs no claim, because
+        // it is checked in the log entry that commits the transaction.
         for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.names_lock()) {
             if end.is_empty() {
                 self.add_key(key, false)

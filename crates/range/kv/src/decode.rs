@@ -2,6 +2,9 @@
 //!
 //! The whole batch is rejected if its indexes have a gap, or if an entry needs a newer release. A
 //! replica must stop at such an entry, because skipping it would make the replicas diverge.
+//!
+//! A normal entry is an *envelope* of commands (requests), each with one *item* per operation. Its
+//! *apply version* is the version of the command semantics that a replica must support.
 
 use bytes::Bytes;
 use holdfast_model::LogIndex;
@@ -28,8 +31,8 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    /// Returns the entry's timestamp (its range time) and the lag of that behind wall time, if it
-    /// has commands.
+    /// Returns the entry's timestamp on the replicated clock, and the lag of that clock behind wall
+    /// time, if the entry has commands.
     pub fn stamp(&self) -> Option<(u64, Option<i64>)> {
         match self {
             Self::Envelope(envelope) => Some((envelope.stamp_ms, envelope.lag_ms)),
@@ -39,7 +42,7 @@ impl Body {
     }
 }
 
-/// An entry that holds a split and nothing else.
+/// An entry that splits the range (the shard) in two, and holds nothing else.
 pub(crate) struct SplitEntry {
     pub stamp_ms: u64,
     pub lag_ms: Option<i64>,
@@ -103,6 +106,7 @@ fn is_known(operation: Option<&Operation>) -> bool {
         Some(Operation::Txn(txn)) => is_known_txn(txn),
         Some(Operation::Etcd(txn)) => is_known_etcd(txn),
         Some(Operation::Configure(configure)) => configure.apply_version <= APPLY_VERSION,
+        // A step of two-phase commit carries this range's share of a transaction.
         Some(other) => other.share().is_none_or(|share| is_known_txn(&share.txn)),
     }
 }

@@ -60,6 +60,7 @@ pub(crate) struct DeletionTimesRecord {
 /// The time of a log entry.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryTime {
+    /// *Range time*, the replicated clock by which keys expire.
     pub clock_ms: u64,
     /// `None` if the nodes did not agree on it. Range time is then a lower bound.
     pub wall_ms: Option<u64>,

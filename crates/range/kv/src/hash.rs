@@ -14,6 +14,9 @@
 //!   time;
 //! * the sequence numbers of internal records, and the division of session results into chunks;
 //! * the log position of the state.
+//!
+//! `Published` is the state that is kept in memory, such as the configuration and the users. A
+//! *read point* identifies a state by its revision, log index and replicated clock.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -72,6 +75,7 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     word(hash, point.revision.0);
     word(hash, point.clock_ms);
     word(hash, published.compacted.0);
+    // Samples of the revision at past times, which drive the compaction of history.
     for mark in &published.marks {
         field(hash, &mark.encode_to_vec());
     }
@@ -93,6 +97,7 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     if published.lineage != Lineage::default() {
         field(hash, &published.lineage.to_record().encode_to_vec());
     }
+    // The leases and transactions that a split could break.
     if let Some(loose) = published.loose.to_record() {
         field(hash, &loose.encode_to_vec());
     }

@@ -46,11 +46,15 @@ impl LiveData {
 /// A scan that counts all live data of a range, in the state at which it began. Until it is
 /// dropped, the engine retains that state in memory and on disk.
 pub struct LiveCount {
+    /// The storage engine's snapshot.
     held: HeldState,
     scan: Option<Scan>,
+    /// The key hashes that the range owns. Other keys are not counted.
     span: Span,
     shared: Arc<SharedState>,
+    /// Identifies this scan among those that the state machine has started.
     pub(crate) number: u64,
+    /// The sizes so far, one for each equal arc of the span.
     pub(crate) found: Arcs,
 }
 

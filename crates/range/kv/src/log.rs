@@ -56,8 +56,9 @@ pub struct Applied {
 /// The result of one `apply` call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyResult {
-    /// One outcome per item, grouped by entry and command, in log order. Here and in `revisions`,
-    /// the lists are empty for entries whose clients get their responses from another replica.
+    /// One outcome per item (a single operation), grouped by entry and command (a request), in log
+    /// order. Here and in `revisions`, the lists are empty for entries whose clients get their
+    /// responses from another replica.
     pub outcomes: PerEntry<PerCommand<Vec<Outcome>>>,
     /// The range's newest revision after each command, per entry. Other commands of the same batch
     /// may have raised it further since.
@@ -71,9 +72,9 @@ pub struct ApplyResult {
     pub config: Option<RangeConfig>,
     /// The compacted revision, if an entry moved it.
     pub compacted: Option<Revision>,
-    /// Whether an entry suspended the range or raised its revision, as a restore does. All watches
-    /// must end then, and no events up to `point` may be served from memory, because imports and
-    /// advances emit none.
+    /// Whether an entry made the range (the shard) reject clients, or raised its revision, as a
+    /// restore does. All watches must end then, and no events up to `point` may be served from
+    /// memory, because a restore emits none.
     pub ends_watches: bool,
     /// Whether an entry split the range. All watches and all waits for locks must end then.
     pub has_split: bool,
@@ -93,6 +94,6 @@ pub struct ApplyResult {
     pub urgent_due_ms: Option<u64>,
     /// The published read point after the last entry.
     pub point: ReadPoint,
-    /// See [`Reader::lag_ms`](crate::Reader::lag_ms).
+    /// The lag of range time behind wall time; see [`Reader::lag_ms`](crate::Reader::lag_ms).
     pub lag_ms: Option<i64>,
 }

@@ -5,12 +5,12 @@
 //! It is *loose* if the two positions differ in their upper 32 bits, because a split could then
 //! separate them.
 //!
-//! A keyspace of eight fixed ranges accepts any attachment within the lease's *eighth* of the ring,
-//! so a keyspace that may split does too. Loose attachments are counted per eighth. The first three
-//! levels of splits fall between eighths and separate nothing, and each half then knows its own
-//! counts without a scan. For example, a range with eighths 0 and 1 can split despite a loose
-//! attachment in eighth 1. The new range with only eighth 1 cannot split until that attachment is
-//! gone.
+//! A keyspace that may split behaves like one with eight fixed ranges, each of which owns an
+//! *eighth* of the ring. It therefore accepts any attachment within the lease's eighth. Loose
+//! attachments are counted per eighth. The first three levels of splits fall between eighths and
+//! separate nothing, and each half then knows its own counts without a scan. For example, a range
+//! with eighths 0 and 1 can split despite a loose attachment in eighth 1. The new range with only
+//! eighth 1 cannot split until that attachment is gone.
 //!
 //! A transaction is loose if the positions of its keys differ in the same way. The range cannot
 //! know whether a client will send it again, so it flags its eighth until a split divides that

@@ -26,6 +26,7 @@ use crate::command::{Configure, Split};
 use crate::decode::{Body, Decoded, decode};
 use crate::deletion_times::DeletionTimes;
 use crate::digest::Digester;
+use crate::empty_interval::EmptyInterval;
 use crate::foreign::is_owned;
 use crate::live::LiveCount;
 use crate::loose::Loose;
@@ -38,7 +39,6 @@ use crate::records::{
     RUNS, SPLIT, auth_record_bounds, auth_record_id_from_key, decode_record,
 };
 use crate::sessions::Sessions;
-use crate::swept::EmptyInterval;
 use crate::tally::{ARCS, Tally};
 use crate::transactions::Transactions;
 use crate::working::Working;
@@ -67,6 +67,7 @@ pub struct Seed {
 pub struct StateMachine {
     engine: Arc<Engine>,
     shared: Arc<SharedState>,
+    /// The last applied log position, and the last durable one.
     progress: Progress,
     sessions: Sessions,
     /// The times at which scans of the expiry index start, to skip tombstones.
@@ -75,10 +76,12 @@ pub struct StateMachine {
     unindexed: u64,
     /// A key interval known to be empty, which scans skip.
     swept: EmptyInterval,
-    /// Number of scans of the live data that were started. It identifies the latest one.
+    /// Number of scans that were started to measure the live data (the newest version of each key).
+    /// It identifies the latest one.
     counts_begun: u64,
     /// Whether such a scan has finished since the last entry.
     has_unstored_count: bool,
+    /// Whether an apply or a reload failed half-way, so that the machine must be reopened.
     poisoned: bool,
 }
 
@@ -108,11 +111,12 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Makes readers refuse everything, as before a configuration, until
-    /// [`StateMachine::replaced`]. Otherwise readers would briefly apply the old span to a
-    /// snapshot's state.
+    /// Makes readers refuse everything until [`StateMachine::replaced`], while a Raft snapshot is
+    /// installed. Otherwise readers would briefly apply the old span to the snapshot's state.
     pub fn withdraw(&self) {
         self.shared.published.store(Arc::new(Published::withdrawn()));
+        // The prepared transactions are unknown meanwhile, and the expiry index is valid for no
+        // revision.
         self.shared.parts.show(None);
         self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
     }
@@ -128,6 +132,8 @@ impl StateMachine {
         self.progress = Progress::load(&self.engine)?;
         let before = std::mem::take(&mut self.sessions);
         self.load()?;
+        // `defect!` is true only if a test enables that seeded bug. Here, the old sessions survive
+        // the snapshot.
         if defect!(SESSIONS_KEPT_OVER_SNAPSHOT) {
             self.sessions = before;
         }

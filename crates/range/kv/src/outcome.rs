@@ -78,14 +78,14 @@ pub enum Outcome {
         parts: Vec<u64>,
         /// The IDs of the attempts whose decision the range stores.
         decisions: Vec<u64>,
-        /// Whether a key has expired that a part has read. A read at this point hides the key,
-        /// although a transaction that requires it may still commit.
+        /// Whether the TTL of a key has passed after a part read it. A read at this point hides the
+        /// key, although the transaction that relies on it may still commit.
         has_overdue_part: bool,
     },
     /// The state of the range after a command of a restore (`Suspend`, `Import`, `Advance` or
     /// `Resume`), which may have been ignored.
     Filled {
-        /// Whether the range is suspended.
+        /// Whether the range is suspended: it rejects clients, and accepts imports.
         suspended: bool,
         /// The cursor of the last import.
         cursor: Bytes,

@@ -25,6 +25,7 @@ use crate::command::{
     Operation, SessionTag, Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{Body, Decoded};
+use crate::empty_interval::EmptyInterval;
 use crate::entry::unread_record;
 use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
@@ -33,7 +34,6 @@ use crate::records::{
     attachments_of, decode_record, lease_key,
 };
 use crate::sessions::Sessions;
-use crate::swept::EmptyInterval;
 use crate::working::{
     ByteBudget, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
 };
@@ -65,7 +65,7 @@ const SCAN_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct Prefetched {
     /// The newest versions of keys.
     pub data: KeyMap<Option<Version>>,
-    /// Records of internal families.
+    /// Records of the other column families, such as leases and locks.
     pub records: BTreeMap<(Family, Bytes), Option<Bytes>>,
 }
 
@@ -76,7 +76,8 @@ pub(crate) struct Scope {
     pub span: Span,
     /// Whether splits are allowed already. Allowing them scans all leases.
     pub may_split: bool,
-    /// Whether live data is counted: apply then needs the lengths of expired keys.
+    /// Whether the size of the live data is counted for a quota: apply then needs the lengths of
+    /// expired keys.
     pub counts: bool,
 }
 
@@ -89,12 +90,12 @@ enum Need {
     Value(Bytes),
     Lease(LeaseId),
     Lock(Bytes),
-    /// All attachments of a lease.
+    /// All keys and locks that are attached to a lease.
     Attached(LeaseId),
     /// The keys of an interval.
     Interval(Bytes, Bytes),
-    /// The entries of a class of the expiry index between two range times, up to a
-    /// number of entries.
+    /// The entries of the expiry index, either of keys or of everything else, between two times and
+    /// up to a number of entries.
     Expiring(ExpiryClass, u64, u64, usize),
 }
 
@@ -123,6 +124,7 @@ impl ApplyCost {
     }
 
     fn is_long(self) -> bool {
+        // `squeezed!` returns the first value, unless a simulation selects the second.
         let keys_max = holdfast_env::squeezed!("short entries", SHORT_KEYS_MAX, 0);
         self.is_bulk || self.reads_values || self.keys > keys_max || self.bytes > SHORT_BYTES_MAX
     }
@@ -132,10 +134,12 @@ impl ApplyCost {
 pub struct Prepared {
     pub(crate) decoded: PerEntry<Decoded>,
     pub(crate) known: Prefetched,
+    /// The state at which the records were read.
     pub(crate) base: ReadPoint,
     /// Whether this replica responds to the clients.
     pub(crate) responds: bool,
     engine: Arc<Engine>,
+    /// The records that still have to be read from the disk.
     cold: BTreeSet<Need>,
     /// Number of cold parts that were taken and not yet returned to [`Prepared::warm`].
     parts_pending: usize,

@@ -4,6 +4,9 @@
 //! leader of that entry, and the membership at that index. So this module keeps the first position
 //! of each *run* of entries with the same term and leader, and the memberships, until they are
 //! flushed.
+//!
+//! A *read point* identifies a state of the storage engine by its revision, log index and
+//! replicated clock.
 
 use std::collections::VecDeque;
 
@@ -26,7 +29,7 @@ pub(crate) struct Progress {
     /// The lag of the range's replicated clock behind wall time at the last entry with commands,
     /// milliseconds.
     pub lag_ms: Option<i64>,
-    /// The size of the live data after the last entry.
+    /// The size of the live data (the newest version of each key) after the last entry.
     pub tally: Tally,
     /// The state when the engine was opened; it is durable.
     opened: Applied,
@@ -113,6 +116,7 @@ impl Progress {
     /// Returns the state that survives a crash, if the engine's tables reach `durable`.
     pub fn durable(&self, durable: ReadPoint) -> Applied {
         let opened = self.opened.position.map(|position| position.index);
+        // Revision 0 means that nothing was ever flushed.
         if durable.revision.0 == 0 || opened.is_some_and(|opened| durable.index <= opened) {
             return self.opened.clone();
         }

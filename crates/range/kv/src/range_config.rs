@@ -1,5 +1,5 @@
-//! The configuration of a range (one shard), as set by its own Raft log. The cluster map only
-//! caches it.
+//! The configuration of a range (one shard), as set by its own Raft log. The cluster map, by which
+//! requests are routed, only caches it. Keys are hashed to *positions* on a ring.
 
 use holdfast_model::limits::SPLITTABLE_FACTOR;
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
@@ -16,10 +16,10 @@ pub struct RangeConfig {
     pub epoch: RangeEpoch,
     /// Retention of old versions.
     pub history: History,
-    /// The apply version of the range; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
+    /// The version of the command semantics; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
     pub apply_version: u32,
-    /// Whether it accepts a split. It then attaches a key or lock only to a lease of the same
-    /// eighth of the ring.
+    /// Whether it accepts a split. A key or lock must then be in the same eighth of the ring as its
+    /// lease.
     pub may_split: bool,
 }
 

@@ -31,7 +31,10 @@
 //! meta     "etcd/auth/user/" ‖ name               AuthUserRecord
 //! ```
 //! Every value that is not empty is one byte of record format (1) and the protobuf of the struct.
-//! Records of the `data` family are drawn in `entry.rs`. The engine keeps checksums.
+//! The constants below explain the `meta` keys. In an expiry key, the *subject* is the key, lease,
+//! lock or session that expires, and the *class* separates keys from the others. An *attempt* is
+//! the ID of one run of two-phase commit. Records of the `data` family are drawn in `entry.rs`. The
+//! engine keeps checksums.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_lsm::Family;
@@ -143,7 +146,7 @@ pub(crate) struct AppliedRecord {
     pub revision: u64,
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
-    /// See [`AppliedRecord::current_lag_ms`].
+    /// The lag of range time behind wall time; see [`AppliedRecord::current_lag_ms`].
     #[prost(sint64, optional, tag = "6")]
     pub lag_ms: Option<i64>,
     /// The size of the live data, if it is counted. An earlier release drops it with the next

@@ -19,8 +19,8 @@
 //! Invariants:
 //! * A session that has ended, or was never opened, has no results and accepts no operation.
 //! * The ID of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
-//! * No result is stored that would take the table beyond [`SESSION_TABLE_BYTES_MAX`], times the
-//!   factor of `scaled`.
+//! * No result is stored that would take the table beyond [`SESSION_TABLE_BYTES_MAX`], which newer
+//!   apply versions (versions of the command semantics) multiply by a fixed factor.
 //! * The table after loading equals the table that was written.
 //! Source: Raft thesis §6.3.
 
@@ -55,13 +55,15 @@ const ENDED_KEPT: Duration = Duration::from_secs(300);
 pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
 /// Bytes counted for a stored result.
 const RESULT_BYTES: u64 = 128;
-/// Bytes counted for the base of a vote in a result.
+/// Bytes counted for a *vote* in a result. The result of a transaction across ranges stores, for
+/// each other range, the state on which that range ran its steps.
 const VOTE_BYTES: u64 = 64;
-/// Maximum number of votes that a result stores. With more parts, a retry gets no results.
+/// Maximum number of votes that a result stores. With more, a retry gets no results for its steps.
 const VOTES_MAX: usize = 128;
 /// Bytes counted for a session, without its results.
 const SESSION_BYTES: u64 = 256;
-/// Number of results up to which a session can count as sequential.
+/// Number of results up to which the client of a session can count as sending one request at a
+/// time.
 const SEQUENTIAL_RESULTS_MAX: usize = 8;
 
 const _: () = assert!(
@@ -74,6 +76,7 @@ const _: () = assert!(ENDED_KEPT.as_secs() >= crate::lineage::YOUNG_PERIOD.as_se
 
 /// Range time after which an idle session ends, milliseconds.
 pub(crate) fn idle_max_ms() -> u64 {
+    // `squeezed!` returns the first value, unless a simulation selects the second.
     holdfast_env::squeezed!("session idle", SESSION_IDLE_MAX.as_secs() * 1_000, 5_000)
 }
 
@@ -106,6 +109,7 @@ struct Session {
 /// A stored result, as the table keeps it in memory.
 #[derive(Clone)]
 pub(crate) struct CachedResult {
+    /// A hash of the operation, to check that a retry is the same operation.
     payload: u64,
     /// The index of the log entry that executed the operation.
     pub index: u64,
@@ -212,6 +216,8 @@ impl Sessions {
         work: &mut Working<'_>,
     ) -> std::result::Result<(), Refusal> {
         let is_closed = self.table.get(&client).is_some_and(|session| session.record.ended);
+        // `defect!` is true only if a test enables that seeded bug. Here, opening an existing
+        // session resets it.
         let reopens = defect!(SESSION_OPENED_ANEW) && !is_closed
             || defect!(CLOSED_SESSION_REOPENED) && is_closed;
         if self.table.contains_key(&client) && !reopens {

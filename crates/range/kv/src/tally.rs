@@ -132,7 +132,8 @@ impl Tally {
         }
     }
 
-    /// Puts the exact total into `record`, and the arcs or the estimate if it `may_have_arcs`.
+    /// Puts the exact total into `record`. The arcs or the estimate are stored only if
+    /// `may_have_arcs`, since earlier releases do not know them.
     pub fn store(&self, record: &mut AppliedRecord, may_have_arcs: bool) {
         record.live = if self.is_estimate { None } else { self.sizes.total() };
         if may_have_arcs && self.precision() != Precision::Total {
@@ -184,6 +185,8 @@ impl Tally {
     pub fn of_half(&self, half: Half) -> Self {
         let (lower, upper) = self.sizes.0.split_at(self.sizes.0.len() / 2);
         let sizes = match (self.sizes.0.as_slice(), half) {
+            // `defect!` is true only if a test enables that seeded bug. Here, both halves of a
+            // split report the whole size.
             (all, _) if defect!(HALVES_COUNT_DOUBLE) => all.to_vec(),
             (&[Sum { keys, bytes }], Half::Parent) => {
                 vec![Sum { keys: keys - keys / 2, bytes: bytes - bytes / 2 }]

@@ -31,8 +31,8 @@ use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, Span
 use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
-/// Range time for which automatic compaction retains the base of a share. The coordinator reads
-/// intervals there, and results that it has lost.
+/// Range time for which the automatic compaction of history retains the base of a share. The
+/// coordinator may still read key intervals at that state, or rebuild results that it has lost.
 const BASE_KEPT_MS: u64 = 10_000;
 /// Minimum range time between two recorded bases.
 const BASE_SPACING_MS: u64 = 1_000;
@@ -132,7 +132,10 @@ impl Parts {
     /// one.
     pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
+        // `defect!` is true only if a test enables that seeded bug. Here, a younger attempt waits
+        // for an older one.
         let gives_way = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
+        // Seeded bug: an ordinary write ignores claims.
         let is_ignored = own.is_none() && defect!(WRITE_IGNORES_CLAIM);
         (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, gives_way })
     }
@@ -144,6 +147,7 @@ impl Parts {
 
     /// Whether a part has claimed a lease, which keeps it from ending.
     pub(crate) fn preserve_lease(&self, id: LeaseId) -> bool {
+        // Seeded bug: a claimed lease expires anyway.
         self.iter().any(|it| it.claims.leases.contains_key(&id.0)) && !defect!(CLAIMED_LEASE_ENDS)
     }
 

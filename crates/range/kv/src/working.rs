@@ -37,6 +37,7 @@ use prost::Message;
 use smallvec::SmallVec;
 
 use crate::arena::Arena;
+use crate::empty_interval::EmptyInterval;
 use crate::entry::{HEADER_BYTES_MAX, unread_record};
 use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
@@ -47,7 +48,6 @@ use crate::records::{
     Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, attachment_from_key, attachment_key,
     decode_record, family_name,
 };
-use crate::swept::EmptyInterval;
 use crate::tally::{Sum, Tally};
 use crate::{Entry, Error, Event, EventKind, KeyRun, Previous, Result};
 
@@ -745,6 +745,8 @@ impl<'a> Working<'a> {
             found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
         };
         merge(stored.filter(is_left), overlay, |key, found| {
+            // `defect!` is true only if a test enables that seeded bug. Here, expiry counts foreign
+            // index entries toward its limit.
             let is_visited = is_owned(self.span, family, &key)
                 || family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED);
             match found {

@@ -1,12 +1,13 @@
 //! Admission control: limits the bytes in flight by rejecting work before it is proposed.
 //!
-//! Work cannot be held back at a later stage. Apply never blocks, and openraft's core must never
-//! wait for space in the journal (the node's shared log), because only the core can purge the log
-//! to free that space. There are three kinds of limit:
-//! * A command needs a [`Permit`] from two budgets: that of its range, and that of the node.
+//! Work cannot be held back at a later stage. Apply never blocks, and openraft's core (its main
+//! task) must never wait for space in the journal (the node's shared log), because only the core
+//! can purge the log to free that space. There are three kinds of limit:
+//! * A command needs a [`Permit`] from two budgets: that of its range (shard), and that of the
+//!   node.
 //! * Entries from a leader reserve journal space before they are passed to openraft.
-//! * Ranges work through their own backlogs one at a time, so that many ranges together use no more
-//!   of the node than one does.
+//! * Ranges work through their backlogs of expired keys one at a time, so that many ranges together
+//!   use no more of the node than one does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +19,8 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::options::ENTRY_BYTES_MAX;
 use crate::probes::ProbeBudget;
 
-/// The journal reserve of range 0, the system range, is that of other ranges divided by this.
+/// The journal reserve of the system range (range 0, which stores the cluster's metadata) is that
+/// of other ranges divided by this.
 const SYSTEM_SHARE: u64 = 16;
 /// Time entries may wait for journal space before the wait is logged.
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(1);
@@ -29,6 +31,7 @@ pub struct Admission {
     name: &'static str,
     bytes_max: u64,
     used: AtomicU64,
+    /// Whether commands that add data are refused.
     refuses_growth: AtomicBool,
     /// Bytes reserved for leaders' entries that have not reached the journal yet.
     reserved: AtomicU64,
@@ -76,7 +79,8 @@ impl Admission {
         self.backlog.lock().await
     }
 
-    /// Returns the budget of the probes that prove staleness bounds.
+    /// Returns the node's budget of probes: the background quorum checks that bound the staleness
+    /// of follower reads.
     pub fn probes(&self) -> &ProbeBudget {
         &self.probes
     }

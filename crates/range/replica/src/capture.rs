@@ -2,7 +2,8 @@
 //! its digest with those of the other replicas.
 //!
 //! Each replica groups entries into apply batches in its own way. The entry must therefore be
-//! chosen before it is applied, so that its batch can end with it.
+//! chosen before it is applied, so that its batch can end with it. The captured state is a
+//! [`Digester`], a snapshot of the storage engine from which the digest is computed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -99,8 +100,8 @@ impl Replica {
         self.inner.leadership.note_distrusted(is_distrusted);
     }
 
-    /// Whether nothing that this replica computes may reach a client: its content is known to
-    /// differ, and another replica leads. Cost: two atomic loads.
+    /// Whether this replica must serve no client: its content is known to differ from that of the
+    /// others, and it does not lead. Cost: two atomic loads.
     pub fn is_distrusted(&self) -> bool {
         self.inner.leadership.is_distrusted() && !self.is_leader()
     }

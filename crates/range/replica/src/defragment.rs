@@ -21,6 +21,7 @@ impl Replica {
             let newest = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CATCH_UP_MAX));
             let _ = self.read(&newest).await;
             let begun = self.inner.engine.defragment();
+            // Wakes the threads that run the storage engine's compactions.
             (self.inner.engine_work)();
             begun
         })

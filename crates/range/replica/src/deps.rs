@@ -10,22 +10,24 @@ use holdfast_runtime::{Handle, Pool};
 use holdfast_watch::WatchHistory;
 
 use crate::admission::Admission;
-use crate::landing::AppendBatcher;
+use crate::append_batcher::AppendBatcher;
 use crate::peers::Peers;
 use crate::split::Relatives;
 
 /// The environment and the shared parts of the node that a replica runs on.
 #[derive(Clone)]
 pub struct Deps {
-    /// The node's journal; the replica's group exists in it.
+    /// The write-ahead log that all replicas of the node share. This replica's log must exist in
+    /// it.
     pub journal: Arc<Journal>,
-    /// Batches the journal appends, and their completions, of all replicas on this reactor.
+    /// Batches the journal appends, and their completions, of all replicas on this `reactor`.
     pub landing: AppendBatcher,
-    /// The replica's engine, opened with this journal's durable position.
+    /// The replica's storage engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,
     /// The connections to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Access to the other half of a split on this node, and to the node's cluster map.
+    /// Access to the other half of a split range (shard) on this node, and to the node's map of all
+    /// ranges.
     pub relatives: Arc<dyn Relatives>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
@@ -41,7 +43,7 @@ pub struct Deps {
     pub apply_pools: ApplyPools,
     /// The node's budget of bytes in flight.
     pub admission: Arc<Admission>,
-    /// The history that the watches of all replicas of the node read.
+    /// The cache of past changes, shared by the watches of all replicas of the node.
     pub watch_history: Arc<WatchHistory>,
     /// Called when the engine may have work to do (flush, compaction). Must return at once.
     pub engine_work: Arc<dyn Fn() + Send + Sync>,

@@ -91,8 +91,8 @@ impl Losses {
     }
 }
 
-/// Copies openraft's view of the leader and the members to the replica's state, until openraft
-/// stops.
+/// Copies openraft's view of the leader and the members to `inner`, the replica's shared state,
+/// until openraft stops.
 pub(crate) async fn follow(inner: Arc<Inner>) {
     let mut metrics = inner.raft.server_metrics();
     let own = inner.options.replica;
@@ -107,10 +107,11 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
         }
         let info = info_of(&now);
         let membership = now.membership_config.membership().clone();
-        // There is another leader, or other members.
+        // The leader or the members have changed, so an idle range must wake up.
         inner.sleep.note_activity();
         if info.leader.map(|(replica, _)| replica) == Some(own) {
-            // Without ticks a leader sends no heartbeats.
+            // Restarts the timers that an idle replica has stopped. A leader needs them for
+            // heartbeats.
             inner.sleep.unpark();
         }
         inner.leadership.update(info, &membership);

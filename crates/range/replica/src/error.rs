@@ -1,4 +1,7 @@
-//! The errors of administrative requests, of proposals and of reads.
+//! The errors of a replica: of administrative requests, of proposals and of reads.
+//!
+//! A *range* is the shard that the replica belongs to, the *journal* is the node's write-ahead log,
+//! and the *engine* stores the applied data.
 
 use std::time::Duration;
 
@@ -30,7 +33,8 @@ pub enum Error {
     /// The operation did not finish in time; it may still take effect.
     #[error("timed out: {0}")]
     Timeout(&'static str),
-    /// Another voter was asked to lead, and this replica has not heard of it since. It may lead.
+    /// A leadership transfer was started, and this replica has not heard from the chosen voter
+    /// since. That voter may have become the leader.
     #[error("timed out: {0}")]
     Unconfirmed(&'static str),
     /// A membership change or a split is refused: the membership is not the one that it was
@@ -98,8 +102,8 @@ pub enum ProposeError {
         bytes: usize,
         max: usize,
     },
-    /// Not executed: the range is suspended. Only lease renewals fail with this error; other
-    /// commands get it as their outcome.
+    /// Not executed: the range rejects clients, as during a restore. Only lease renewals fail with
+    /// this error; other commands get it as their outcome.
     #[error("range is suspended")]
     Suspended,
     /// Not appended: the deadline passed first.
@@ -111,10 +115,12 @@ pub enum ProposeError {
     /// Not executed: this attempt of a transaction has to be aborted in favour of another request.
     #[error("the transaction gave way to another request")]
     GaveWay,
-    /// Not executed: the command has waited for a claim, and then failed the check of its caller.
+    /// Not executed: the command has waited for a transaction's lock, and its caller's
+    /// authorization check failed when it was repeated.
     #[error("the request must be authorized again after waiting for a transaction")]
     Outdated,
-    /// The command may have been executed, or may still be. Retry only in a session.
+    /// The command may have been executed, or may still be. Retry only in a client session, which
+    /// deduplicates it.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
     /// Not appended: the replica is stopping or has stopped.
@@ -143,7 +149,7 @@ pub enum ReadError {
         /// The bound that can be proven; `None` if there is none.
         bound: Option<Duration>,
     },
-    /// The replica has not reached the read point the request names.
+    /// The replica has not reached the revision or time that the request requires.
     #[error("replica is behind: it has applied revision {revision} at index {index}")]
     Behind {
         /// The revision it has reached.

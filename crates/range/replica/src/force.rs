@@ -1,9 +1,9 @@
-//! Makes a replica the only member of its range, after the majority was permanently lost.
+//! Makes a replica the only member of its range (shard), after the majority was permanently lost.
 //!
-//! This is disaster recovery, and the only case in which a log grows without an election. While the
-//! replica is opened, the recovery's commands and a new membership are appended to its log, and the
-//! whole log is marked as committed. The caller guarantees that no other replica of the range ever
-//! communicates with this one again.
+//! This is disaster recovery, and the only case in which a log grows without an election. The
+//! replica is *forced*: while it is opened, the recovery's commands and a new membership are
+//! appended to its log (in the node's *journal*), and the whole log is marked as committed. The
+//! caller guarantees that no other replica of the range ever communicates with this one again.
 //!
 //! Invariants:
 //! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority.
@@ -63,6 +63,7 @@ impl Replica {
         }
         let has_heard = inner.heard_at_nanos.load(Ordering::Acquire) != 0;
         let end = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
+        // Whether the log has every entry that a leader has reported as committed.
         let is_level = end >= inner.heard_commit.load(Ordering::Relaxed);
         let as_follower = (has_heard && is_level).then(|| inner.unheard_for());
         as_follower.into_iter().chain(inner.network.acks.last_ago()).min()
@@ -81,8 +82,9 @@ impl Replica {
         })
     }
 
-    /// Returns the consistent cuts (of backups) whose marks are in the log, but are not applied
-    /// yet; `None` if the log cannot be read. Cost: reads all entries that are not applied.
+    /// Returns the IDs of the *cuts*, the consistent points of backups, that are recorded in the
+    /// log but not applied yet; `None` if the log cannot be read. Cost: reads all entries that are
+    /// not applied.
     pub fn unapplied_cuts(&self) -> BoxFuture<'_, Option<Vec<u64>>> {
         let inner = self.inner.clone();
         let read = move || {
@@ -100,9 +102,11 @@ impl Replica {
         self.has_ended() && self.inner.state.is_closed()
     }
 
-    /// Truncates the log of a stopped replica before the first `Split` that gives a part of `kept`
-    /// to a child for which `is_seedable` is false. Forcing the replica would drop these keys.
-    /// Entries that are known to be committed stay. Returns whether the log was truncated.
+    /// Truncates the log of a stopped replica before the first `Split` that would lose keys of
+    /// `kept`, an arc of the hash ring. A split gives the upper half of the keys to a new range,
+    /// the *child*, so they are lost if `is_seedable` reports that the child's replica on this node
+    /// cannot receive them. Entries that are known to be committed stay. Returns whether the log
+    /// was truncated.
     ///
     /// # Errors
     /// [`Error::Journal`], [`Error::Stopped`]: call again.
@@ -130,7 +134,7 @@ impl Replica {
             let own = split.replicas.iter().find(|replica| replica.node == inner.options.node.0);
             let child = own.map(|own| GroupId { range, replica: ReplicaId(own.id) });
             if index > committed && kept.contains(upper.start) && !child.is_some_and(&is_seedable) {
-                // A later vote releases the replica from what it has acknowledged.
+                // Saving a vote for a later term first makes it legal to drop acknowledged entries.
                 let term = highest_term(&inner.journal, group) + 1;
                 durably(|done| inner.journal.save_vote(group, own_vote(group, term), done)).await?;
                 durably(|done| inner.journal.truncate_after(group, Some(index - 1), done)).await?;
@@ -142,8 +146,8 @@ impl Replica {
     }
 }
 
-/// Returns each `Split` in the log after the index `applied` that no membership has made void, with
-/// its index. `members` is the index of the applied membership. Blocks.
+/// Returns each `Split` in the log after the index `applied`, with its index, unless a membership
+/// change has invalidated it. `members` is the index of the applied membership. Blocks.
 fn splits_after(
     journal: &Journal,
     group: GroupId,
@@ -223,6 +227,8 @@ pub(crate) async fn append(
 ) -> Result<()> {
     let journal = &deps.journal;
     let applied = applied.map(|at| codec::to_journal(&codec::from_kv(at)));
+    // `defect!` is true only if a test enables that seeded bug. Here, entries that are not known to
+    // be committed are discarded.
     if defect!(LOG_END_DROPPED) {
         let known = journal.committed(group).max(applied).map(|position| position.index);
         durably(|done| journal.truncate_after(group, known, done)).await?;

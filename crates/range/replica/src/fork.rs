@@ -50,10 +50,12 @@ type LeaderId = (u64, u64);
 /// Compares the log of one replica with those of its peers.
 pub(crate) struct Forks {
     group: GroupId,
+    /// The node's write-ahead log, which holds the Raft log of `group`.
     journal: Arc<Journal>,
+    /// The applied state, which records the runs of the applied entries.
     reader: Reader,
     health: Arc<Health>,
-    /// A lock, since several tasks of the replica's reactor use it.
+    /// A lock, since several tasks of the replica use it.
     compared: Mutex<Option<Compared>>,
     /// The committed index at which a vote was first not counted, and the node of that voter.
     conflict: Mutex<Option<(u64, NodeId)>>,
@@ -65,7 +67,8 @@ struct Compared {
     leader: LeaderId,
     /// The highest index in those messages.
     index: u64,
-    /// Whether this replica has committed an entry in one of them. Later ones cannot differ.
+    /// Whether this replica has committed an entry that one of them contained. The leader's later
+    /// entries then cannot differ.
     is_settled: bool,
 }
 
@@ -127,9 +130,11 @@ impl Forks {
             known.index = known.index.max(index);
             return Ok(());
         }
+        // The leader is deposed, so openraft rejects its message anyway.
         if !self.accepts(leader) {
             return Ok(());
         }
+        // An entry has the same log ID as one in this log, but another content.
         if let Some(index) = self.rewritten(&request.entries) {
             return Err(self.end(index));
         }

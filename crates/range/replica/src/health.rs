@@ -31,8 +31,8 @@ pub struct Failure {
     /// Whether data of the replica is not what was written: it must then be replaced, if its
     /// range has another voter. Otherwise it may continue after a restart.
     pub is_damage: bool,
-    /// Whether it has committed entries that its leader lacks. Its node must keep its files, and
-    /// retire its log; until then, a restart finds the fork again.
+    /// Whether it has *forked*: it has committed entries that its leader lacks. Its node must keep
+    /// its files, and retire its log; until then, a restart finds the fork again.
     pub is_fork: bool,
 }
 
@@ -49,10 +49,12 @@ impl fmt::Display for Failure {
 /// The health of one replica, checked before everything it does for peers and clients.
 pub(crate) struct Health {
     group: GroupId,
+    /// The node's write-ahead log.
     journal: Arc<Journal>,
     fatal: FatalHook,
     bad_sector: SectorHook,
     failure: OnceLock<Failure>,
+    /// Whether the replica has failed or was retired.
     is_over: AtomicBool,
     is_stopping: AtomicBool,
     is_only_voter: AtomicBool,

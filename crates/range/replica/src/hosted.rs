@@ -1,5 +1,8 @@
-//! A replica together with its storage, as the rest of the node sees it: its entry for the cluster
-//! map, its size and its status.
+//! A replica together with its storage, as the rest of the node sees it: its size, its status, and
+//! its entry for the *cluster map*, which lists all ranges (shards) and their replicas.
+//!
+//! A range owns a *span* of the hash ring, and its *epoch* increases with each split. After a
+//! split, the files of each half still contain records of the other one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -128,9 +131,9 @@ impl Hosted {
         self.engine.stats().foreign_bytes
     }
 
-    /// Returns how evenly a split would divide the keys ([`smaller_half_milli`]), estimated from a
-    /// sample of the range's keys; `None` if the span cannot be halved, or no key could be read.
-    /// Reads on the pool.
+    /// Returns how evenly a split would divide the keys, as the smaller half's share in thousandths
+    /// ([`smaller_half_milli`]). It is estimated from a sample of the range's keys; `None` if the
+    /// span cannot be halved, or no key could be read. Reads on a blocking thread.
     pub fn parted_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
         Box::pin(async move {
             let span = self.range_config()?.span;
@@ -144,9 +147,9 @@ impl Hosted {
     /// Returns the span, and the data in it that counts towards the quota of the keyspace; `None`
     /// if the replica is empty.
     ///
-    /// Until the live data is counted, the size of the files stands in for it, without keys.
-    /// Deletions without other data beside them do not count: the last ones stay until the next
-    /// change, which a quota would refuse.
+    /// Until the live data is counted, the size of the files stands in for it, with a key count of
+    /// 0. Files that hold only tombstones do not count: the last tombstones stay until the next
+    /// write, which the quota would refuse.
     pub fn counted(&self) -> Option<(Span, LiveData)> {
         if let Some(counted) = self.replica.reader().counted() {
             return Some((counted.span, counted.live));
@@ -200,6 +203,8 @@ impl Hosted {
 }
 
 fn own_bytes(stats: &Stats) -> u64 {
+    // `defect!` is true only if a test enables that seeded bug. Here, both halves of a split report
+    // the whole size.
     if defect!(HALVES_COUNT_DOUBLE) { stats.held_bytes() } else { stats.own_bytes() }
 }
 

@@ -1,9 +1,10 @@
 //! Serves the Raft requests of peers: appends, heartbeats, votes, leadership transfers, read
 //! indexes and snapshots.
 //!
-//! The node's transport calls these handlers on the replica's reactor thread. They add the checks
-//! that openraft lacks: the replica's health, a disk that hangs, space in the journal (the node's
-//! shared log), a forked history, and leader leases that openraft does not know of.
+//! The node's transport calls these handlers on the thread that runs the replica. They add the
+//! checks that openraft lacks: the replica's health, a disk that hangs, space in the journal (the
+//! node's shared log), a committed history that differs from the leader's (a *fork*), and leader
+//! leases that openraft does not know of.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,12 +64,14 @@ impl Replica {
         let responses = self.inner.raft.stream_append(input).map(move |result| {
             drop(reservations.lock().pop_front());
             if let Ok(Ok(Some(matched))) = &result {
+                // Lets a simulation check that the acknowledged entry is durable.
                 promises::report(inner.group, Promise::entry(matched));
             }
             let response = match result {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(fatal) => convert::append_fatal_to_wire(fatal.to_string()),
             };
+            // The leader may delay commit notifications if nothing here waits for them.
             peer::AppendResponse { commit_can_wait: !inner.is_watched(), ..response }
         });
         responses.take_until(async move { stop.wanted().await }).boxed()
@@ -123,6 +126,8 @@ impl Replica {
         Box::pin(async move {
             let inner = &self.inner;
             inner.check_ready()?;
+            // `defect!` is true only if a test enables that seeded bug. Here, the new, still empty
+            // range of a split does not vote.
             if defect!(EMPTY_CHILD_ABSTAINS) && inner.is_empty_child() {
                 return Err(Error::Stopped("it has no data yet".into()));
             }
@@ -130,15 +135,19 @@ impl Replica {
             let vote = convert::vote_request_from_wire(&request, own)?;
             let is_transfer = vote.leadership_transfer_from == Some(own);
             if !inner.may_campaign() && !is_transfer {
+                // `sometimes!` records for the simulation that a rare state was reached.
                 holdfast_env::sometimes!(VOTE_REFUSED_BY_BOOT_DELAY);
                 return Err(Error::Stopped(
                     "it cannot vote until earlier leader leases have expired".into(),
                 ));
             }
+            // The leader of an idle range sends heartbeats that bypass openraft.
+            // Seeded bug: a follower votes against its idle leader.
             let supports_leader = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
             if supports_leader && !is_transfer {
                 return Err(Error::Stopped("the leader is idle but still alive".into()));
             }
+            // Seeded bug: every pre-vote is granted.
             if request.pre_vote && defect!(PRE_VOTE_STUB) {
                 let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
                 return Ok(convert::vote_response_to_wire(&granted, None));

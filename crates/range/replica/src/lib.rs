@@ -14,7 +14,7 @@
 //! | an election, also on slow disks | `elections.rs`, `raft/votes.rs` |
 //! | a snapshot | `raft/snapshot.rs`, `raft/staging.rs` |
 //! | a split | `split` |
-//! | the expiry of data | `range_time.rs`, `keeper.rs` |
+//! | the expiry of data | `range_time.rs`, `background.rs` |
 //!
 //! Owns: the setup of openraft and its binding to `journal`, `lsm` and `kv`; proposing, reading,
 //! watching, snapshots, membership, leadership and splits of one range; the interfaces to its peers
@@ -29,6 +29,8 @@
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §3, §4.2, §6.3, §6.4, §9.6.
 
 mod admission;
+mod append_batcher;
+mod background;
 mod capture;
 mod contention;
 mod defragment;
@@ -41,8 +43,6 @@ mod gather;
 mod health;
 mod hosted;
 mod inbound;
-mod keeper;
-mod landing;
 mod leadership;
 mod live;
 mod membership;
@@ -68,6 +68,7 @@ mod traffic;
 mod unapplied;
 
 pub use admission::{Admission, Permit};
+pub use append_batcher::AppendBatcher;
 pub use contention::{ClaimWait, DecisionHold, Recheck, Waited};
 pub use deps::{ApplyPools, BULK_THREADS, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
@@ -80,7 +81,6 @@ pub use holdfast_watch::{
 };
 pub use hosted::{Hosted, role_name};
 pub use inbound::SnapshotReceiver;
-pub use landing::AppendBatcher;
 pub use leadership::{LeaderInfo, ReplicationState, Role};
 pub use membership::MembershipInfo;
 pub use options::{

@@ -1,4 +1,5 @@
-//! Counts the live data of a replica, for quotas, while entries continue to be applied.
+//! Counts the live data of a replica (the newest version of each key) for quotas, while entries
+//! continue to be applied. After one scan, the state machine keeps the count up to date.
 //!
 //! Each function briefly locks the state machine, and so waits for a batch that is being applied.
 //! Call them only on threads that may block.

@@ -32,10 +32,11 @@ use crate::replica::{Inner, Replica};
 /// Longest duration of one step of a change. openraft itself would wait forever.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// Entries that a learner may lack and still become a voter, unless it keeps pace (see `pace.rs`).
+/// Entries that a learner may lack and still become a voter. The limit does not apply to one that
+/// *keeps pace*: its lag has stayed within a few seconds for a while (`pace.rs`).
 const NEWCOMER_LAG_MAX: u64 = 500;
-/// Time within which it must have applied what is applied at the leader, unless it keeps pace (see
-/// `pace.rs`).
+/// Time within which the learner must have applied what is applied at the leader, unless it keeps
+/// pace.
 const NEWCOMER_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Interval at which its progress is polled.
 const NEWCOMER_POLL: Duration = Duration::from_millis(50);
@@ -92,8 +93,9 @@ impl Replica {
         (position.as_ref().map(codec::to_kv), is_committed)
     }
 
-    /// Returns the index of the last membership entry that is applied here. A split that was
-    /// applied before that entry shows in the range's epoch if the epoch is read afterwards.
+    /// Returns the index of the last membership entry that is applied here. If the range's epoch
+    /// (which increases with each split) is read afterwards, it includes every split before that
+    /// entry.
     pub fn applied_membership_index(&self) -> Option<LogIndex> {
         let index = self.inner.progress.membership_index.load(Ordering::Acquire);
         (index != u64::MAX).then_some(LogIndex(index))
@@ -114,8 +116,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`Error::NotLeader`], also from a new leader that no quorum has acknowledged yet: try again;
-    /// [`Error::Membership`], also while a change of voters is in progress or a split is not
-    /// published; [`Error::Timeout`]: it may still happen.
+    /// [`Error::Membership`], also while a change of voters is in progress or the cluster map lacks
+    /// the range's last split; [`Error::Timeout`]: it may still happen.
     pub fn add_learners(
         &self,
         learners: BTreeMap<ReplicaId, NodeId>,
@@ -281,6 +283,8 @@ impl Replica {
     async fn await_change(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
         let changing = async {
             self.inner.sleep.wake_for_entry().await;
+            // `defect!` is true only if a test enables that seeded bug. Here, the members change
+            // before the cluster map has the last split.
             if defect!(MOVE_BEFORE_PUBLISHED) {
                 return position_or_error(changing.await);
             }

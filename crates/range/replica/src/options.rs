@@ -1,4 +1,7 @@
 //! The options and timings of a replica, its fixed limits, and the configuration of openraft.
+//!
+//! A *range* is the shard that the replica belongs to, a *command* is one write request, and the
+//! *journal* is the write-ahead log that all replicas of the node share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,9 +19,9 @@ const _: () = assert!(holdfast_watch::HELD_IN_PLACE_BYTES == ENTRY_BYTES_MAX / 2
 /// Entries of one range that may be proposed and not yet applied.
 ///
 /// Commands that wait meanwhile become one entry, so that batches grow with the load by themselves.
-/// A limit of one would leave the disk idle while the other half of a round is on the network; a
-/// limit of more than a few would only split what one entry, one append and one sync could carry.
-/// After a small entry the limit is one: see [`COMMANDS_WORTH`] and [`BYTES_WORTH`].
+/// A limit of one would leave the disk idle while an entry is on the network; a limit of more than
+/// a few would only split what one entry, one append and one sync could carry. After a small entry
+/// the limit is one: see [`COMMANDS_WORTH`] and [`BYTES_WORTH`].
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 /// Number of commands that justify the fixed cost of an entry, which is that of several commands on
 /// each of the three nodes. A second entry is sent only behind an entry this large. After a smaller
@@ -29,7 +32,7 @@ pub const COMMANDS_WORTH: usize = 16;
 pub const BYTES_WORTH: usize = 64 << 10;
 /// Commands that may wait to be packed, per range.
 pub const PROPOSALS_WAITING_MAX: usize = 4_096;
-/// Reads that may wait for a read round, per range.
+/// Reads that may wait for a quorum to confirm the leader, per range.
 pub const READS_WAITING_MAX: usize = 16_384;
 /// Time without any sync of the journal after which a disk that was fast counts as hanging.
 pub(crate) const DISK_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -82,6 +85,8 @@ impl Timings {
     /// The age of a quorum's acknowledgement up to which lease reads are served: three quarters of
     /// the lease, so that clocks may drift apart by 10 % and more.
     pub fn lease_ack_age_max(&self) -> Duration {
+        // `defect!` is true only if a test enables that seeded bug. Here, the lease has no margin
+        // for clock drift.
         if defect!(LEASE_WITHOUT_DRIFT_MARGIN) {
             return self.election_max;
         }
@@ -96,12 +101,13 @@ pub struct ReplicaOptions {
     /// This node.
     pub node: NodeId,
     pub range: RangeId,
-    /// This replica; also the journal's group, which must exist.
+    /// This replica. Its log must exist in the journal.
     pub replica: ReplicaId,
     /// Directory of the engine; snapshots are staged beside it, in directories that end
     /// in `.staging-` and a number. The caller removes those that an earlier process has left.
     pub dir: PathBuf,
-    /// Whether it was created as the empty child of a split. It then never bootstraps its range.
+    /// Whether it was created empty, to receive half of a range that splits. It then never
+    /// bootstraps its range.
     pub is_child: bool,
     pub timings: Timings,
     /// Bytes of commands of this range that may be in flight.
@@ -145,6 +151,7 @@ impl ReplicaOptions {
     /// [`Error::Option`] names the first one that is out of its bounds.
     pub fn validate(&self) -> Result<()> {
         let t = &self.timings;
+        // About a fifth of the heartbeat interval.
         let spare = t.heartbeat * 13 / 64;
         let checks = [
             (self.replica.0 != 0, "replica", "must not be 0"),
@@ -200,7 +207,7 @@ impl ReplicaOptions {
             max_payload_entries: 1_024,
             max_append_entries: Some(1_024),
             replication_lag_threshold: 500,
-            // `keeper.rs` triggers snapshots and purges, never openraft's own rule.
+            // `background.rs` triggers snapshots and purges, never openraft's own rule.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX / 2,
             purge_batch_size: 1,

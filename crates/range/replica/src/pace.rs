@@ -53,6 +53,7 @@ impl PaceTracker {
     }
 }
 
+// `Inner` is the state that a replica shares with its tasks.
 impl Inner {
     /// Compares the followers with the recent commits. Call it at intervals well below [`LAG_MAX`].
     pub(crate) fn sample_pace(&self) {

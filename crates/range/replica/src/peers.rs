@@ -1,7 +1,9 @@
 //! The interface through which a replica sends Raft messages to its peers on other nodes.
 //!
-//! `node` implements [`Peers`] and multiplexes everything onto one long-lived stream per node pair,
-//! thread pair and class. The replica itself never connects or resolves an address.
+//! The `node` crate implements [`Peers`], and multiplexes everything onto one long-lived stream per
+//! node pair, thread pair and traffic class. The replica itself never connects or resolves an
+//! address. A *range* is one shard with its Raft group, and a *reactor* is a thread that runs
+//! replicas.
 
 use std::time::Duration;
 
@@ -87,9 +89,9 @@ pub trait Peers: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::TransferResponse, PeerError>>;
 
-    /// Asks the leader for a read index of a round that starts after the request arrived there.
-    /// Requests of many ranges to one node travel together. A replica that does not lead has no
-    /// read index, and responds at once with an error and the range time that it has applied.
+    /// Asks the leader for a read index, which a quorum confirms after the request has arrived
+    /// there. Requests of many ranges to one node travel together. A replica that does not lead has
+    /// no read index, and responds at once with an error and the timestamp of its applied state.
     fn read_index(
         &self,
         to: &PeerAddress,

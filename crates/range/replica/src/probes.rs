@@ -59,7 +59,7 @@ impl Drop for Probing<'_> {
     }
 }
 
-/// Probes while follower reads arrive. Ends with the replica.
+/// Probes while follower reads arrive. Ends with the replica, whose shared state is `inner`.
 pub(crate) async fn probe(inner: Arc<Inner>) {
     let reads = &inner.follower_reads;
     loop {

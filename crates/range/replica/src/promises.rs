@@ -39,8 +39,8 @@ impl Promise {
         Self::Entry(codec::to_journal(log_id))
     }
 
-    /// Whether the log of `group` in `journal` keeps this promise. A later vote releases the
-    /// replica from it, since a later leader may replace entries.
+    /// Whether the log of `group` in `journal`, the node's write-ahead log, keeps this promise. A
+    /// later vote releases the replica from it, since a later leader may replace entries.
     pub fn is_kept_by(self, journal: &Journal, group: GroupId) -> bool {
         let vote = journal.vote(group).and_then(|bytes| codec::decode_vote(&bytes).ok());
         let vote = vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id.0));

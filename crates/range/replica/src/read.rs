@@ -7,8 +7,8 @@
 //! * A **follower** read uses the local state at once, and reports a *staleness bound*, the
 //!   greatest possible age of that state. Earlier rounds prove the bound.
 //!
-//! At any level, a read can also wait for a *read point*, the revision and range time of an earlier
-//! response, so that a client reads its own writes.
+//! At any level, a read can also wait for a *read point*, the revision and range time (the
+//! replicated clock of the shard) of an earlier response, so that a client reads its own writes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub struct Bound {
 
 /// Permission to read now.
 ///
-/// Read from `reader` at its current state; check the span there (`Reader` does for keys).
+/// Read from `reader` at its current state. It checks that each key belongs to this range.
 #[derive(Clone)]
 pub struct ReadView {
     /// The applied state.
@@ -87,6 +87,7 @@ pub struct ReadView {
     pub staleness: Option<Bound>,
     /// The term this replica was in.
     pub term: Term,
+    /// The range's epoch, which increases with each split.
     pub epoch: RangeEpoch,
 }
 
@@ -179,6 +180,8 @@ impl Replica {
         let _wait = stages::wait(Stage::Replication);
         loop {
             match deadline.limit(rounds.join()).await {
+                // `defect!` is true only if a test enables that seeded bug. Here, the commit index
+                // need not be applied first.
                 Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
                 Ok(Ok(found)) => {
                     // Also under a lease: during a split, the new range may already accept writes

@@ -97,6 +97,7 @@ pub(crate) async fn read_keys_removed(
 }
 
 /// Returns the sum over all operations; `None` if `attached` does not know the keys of some lease.
+/// `parts` returns the prepared transactions, and `of_interval` is the estimate for one interval.
 fn sum(
     command: &Command,
     parts: impl Fn() -> Arc<Parts>,
@@ -113,6 +114,7 @@ fn sum(
         Operation::Txn(txn) if removes_interval(txn) => Some(of_interval),
         Operation::Etcd(txn) if txn.bulk_keys_max > 0 => Some(txn.bulk_keys_max),
         Operation::Etcd(txn) if etcd_removes_interval(txn) => Some(of_interval),
+        // The last step of a two-phase commit runs the stored share of its transaction.
         Operation::Finish(finish) => {
             Some(of_share(parts().get(finish.attempt).map(|part| &part.share)))
         }

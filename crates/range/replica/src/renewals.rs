@@ -74,14 +74,14 @@ const BACKGROUND_PERCENT_COLLECTING: u64 = 35;
 /// Renewed leases, as recorded in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// One for each requested lease, in order. The time it has left is `expires_at_ms`
-    /// minus the clock of `point`. One that [is foreign](Renewal::is_foreign) was not renewed.
+    /// One for each requested lease, in order. The time it has left is `expires_at_ms` minus the
+    /// clock of `point`. One that [belongs to another range](Renewal::is_foreign) was not renewed.
     pub renewals: Vec<Renewal>,
-    /// The read point of the response.
+    /// The revision, log index and replicated clock of the response.
     pub point: ReadPoint,
     /// The leader's term.
     pub term: Term,
-    /// The range's epoch.
+    /// The epoch of the range (the shard), which increases with each split.
     pub epoch: RangeEpoch,
 }
 
@@ -200,6 +200,8 @@ impl Inner {
         self.fresh(leases)?;
         let _wait = stages::wait(Stage::Replication);
         let found = deadline.limit(self.lease_rounds.join()).await.ok()?.ok()?;
+        // `defect!` is true only if a test enables that seeded bug. Here, the commit index need not
+        // be applied first.
         if *self.progress.applied.borrow() < found.index && !defect!(LEASE_READ_SKIPS_APPLY) {
             // Renewing by an entry instead would make the next caller find one in flight too.
             let mut applied = self.progress.applied.subscribe();

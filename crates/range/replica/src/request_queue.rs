@@ -1,7 +1,8 @@
 //! The bounded queues in which a range's proposals, reads and lease renewals wait.
 //!
-//! A range's configuration can raise the limits by a factor at run time. Each channel is therefore
-//! created for the largest factor, and the actual limit is checked on every send.
+//! A range (one shard) that may split has limits that are `SPLITTABLE_FACTOR` times as high, and
+//! that setting can change at run time. Each channel is therefore created for the higher limit, and
+//! the actual limit is checked on every send. A `Reader` gives access to the range's configuration.
 
 use holdfast_kv::Reader;
 use holdfast_model::limits::SPLITTABLE_FACTOR;

@@ -44,7 +44,7 @@ use crate::unapplied::Unapplied;
 
 /// Longest duration of one round, after which it is given up and its reads decide whether to retry.
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
-/// Longest wait of a round for the entry in flight and the next one.
+/// Longest wait of a round for the commit of the log entry in flight and of the next one.
 const COMMITS_AWAITED_MAX: Duration = DISK_SILENCE_MAX.saturating_mul(2);
 /// Longest duration of a read index request of a follower.
 pub(crate) const READ_INDEX_MAX: Duration = COMMITS_AWAITED_MAX.saturating_add(ROUND_MAX);
@@ -54,7 +54,8 @@ pub(crate) const READ_INDEX_MAX: Duration = COMMITS_AWAITED_MAX.saturating_add(R
 const ROUNDS_AT_ONCE: usize = 3;
 /// Maximum number of reads that join one round.
 const READS_PER_ROUND_MAX: usize = 4_096;
-/// Rounds whose proof is remembered while their index is not applied yet.
+/// Maximum number of finished rounds that are remembered for staleness bounds while their index is
+/// not applied yet.
 const PROOFS_MAX: usize = 64;
 
 /// The result of a round: everything acknowledged before it began is in the log up to `index`.
@@ -80,6 +81,7 @@ pub(crate) enum Assurance {
 #[derive(Clone)]
 pub(crate) struct Rounds {
     queue: mpsc::Sender<Responder>,
+    /// Provides the range's configuration, on which the limit of the queue depends.
     reader: Reader,
 }
 
@@ -109,18 +111,23 @@ pub(crate) struct RoundTask {
     pub(crate) assurance: Assurance,
     pub(crate) raft: Group,
     pub(crate) leadership: Arc<Leadership>,
+    /// The applied index, and the other results of apply.
     pub(crate) progress: Arc<Progress>,
     pub(crate) network: Arc<NetworkShared>,
     pub(crate) proofs: Arc<Proofs>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timings: Timings,
+    /// Wakes the leader of an idle range, whose lease may have expired.
     pub(crate) sleep: Arc<Sleep>,
+    /// The entries in flight that start a TTL, for which reads may have to wait.
     pub(crate) unapplied: Arc<Unapplied>,
 }
 
 impl RoundTask {
     /// Returns the number of tasks that must [`run`](Self::run) it.
     pub(crate) fn at_once() -> usize {
+        // `defect!` is true only if a test enables that seeded bug. Here, reads join a round that
+        // is already in flight.
         if defect!(READ_JOINS_ROUND_UNDER_WAY) { 1 } else { ROUNDS_AT_ONCE }
     }
 
@@ -133,6 +140,7 @@ impl RoundTask {
                 return;
             }
             if responders.len() > 1 {
+                // `sometimes!` records for the simulation that a rare state was reached.
                 holdfast_env::sometimes!(READ_ROUND_SHARED);
             }
             let began = self.clock.monotonic();
@@ -143,6 +151,7 @@ impl RoundTask {
                     responders.push(late);
                 }
             }
+            // Seeded bug: a staleness bound counts from the end of its round.
             let began =
                 if defect!(BOUND_FROM_END_OF_ROUND) { self.clock.monotonic() } else { began };
             if let (Ok(found), Assurance::Quorum) = (&found, self.assurance) {

@@ -1,4 +1,5 @@
-//! Quiescence: an idle range *sleeps*, and costs neither timer ticks nor heartbeats of its own.
+//! Quiescence: an idle range (one shard) *sleeps*, and costs neither timer ticks nor heartbeats of
+//! its own.
 //!
 //! At every heartbeat interval, each reactor (a thread that runs replicas) sends every other node
 //! one *shared heartbeat*, which lists the idle ranges that it leads. Once every reachable member
@@ -70,7 +71,8 @@ struct IdleRange {
 }
 
 impl IdleRange {
-    /// Returns the time since which a quorum has accepted, the leader being one of it.
+    /// Returns the latest sending time of a shared heartbeat such that a quorum, counting the
+    /// leader, has accepted that one or a later one.
     fn quorum_at(&self) -> Option<Duration> {
         let voters = self.members.values().filter(|member| member.votes);
         let mut accepted: SmallVec<[_; 4]> = voters.map(|member| member.accepted_at).collect();
@@ -125,6 +127,7 @@ impl Sleep {
             network: network.clone(),
             clock: clock.clone(),
             timings: timings.clone(),
+            // `squeezed!` returns the first value, unless a simulation selects the second.
             idle_min: squeezed!("calm before sleep", IDLE_MIN, Duration::from_millis(200)),
             idle: Mutex::default(),
             is_asleep: AtomicBool::new(false),
@@ -392,6 +395,8 @@ impl Replica {
         }
         inner.sleep.note_leader(true);
         inner.heard();
+        // `defect!` is true only if a test enables that seeded bug. Here, followers ignore the
+        // clock of a sleeping leader.
         let clock_ms = if defect!(SLEEPER_TELLS_NO_TIME) { 0 } else { shared.clock_ms };
         inner.leadership.note_leader_time(info.term, clock_ms);
         true

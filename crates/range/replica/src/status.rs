@@ -27,7 +27,7 @@ pub struct Status {
     pub last_log: Option<LogIndex>,
     /// The last entry it knows to be committed.
     pub committed: Option<LogPosition>,
-    /// The last entry that openraft knows to be applied. The read point may be ahead for a moment.
+    /// The last entry that openraft knows to be applied. `point` may be ahead for a moment.
     pub applied: Option<LogPosition>,
     /// The index up to which its engine is durable.
     pub durable: LogIndex,
@@ -38,7 +38,7 @@ pub struct Status {
     /// The last index that each other member has matched, as the leader knows; `None`
     /// if there is none.
     pub followers: BTreeMap<ReplicaId, Option<LogIndex>>,
-    /// Its read point.
+    /// The revision, log index and replicated clock of its applied state.
     pub point: ReadPoint,
     /// Whether its timers are stopped: it follows and hears from its leader, or it leads an idle
     /// range.
@@ -90,7 +90,8 @@ impl Replica {
     /// followers may respond to heartbeats and still be unable to append.
     pub fn is_commit_stalled(&self) -> bool {
         let role = self.inner.leadership.info().role;
-        // The time of the backlog starts again with each leader; that of a stalled split does not.
+        // The backlog timer restarts with each new leader, so a split that cannot copy its data to
+        // the new range is checked separately.
         self.backlog_for(role) > BACKLOG_MAX
             || role == Role::Leader && self.stalled_seed().is_some()
     }
@@ -105,8 +106,8 @@ impl Replica {
         inner.backlog.lasts(applied, last, inner.clock.monotonic())
     }
 
-    /// Whether the core of this replica has waited for the disk for a second or longer. It
-    /// processes no message meanwhile: a leader that was deposed does not know it yet.
+    /// Whether openraft's main task has waited for the disk for a second or longer. It processes no
+    /// message meanwhile: a leader that was deposed does not know it yet.
     pub fn waits_for_disk(&self) -> bool {
         self.inner.disk_wait.is_long()
     }
@@ -118,13 +119,12 @@ impl Replica {
         self.inner.leadership.unwritten_for()
     }
 
-    /// Whether every other member has acknowledged this leader lately. What a member was last known
-    /// to hold does not show that: its node may have started again since, and not have opened it
-    /// yet.
+    /// Whether every other member has acknowledged this leader lately. A member's matched index
+    /// does not show that: its node may have restarted since, and not have opened the replica yet.
     pub(crate) fn is_acked_by_all(&self) -> bool {
         let inner = &self.inner;
         if inner.sleep.is_asleep() {
-            // It wakes up if a member that can be reached does not respond.
+            // The leader of an idle range wakes up if a reachable member does not respond.
             return true;
         }
         let metrics = inner.raft.data_metrics();
@@ -141,8 +141,8 @@ impl Replica {
         SILENCE_MAX.max(2 * self.inner.options.timings.election_max)
     }
 
-    /// Returns the state of this replica within its group, as of the last call of
-    /// [`Replica::tend`]. Cost: some atomic loads.
+    /// Returns the state of this replica within its group, as of the node's last periodic check
+    /// ([`Replica::tend`]). Cost: some atomic loads.
     pub fn replication_state(&self) -> ReplicationState {
         self.inner.leadership.replication_state()
     }

@@ -1,9 +1,10 @@
 //! Tracks the entries in flight that start a TTL, a lease or a lock.
 //!
-//! A lifetime counts from the time with which the leader stamped its entry. If the leader is paused
-//! before the commit, the data may have expired by the time it is applied. A read must not see that
-//! data before the following `Expire` removes it. The applied state does not show such entries yet,
-//! so a read waits for them first.
+//! A lifetime counts from the time with which the leader stamped its entry, in *range time*, the
+//! replicated clock of the shard. If the leader is paused before the commit, the data may have
+//! expired by the time it is applied. A read must not see that data before the following `Expire`
+//! command removes it. The applied state does not show such entries yet, so a read waits for them
+//! first.
 
 use std::sync::Arc;
 
@@ -21,13 +22,14 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         Operation::Txn(txn) => of_transaction(txn),
         Operation::Decide(decide) => of_transaction(&decide.share.txn),
         Operation::LeaseGrant(grant) => Some(grant.ttl_ms),
-        // These may hand a lock to a waiter or run stored steps, whose TTLs they do not name.
+        // These may grant a lock to a waiter, or run the steps of a prepared transaction. The
+        // command does not contain those TTLs, so assume the minimum.
         Operation::LeaseRevoke(_)
         | Operation::LockAcquire(_)
         | Operation::LockRelease(_)
         | Operation::Finish(_)
         | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
-        // Anything may have expired while the range was suspended.
+        // Anything may have expired while the range rejected clients for a restore.
         Operation::Resume(_) => Some(0),
         Operation::Delete(_)
         | Operation::DeleteRange(_)

@@ -122,12 +122,14 @@ impl WatchHistory {
 
 /// The changes of the revisions after `since`, up to `complete_to`.
 struct Segment {
+    /// The ID of the replica that it belongs to.
     owner: u64,
     /// The epoch of the range when it was read. A split increases the epoch, and changes which keys
     /// the range has.
     epoch: RangeEpoch,
     since: Revision,
     complete_to: Revision,
+    /// The events of each revision, perhaps without their long values.
     revisions: Vec<Outline>,
     /// Every event, sorted by key, as its indexes in `revisions` and in the events of
     /// that revision.
@@ -346,6 +348,8 @@ impl ReplicaHistory {
 
     fn find(&self, reader: &Reader, since: Revision) -> Result<Option<Arc<Segment>>, WatchError> {
         let oldest = reader.compacted();
+        // `defect!` is true only if a test enables that seeded bug. Here, compacted changes are
+        // skipped silently.
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });
         }

@@ -37,7 +37,7 @@ pub(crate) struct Outline {
 }
 
 impl Outline {
-    /// Copies a whole revision, so that it keeps no memory alive but its own.
+    /// Copies a whole revision, so that it does not keep the buffers of its log entry in memory.
     pub(crate) fn copy(revision: Revision, events: &[Event]) -> Self {
         Self { revision: detached(revision, events), is_partial: false }
     }

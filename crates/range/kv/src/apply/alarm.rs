@@ -1,12 +1,12 @@
 //! Applies etcd's alarm requests, and rejects the operations that an active alarm forbids.
 //!
 //! As in etcd, a `NoSpace` alarm blocks writes that add data, and a `Corrupt` alarm blocks all
-//! client operations on keys and leases. Alarms are replicated state, and stay until they are
-//! cleared.
+//! client operations on keys and leases. Alarms are replicated state of the range (the shard), and
+//! stay until they are cleared.
 
 use holdfast_lsm::Family;
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::command::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind, Operation};
 use crate::outcome::Alarm;
 use crate::records::{ALARMS, AlarmsRecord, encode_record};
@@ -15,8 +15,11 @@ use crate::{Outcome, Refusal};
 /// Maximum number of active alarms. A cluster has few members, but clients can send any member ID.
 pub(crate) const ALARMS_MAX: usize = 1_024;
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn etcd_alarm(&mut self, request: &EtcdAlarm) -> OrStop<Outcome> {
+    pub(super) fn etcd_alarm(&mut self, request: &EtcdAlarm) -> OpResult<Outcome> {
         self.configured()?;
         let unknown = |_| Refusal::Malformed { what: "alarm action or type is unknown" };
         let action = EtcdAlarmAction::try_from(request.action).map_err(unknown)?;
@@ -58,7 +61,7 @@ impl Applier<'_> {
 
     /// Refuses operations that a raised alarm forbids.
     pub(super) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
-        // Checks the common case first: no alarm is raised.
+        // `alarms` is sorted by kind, `NoSpace` before `Corrupt`. It is usually empty.
         let Some(worst) = self.alarms.last() else { return Ok(()) };
         if worst.kind == EtcdAlarmKind::Corrupt && touches_data(operation) {
             return Err(Refusal::Corrupt);
@@ -119,6 +122,7 @@ fn stores(operation: &Operation) -> bool {
         | Operation::LockAcquire(_) => true,
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
+        // The two steps of two-phase commit that carry this range's share of a transaction.
         Operation::Prepare(prepare) => prepare.share.txn.stores(),
         Operation::Decide(decide) => decide.share.txn.stores(),
         _ => false,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use holdfast_lsm::Family;
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::auth::{AuthAccess, AuthRecordId, AuthRefusal, leases_of};
 use crate::command::{EtcdAuth, EtcdKeys, Operation, User};
 use crate::records::{
@@ -20,8 +20,15 @@ use crate::records::{
 };
 use crate::{Outcome, Refusal};
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn etcd_auth(&mut self, request: &EtcdAuth, user: Option<&User>) -> OrStop<Outcome> {
+    pub(super) fn etcd_auth(
+        &mut self,
+        request: &EtcdAuth,
+        user: Option<&User>,
+    ) -> OpResult<Outcome> {
         self.configured()?;
         let unknown = Refusal::Malformed { what: "auth operation is missing" };
         let change = request.change.as_ref().ok_or(unknown)?;
@@ -39,6 +46,7 @@ impl Applier<'_> {
         Ok(Outcome::EtcdAuth(response))
     }
 
+    /// Writes the record as the auth store has it now, or deletes it if the user or role is gone.
     pub(super) fn store_auth(&mut self, record_id: &AuthRecordId) {
         self.auth_changed = true;
         let (key, record) = match record_id {
@@ -57,8 +65,8 @@ impl Applier<'_> {
         self.work.set(Family::Meta, key, record);
     }
 
-    /// Refuses a command that was authorized by outdated rules. A command without a user comes from
-    /// the range itself.
+    /// Refuses a command that was authorized by outdated rules. A command without a user is an
+    /// internal one, such as an expiry, and is always allowed.
     pub(super) fn check_user(&self, user: Option<&User>) -> Result<(), Refusal> {
         // Checks the common case first: authentication is disabled.
         if !self.auth.is_enabled() {
@@ -75,8 +83,8 @@ impl Applier<'_> {
     }
 
     /// Refuses to revoke a lease, or to attach a key to it, while it has a key that the user may
-    /// not write. A user that attaches a key must be able to revoke the lease.
-    pub(super) fn check_leases(&self, operation: &Operation, user: Option<&User>) -> OrStop<()> {
+    /// not write. Attaching needs the same permissions as revoking.
+    pub(super) fn check_leases(&self, operation: &Operation, user: Option<&User>) -> OpResult<()> {
         if !self.auth.is_enabled() || user.is_none() {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_lsm::Family;
 use holdfast_model::Revision;
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::audit;
 use crate::backup_state::{BackupState, KeptMark};
 use crate::command::{
@@ -30,9 +30,12 @@ use crate::{Error, Outcome, Refusal, Result};
 /// Maximum number of records that are read to find out whether a range is empty.
 const EMPTINESS_RECORDS_MAX: usize = 256 << 10;
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
     /// Applies an operation of a backup or a restore; `None` for any other one.
-    pub(super) fn backup_operation(&mut self, operation: &Operation) -> Option<OrStop<Outcome>> {
+    pub(super) fn backup_operation(&mut self, operation: &Operation) -> Option<OpResult<Outcome>> {
         Some(match operation {
             Operation::Mark(mark) => self.keep_mark(mark),
             Operation::ReleaseMarks(release) => self.release_marks(release),
@@ -47,7 +50,7 @@ impl Applier<'_> {
     }
 
     /// Applies any other operation in a suspended range.
-    pub(super) fn while_suspended(&mut self, operation: &Operation) -> OrStop<Outcome> {
+    pub(super) fn while_suspended(&mut self, operation: &Operation) -> OpResult<Outcome> {
         match operation {
             Operation::Configure(configure) => self.configure(configure),
             Operation::Noop(()) => Ok(Outcome::Noop),
@@ -56,7 +59,9 @@ impl Applier<'_> {
         }
     }
 
-    fn keep_mark(&mut self, mark: &Mark) -> OrStop<Outcome> {
+    /// Returns the range's state for a cut. Unless the holder is empty, it also drops the holder's
+    /// marks of other cuts, except that of `retain_cut`, and keeps a new one for `keep_ms`.
+    fn keep_mark(&mut self, mark: &Mark) -> OpResult<Outcome> {
         let marked = self.marked()?;
         if mark.holder.is_empty() {
             return Ok(marked);
@@ -97,7 +102,7 @@ impl Applier<'_> {
         Ok(marked)
     }
 
-    fn release_marks(&mut self, release: &ReleaseMarks) -> OrStop<Outcome> {
+    fn release_marks(&mut self, release: &ReleaseMarks) -> OpResult<Outcome> {
         let marked = self.marked()?;
         self.drop_marks(|kept| {
             (release.holder.is_empty() || kept.holder == release.holder)
@@ -106,7 +111,9 @@ impl Applier<'_> {
         Ok(marked)
     }
 
-    fn marked(&self) -> OrStop<Outcome> {
+    /// Returns the range's revision, its replicated clock, and its unfinished transactions across
+    /// ranges: the prepared ones (`parts`), and those whose commit it has recorded (`decisions`).
+    fn marked(&self) -> OpResult<Outcome> {
         let span = self.configured()?.span;
         Ok(Outcome::Marked {
             revision: self.work.revision,
@@ -130,11 +137,12 @@ impl Applier<'_> {
         }
     }
 
-    fn suspend(&mut self, suspend: &Suspend) -> OrStop<Outcome> {
+    fn suspend(&mut self, suspend: &Suspend) -> OpResult<Outcome> {
         if self.accept_order(suspend.order) && !self.backup.is_suspended {
             self.backup_mut().is_suspended = true;
             self.ends_watches = true;
         }
+        // Only the replica that responds to the client needs this costly check.
         let is_empty = self.responds && self.is_empty()?;
         Ok(self.restore_status(is_empty))
     }
@@ -154,7 +162,7 @@ impl Applier<'_> {
         self.restore_status(false)
     }
 
-    fn advance(&mut self, advance: &Advance) -> OrStop<Outcome> {
+    fn advance(&mut self, advance: &Advance) -> OpResult<Outcome> {
         if advance.floor > REVISION_MAX {
             return Err(Refusal::Malformed { what: "revision floor exceeds 2^62" }.into());
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use holdfast_model::LeaseId;
 
-use super::OrStop;
+use super::OpResult;
 use super::transaction::LiveState;
 use crate::Entry;
 use crate::key_run::RunBuilder;
@@ -21,7 +21,7 @@ use crate::working::Removed;
 #[derive(Default)]
 pub(crate) struct BulkDeletion {
     keys: RunBuilder,
-    /// One for each key.
+    /// The record size and the lease of each key, in the same order.
     versions: Vec<Removed>,
     /// The expiry times of the keys that have a TTL, by their index in `keys`.
     expiries: BTreeMap<usize, u64>,
@@ -39,10 +39,13 @@ impl BulkDeletion {
     }
 }
 
+// `LiveState` is the state on which a transaction writes. Its `applier` holds the state of the
+// range (the shard), and `applier.work` is the write buffer. `ordinal` numbers the changes within
+// the transaction's revision.
 impl LiveState<'_, '_> {
     /// Deletes the collected keys, which are all visible keys from `start` to the last of them.
     /// Returns their number.
-    pub(super) fn delete_run(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64> {
+    pub(super) fn delete_run(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OpResult<u64> {
         let BulkDeletion { keys, mut versions, expiries } = to_delete;
         let run = keys.finish();
         let Some(last) = run.keys().next_back() else { return Ok(0) };
@@ -52,13 +55,16 @@ impl LiveState<'_, '_> {
             self.next_ordinal();
             let lease = version.lease;
             if let Some(expires_at_ms) = expiries.get(&position) {
+                // Removes the key from the expiry index.
                 self.applier.reindex(&key, (*expires_at_ms, lease), (0, LeaseId(0)));
             }
             if self.applier.work.has_own_write(&key) {
+                // The write buffer has a pending write of this key, so detach it individually.
                 self.write_once(&key)?;
                 self.applier.reattach(&key, lease, LeaseId(0))?;
                 *version = Removed::default();
             } else if lease.0 != 0 {
+                // Updates the count of keys that a split could separate from their lease.
                 self.applier.count_loose(lease, &Attachment::Key(key), -1);
                 *detached.entry(lease).or_default() += 1;
             }
@@ -72,6 +78,7 @@ impl LiveState<'_, '_> {
         let count = run.count() as u64;
         let revision = self.revision();
         self.applier.work.delete_run(run, versions, revision, first_ordinal);
+        // Lets later scans skip the tombstones.
         self.applier.work.swept.sweep(start, &Bytes::copy_from_slice(&last));
         Ok(count)
     }

@@ -41,7 +41,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::data::lease_of;
 use super::session::refusal;
 use super::transaction::{Evaluator, LiveState, Phase, RESULT_TOO_LARGE, TOO_MANY_KEYS, TxnState};
-use super::{Applier, OrStop, Stop};
+use super::{Applier, OpError, OpResult};
 use crate::audit::{self, Step};
 use crate::claims::KeyClaim;
 use crate::command::{
@@ -63,7 +63,8 @@ pub(crate) struct CommitChanges {
 }
 
 impl Trial {
-    /// Returns the refusal of the first step that was refused, or that exceeds a limit.
+    /// Returns the refusal of the first step that was refused, or that exceeds a limit. A step's
+    /// `refusal` is a code, and 0 if it succeeded.
     pub fn refusal(&self) -> Option<Refusal> {
         let (mut keys, mut bytes) = (0_u64, 0_u64);
         self.steps.iter().find_map(|step| {
@@ -77,16 +78,20 @@ impl Trial {
     }
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
     /// Whether the range takes part in transactions across ranges.
     pub(super) fn allows_cross_range(&self) -> bool {
         self.sessions.apply_version >= TRANSACTIONS_APPLY_VERSION
     }
 
-    /// Refuses an operation that conflicts with a part. One that conflicts with an earlier refused
-    /// item of its command is refused too, so that the items of a key stay in order.
+    /// Refuses an operation whose keys a part has claimed. A command (one request) can hold several
+    /// operations. The claims of its refused ones collect in `deferred`, and a later one that
+    /// conflicts with them is refused too, so that the operations on a key stay in order.
     #[inline(never)]
-    pub(super) fn check_claims(&mut self, operation: &Operation) -> OrStop<()> {
+    pub(super) fn check_claims(&mut self, operation: &Operation) -> OpResult<()> {
         let claims = Claims::of(operation);
         let earlier = self.deferred.as_deref().filter(|(deferred, _)| claims.conflicts(deferred));
         let refused = self.transactions.parts.refusal_of(&claims, operation.attempt());
@@ -99,17 +104,20 @@ impl Applier<'_> {
     /// Whether a part has read `key` before its expiry at `due_ms`, and so keeps it from expiring.
     pub(super) fn is_preserved(&self, key: &Bytes, due_ms: u64) -> bool {
         let preserves = |part: &TxnPart| part.clock_ms < due_ms && part.claims.preserves(key);
+        // `defect!` is true only if a test enables that seeded bug. Here, a claimed key expires
+        // anyway.
         self.transactions.parts.iter().any(preserves) && !defect!(CLAIMED_KEY_EXPIRES)
     }
 
     #[inline(never)]
-    pub(super) fn prepare(&mut self, prepare: Prepare) -> OrStop<Outcome> {
+    pub(super) fn prepare(&mut self, prepare: Prepare) -> OpResult<Outcome> {
         let Prepare { attempt, home, mut share } = prepare;
         self.check_share(&share)?;
         if share.txn.guard().is_some() {
             return Err(Refusal::Malformed { what: "only the home can check a guard" }.into());
         }
         if self.transactions.parts.contains(attempt.id) {
+            // `gives_way` means that the attempt must abort instead of waiting.
             return Err(Refusal::Claimed { by: attempt.id, gives_way: true }.into());
         }
         let mut claims = self.claims_on_keys(&share.txn)?;
@@ -127,6 +135,7 @@ impl Applier<'_> {
         // the transaction's own.
         LiveState::new(self).clear(&part.share.txn.success)?;
         LiveState::new(self).clear(&part.share.txn.failure)?;
+        // The base identifies the state on which the share ran, so that `Replay` can read it again.
         let (record, base) = (encode_record(&part), self.span_point());
         let transactions = self.transactions.to_mut();
         if audit::checks_invariants() {
@@ -143,7 +152,7 @@ impl Applier<'_> {
         Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base })))
     }
 
-    fn check_share(&self, share: &Share) -> OrStop<()> {
+    fn check_share(&self, share: &Share) -> OpResult<()> {
         self.configured()?;
         if self.reach_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
@@ -192,7 +201,7 @@ impl Applier<'_> {
     }
 
     /// Refuses a part that cannot be stored now.
-    fn check_part(&self, part: &TxnPart) -> OrStop<()> {
+    fn check_part(&self, part: &TxnPart) -> OpResult<()> {
         let parts = &self.transactions.parts;
         // The trials have added claims only if they have read an interval.
         if !part.claims.intervals.is_empty()
@@ -210,7 +219,7 @@ impl Applier<'_> {
     }
 
     #[inline(never)]
-    pub(super) fn decide(&mut self, decide: &Decide) -> OrStop<Outcome> {
+    pub(super) fn decide(&mut self, decide: &Decide) -> OpResult<Outcome> {
         let Decide { attempt, share, votes, .. } = decide;
         self.check_share(share)?;
         if attempt.term != self.term && !defect!(DECIDE_IN_LATER_TERM) {
@@ -249,7 +258,7 @@ impl Applier<'_> {
         succeeded: bool,
         phase: Phase<'_>,
         votes: &[Vote],
-    ) -> OrStop<TxnOutcome> {
+    ) -> OpResult<TxnOutcome> {
         let savepoint = self.work.savepoint();
         let mut live = LiveState { phase, ..LiveState::new(self) };
         let (results, mut trial) = Evaluator::of_share(&mut live).branch(share, succeeded)?;
@@ -266,7 +275,7 @@ impl Applier<'_> {
     }
 
     #[inline(never)]
-    pub(super) fn finish_part(&mut self, finish: &Finish) -> OrStop<Outcome> {
+    pub(super) fn finish_part(&mut self, finish: &Finish) -> OpResult<Outcome> {
         self.check_position_owned(finish.position)?;
         if !self.transactions.parts.contains(finish.attempt) && defect!(MISSING_PART_AWAITED) {
             return Err(Refusal::NotReady.into());
@@ -301,8 +310,8 @@ impl Applier<'_> {
         self.work.clock_ms = now_ms;
         let outcome = match outcome {
             Ok(outcome) => outcome,
-            Err(Stop::Refused(_)) => self.without_results(succeeded),
-            Err(Stop::Failed(error)) => return Err(error),
+            Err(OpError::Refused(_)) => self.without_results(succeeded),
+            Err(OpError::Failed(error)) => return Err(error),
         };
         if audit::checks_invariants() {
             let hash = Some(hash_of(&outcome.results)).filter(|_| !outcome.results_lost);
@@ -329,7 +338,7 @@ impl Applier<'_> {
             .try_for_each(|key| self.find(key).and_then(|found| self.remove_expired(found.expired)))
     }
 
-    pub(super) fn resolve(&self, resolve: &Resolve) -> OrStop<Outcome> {
+    pub(super) fn resolve(&self, resolve: &Resolve) -> OpResult<Outcome> {
         if !defect!(RESOLVED_BY_PARENT) {
             self.check_position_owned(resolve.home)?;
         }
@@ -351,7 +360,7 @@ impl Applier<'_> {
     }
 
     #[inline(never)]
-    pub(super) fn replay(&self, replay: &Replay) -> OrStop<Outcome> {
+    pub(super) fn replay(&self, replay: &Replay) -> OpResult<Outcome> {
         self.check_share(&replay.share)?;
         let outcome = self.rerun_share(&replay.share, replay.succeeded, replay.base)?;
         let outcome = outcome.unwrap_or_else(|| self.without_results(replay.succeeded));
@@ -400,7 +409,7 @@ impl Applier<'_> {
         }
     }
 
-    fn check_position_owned(&self, position: u64) -> OrStop<()> {
+    fn check_position_owned(&self, position: u64) -> OpResult<()> {
         let is_own = self.configured()?.span.contains(position);
         if is_own { Ok(()) } else { Err(self.wrong_span().into()) }
     }

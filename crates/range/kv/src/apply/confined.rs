@@ -1,10 +1,12 @@
 //! Legacy rules for transactions, from before apply version 4 allowed them to cross ranges
 //! (shards).
 //!
-//! Until an upgrade is finalized, a replica must apply entries exactly as the previous release
-//! does. There, a transaction is *confined* to one range. A keyspace that may split imitates one
-//! with eight fixed ranges, each of which owns an *eighth* of the hash ring. Keys with the same
-//! `{tag}` have the same hash, so no split separates them.
+//! The *apply version* of a range selects the semantics of its commands: until an upgrade is
+//! finalized, a replica must apply entries exactly as the previous release does. There, a
+//! transaction is *confined* to one range. A keyspace that may split imitates one with eight fixed
+//! ranges, each of which owns an *eighth* of the hash ring. A key's hash is its *position*, and the
+//! positions that a range owns are its *span*. If a key contains a `{tag}`, only the tag is hashed,
+//! so no split separates keys with the same tag.
 //!
 //! This module can be deleted once every supported release has apply version 4.
 
@@ -19,9 +21,10 @@ use crate::{Outcome, Result};
 
 /// The eighths of the ring that contain the single keys of a transaction.
 ///
-/// A keyspace of eight ranges accepts a transaction that also reads a `{tag}` of another eighth,
-/// and returns no keys for it. One that may split does the same with any number of ranges, so
-/// that no split changes the result. The default excludes nothing.
+/// A keyspace of eight ranges accepts a transaction that also scans the keys of a `{tag}` in
+/// another eighth, and returns no keys for that scan. A keyspace that may split does the same with
+/// any number of ranges, so that no split changes the result. Bit `i` is set if a key is in eighth
+/// `i`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyEighths(u8);
 
@@ -56,13 +59,16 @@ fn eighth_bit(key: &[u8]) -> u8 {
     1 << eighth(position(key))
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer.
 impl Applier<'_> {
     /// Returns the eighths to which the range limits the reads of a confined transaction.
     pub(super) fn eighths_of(&self, txn: &Txn) -> KeyEighths {
         if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
     }
 
-    /// Records that `txn` has run, if a split could separate its keys.
+    /// Flags the eighth of `txn` if it is *loose*: a split could separate its keys. The flag blocks
+    /// automatic splits of that eighth.
     pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
         let mut visitor =
             PositionVisitor { lacks_keys: eighths.0 == 0, ..PositionVisitor::new(Span::ALL) };
@@ -74,7 +80,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Refuses an item with a key outside the span, and changes nothing.
+    /// Refuses an item (one operation of a request) with a key outside the span, and changes
+    /// nothing.
     ///
     /// The exception is the retry of a transaction that ran before a split divided its keys. No
     /// range can run it again, and a refusal would make its client believe that it never ran. It
@@ -86,6 +93,7 @@ impl Applier<'_> {
         user: Option<&User>,
     ) -> Result<Outcome> {
         if !self.allows_cross_range()
+            // Some key is still in this range, and the client's session has a result for this item.
             && let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
             && self.reach(operation).has_own
             && self.sessions.belongs_to(client, user.map(|user| &user.name))

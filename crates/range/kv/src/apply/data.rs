@@ -12,7 +12,7 @@ use holdfast_env::defect;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::command::{Condition, Delete, DeleteRange, Increment, Put};
 use crate::records::{Attachment, ExpiryEntry, Subject};
 use crate::working::{Version, Visit};
@@ -50,15 +50,21 @@ pub(super) fn lease_of(version: Option<&Version>) -> LeaseId {
     version.map_or(LeaseId(0), |version| version.entry.lease)
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn put(&mut self, put: &Put) -> OrStop<Outcome> {
+    pub(super) fn put(&mut self, put: &Put) -> OpResult<Outcome> {
+        // Refuses a key that belongs to another range (shard).
         self.check_owned(&put.key)?;
         let found = self.find(&put.key)?;
         let old = found.visible.as_ref();
         let holds = self.holds(put.condition.as_ref(), old)?;
+        // A put that keeps the expiry of a missing key fails like a false condition.
         let Some(stored) = self.stored_by(put, old).filter(|_| holds) else {
             return self.condition_failed(old);
         };
+        // The lease must be able to take this key.
         self.check_attachment(&put.key, LeaseId(put.lease), found.lease())?;
         let previous = if put.return_previous { self.returned(old)? } else { None };
         self.remove_expired(found.expired)?;
@@ -67,7 +73,7 @@ impl Applier<'_> {
         Ok(Outcome::Applied(Mutation { previous, ..stored }))
     }
 
-    pub(super) fn delete(&mut self, delete: &Delete) -> OrStop<Outcome> {
+    pub(super) fn delete(&mut self, delete: &Delete) -> OpResult<Outcome> {
         self.check_owned(&delete.key)?;
         let visible = self.find(&delete.key)?.visible;
         if !self.holds(delete.condition.as_ref(), visible.as_ref())? {
@@ -108,7 +114,7 @@ impl Applier<'_> {
     }
 
     /// Returns the outcome of an operation whose condition does not hold for `current`.
-    pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> OrStop<Outcome> {
+    pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> OpResult<Outcome> {
         let returned = self.returned(current)?;
         self.is_current_omitted = returned.is_none() && current.is_some();
         Ok(Outcome::ConditionFailed { current: returned })
@@ -126,9 +132,10 @@ impl Applier<'_> {
         Ok(left.map(|_| entry))
     }
 
-    pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<Outcome> {
+    pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<Outcome> {
         self.configured()?;
         let revision = self.work.revision;
+        // Skips the tombstones of an earlier large deletion.
         let start = self.work.swept.skip(&delete.start);
         let mut to_delete = self.entries_to_delete(&start, &delete.end, revision)?;
         let more = to_delete.len() > RANGE_DELETE_KEYS_MAX;
@@ -147,7 +154,7 @@ impl Applier<'_> {
         Ok(Outcome::Applied(outcome))
     }
 
-    pub(super) fn increment(&mut self, increment: &Increment) -> OrStop<Outcome> {
+    pub(super) fn increment(&mut self, increment: &Increment) -> OpResult<Outcome> {
         self.check_owned(&increment.key)?;
         let found = self.find(&increment.key)?;
         let old = found.visible.as_ref().map(|version| self.work.complete(version)).transpose()?;
@@ -269,7 +276,7 @@ impl Applier<'_> {
         start: &Bytes,
         end: &Bytes,
         revision: Revision,
-    ) -> OrStop<Vec<Entry>> {
+    ) -> OpResult<Vec<Entry>> {
         let config = self.configured()?;
         let clock_ms = self.work.clock_ms;
         let mut to_delete = Vec::new();
@@ -286,6 +293,8 @@ impl Applier<'_> {
     /// Updates the expiry index after a change of a key's expiry or lease.
     pub(super) fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
         let ((old_ms, _), (new_ms, lease)) = (old, new);
+        // `defect!` is true only if a test enables that seeded bug. Here, the key's earlier expiry
+        // stays in the index.
         if old_ms != 0 && old_ms != new_ms && !defect!(EXPIRY_INDEX_KEPT) {
             self.work.unindex(&ExpiryEntry::new(old_ms, Subject::Key(key.clone())));
         }

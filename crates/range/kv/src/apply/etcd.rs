@@ -27,9 +27,9 @@ use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{LeaseId, Revision};
 
 use super::data::SKIPPED_KEYS_MIN;
-use super::emptied::DeletedIntervals;
+use super::deleted_intervals::DeletedIntervals;
 use super::transaction::{LiveState, TxnState as _};
-use super::{Applier, BulkDeletion, OrStop, Stop};
+use super::{Applier, BulkDeletion, OpError, OpResult};
 use crate::command::{
     BULK_APPLY_VERSION, Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys,
     EtcdOperation, EtcdOrder, EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
@@ -42,7 +42,7 @@ use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 const BUFFERED_MIN: usize = 64;
 /// Maximum number of entries for which a read with a limit preallocates memory.
 const RESERVED_MAX: usize = 1_024;
-/// Cost of a seek past an [`DeletedIntervals`] interval, as a number of examined keys.
+/// Cost of a seek past an interval that the transaction has deleted, as a number of examined keys.
 const SEEK_KEYS: usize = 64;
 /// Maximum size of the keys that a bulk transaction deletes. With their number, it bounds memory.
 const BULK_KEY_BYTES_MAX: usize = 512 << 20;
@@ -80,31 +80,35 @@ pub(crate) trait EtcdTxnState {
         at: Option<Revision>,
         needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()>;
+    ) -> OpResult<()>;
     /// Returns the number of keys of `[start, end)` that a visit would show; not available
     /// to log entries.
-    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OrStop<u64>;
+    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OpResult<u64>;
     /// Returns the lease of an existing key; id 0 if it has none.
-    fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>>;
+    fn lease_of(&mut self, key: &Bytes) -> OpResult<Option<LeaseId>>;
     /// Refuses a lease to which no key can be attached; `held` is the key's current one.
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OrStop<()>;
+    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OpResult<()>;
     /// Removes an expired version of a key before the key is stored.
-    fn clear(&mut self, key: &Bytes) -> OrStop<()>;
+    fn clear(&mut self, key: &Bytes) -> OpResult<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
-    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>>;
+    fn put(&mut self, put: &Put) -> OpResult<Option<Entry>>;
     /// Records that nothing is visible any more from `start` to `last`, inclusive, if enough keys
     /// were removed for that to save time.
     fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize);
     /// Removes a visited entry; `previous` is for its event.
-    fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()>;
+    fn delete(&mut self, entry: &Entry, previous: Previous) -> OpResult<()>;
     /// Removes the visited entries of an interval from `start`, and returns their number.
-    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64>;
+    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OpResult<u64>;
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> OrStop<Outcome> {
+    pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> OpResult<Outcome> {
+        // The apply version selects the semantics of commands during an upgrade.
         if self.configured()?.apply_version < BULK_APPLY_VERSION && txn.bulk_keys_max > 0 {
-            // Replicas of earlier releases do not know the field.
+            // Replicas of earlier releases do not know the field, so it is ignored until all do.
             return self.etcd(&EtcdTxn { bulk_keys_max: 0, ..txn.clone() });
         }
         let savepoint = self.work.savepoint();
@@ -120,9 +124,11 @@ impl Applier<'_> {
         }
     }
 
-    fn run_etcd(&mut self, txn: &EtcdTxn) -> OrStop<Option<EtcdOutcome>> {
+    /// Runs the transaction; `None` if a put is to keep the value or lease of a missing key.
+    fn run_etcd(&mut self, txn: &EtcdTxn) -> OpResult<Option<EtcdOutcome>> {
         let mut live = LiveState::new(self);
         let Some((succeeded, results)) = evaluate_etcd(&mut live, txn)? else { return Ok(None) };
+        // `ordinal` counts the changes that the transaction has made.
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
@@ -159,7 +165,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
         at: Option<Revision>,
         _needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         let found = match (keys, at) {
             (EtcdKeys::One(key), None) => self.get(key)?,
             (EtcdKeys::One(key), Some(revision)) => {
@@ -181,28 +187,28 @@ impl EtcdTxnState for LiveState<'_, '_> {
         Ok(())
     }
 
-    fn count(&mut self, _start: &Bytes, _end: &Bytes, _at: Option<Revision>) -> OrStop<u64> {
+    fn count(&mut self, _start: &Bytes, _end: &Bytes, _at: Option<Revision>) -> OpResult<u64> {
         Err(Refusal::Malformed { what: "a log entry must count keys by visiting them" }.into())
     }
 
-    fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>> {
+    fn lease_of(&mut self, key: &Bytes) -> OpResult<Option<LeaseId>> {
         self.applier.check_owned(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| version.entry.lease))
     }
 
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OrStop<()> {
+    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OpResult<()> {
         self.applier.check_lease(id, held)
     }
 
-    fn clear(&mut self, key: &Bytes) -> OrStop<()> {
+    fn clear(&mut self, key: &Bytes) -> OpResult<()> {
         self.applier.check_owned(key)?;
         let expired = self.applier.find(key)?.expired;
         self.applier.remove_expired(expired)?;
         Ok(())
     }
 
-    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OpResult<Option<Entry>> {
         super::transaction::TxnState::put(self, put)
     }
 
@@ -212,7 +218,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
         }
     }
 
-    fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()> {
+    fn delete(&mut self, entry: &Entry, previous: Previous) -> OpResult<()> {
         self.write_once(&entry.key)?;
         let revision = self.revision();
         let ordinal = self.next_ordinal();
@@ -220,7 +226,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
         Ok(())
     }
 
-    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OrStop<u64> {
+    fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OpResult<u64> {
         self.delete_run(start, to_delete)
     }
 }
@@ -231,7 +237,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
 pub(crate) fn evaluate_etcd<G: EtcdTxnState>(
     state: &mut G,
     txn: &EtcdTxn,
-) -> OrStop<Option<(bool, Vec<EtcdResult>)>> {
+) -> OpResult<Option<(bool, Vec<EtcdResult>)>> {
     let bulk_keys_max = usize::try_from(txn.bulk_keys_max).ok().filter(|keys| *keys > 0);
     let keys_max = bulk_keys_max.unwrap_or(state.keys_max());
     let mut evaluator = Evaluator {
@@ -283,7 +289,7 @@ struct Evaluator<'g, G> {
 }
 
 impl<G: EtcdTxnState> Evaluator<'_, G> {
-    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OrStop<Path<'t>> {
+    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OpResult<Path<'t>> {
         if depth > ETCD_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
@@ -301,7 +307,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(Path { succeeded, steps, nested })
     }
 
-    fn compare(&mut self, compare: &EtcdCompare) -> OrStop<bool> {
+    fn compare(&mut self, compare: &EtcdCompare) -> OpResult<bool> {
         let malformed = Refusal::Malformed { what: "compare has no target or operator" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
@@ -322,7 +328,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
 
     /// Refuses steps that the state before the transaction does not allow, in order. Returns false
     /// if a put keeps the value or lease of a missing key.
-    fn check(&mut self, path: &Path<'_>) -> OrStop<bool> {
+    fn check(&mut self, path: &Path<'_>) -> OpResult<bool> {
         let mut nested = path.nested.iter();
         for step in path.steps {
             let is_valid = match &step.operation {
@@ -342,7 +348,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(true)
     }
 
-    fn check_revision(&self, revision: i64) -> OrStop<()> {
+    fn check_revision(&self, revision: i64) -> OpResult<()> {
         let newest = self.state.base();
         let oldest = self.state.compacted();
         if revision > signed(newest.0) {
@@ -356,7 +362,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(())
     }
 
-    fn check_put(&mut self, put: &EtcdPut) -> OrStop<bool> {
+    fn check_put(&mut self, put: &EtcdPut) -> OpResult<bool> {
         let held = self.state.lease_of(&put.key)?;
         if held.is_some() {
             self.charge_keys(1)?;
@@ -365,7 +371,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(held.is_some() || !put.ignore_value && !put.ignore_lease)
     }
 
-    fn clear(&mut self, path: &Path<'_>) -> OrStop<()> {
+    fn clear(&mut self, path: &Path<'_>) -> OpResult<()> {
         for step in path.steps {
             if let Some(EtcdOperation::Put(put)) = &step.operation {
                 self.state.clear(&put.key)?;
@@ -374,7 +380,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         path.nested.iter().try_for_each(|path| self.clear(path))
     }
 
-    fn execute(&mut self, path: &Path<'_>) -> OrStop<Vec<EtcdResult>> {
+    fn execute(&mut self, path: &Path<'_>) -> OpResult<Vec<EtcdResult>> {
         let mut nested = path.nested.iter();
         let mut results = Vec::with_capacity(path.steps.len());
         for step in path.steps {
@@ -401,7 +407,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(results)
     }
 
-    fn put(&mut self, put: &EtcdPut) -> OrStop<EtcdResult> {
+    fn put(&mut self, put: &EtcdPut) -> OpResult<EtcdResult> {
         let mut value = put.value.clone();
         let mut lease = put.lease;
         if put.ignore_value || put.ignore_lease {
@@ -425,7 +431,11 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(EtcdResult::Put { previous, revision: self.revision() })
     }
 
-    fn delete_in_bulk(&mut self, delete: &EtcdDelete, mut key_bytes: usize) -> OrStop<EtcdResult> {
+    fn delete_in_bulk(
+        &mut self,
+        delete: &EtcdDelete,
+        mut key_bytes: usize,
+    ) -> OpResult<EtcdResult> {
         let mut to_delete = BulkDeletion::default();
         self.visit(&delete.keys(), None, Needs::Values, |entry| {
             to_delete.push(&entry);
@@ -440,7 +450,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Ok(EtcdResult::DeleteRange { count, previous: Vec::new(), revision: self.revision() })
     }
 
-    fn delete_range(&mut self, delete: &EtcdDelete) -> OrStop<EtcdResult> {
+    fn delete_range(&mut self, delete: &EtcdDelete) -> OpResult<EtcdResult> {
         if let Some(key_bytes) = self.bulk_key_bytes
             && !delete.return_previous
             && !delete.range_end.is_empty()
@@ -486,16 +496,16 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
     /// again after a restart. No client gets its response. But if it was refused for the size of
     /// its results, it must be refused again. That size is no longer known, and the current state
     /// is the best estimate. A replica that stopped here could never start again.
-    fn range_or_current(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
+    fn range_or_current(&mut self, range: &EtcdRange) -> OpResult<EtcdResult> {
         match self.range(range) {
-            Err(Stop::Failed(Error::Compacted { .. })) if self.state.is_entry() => {
+            Err(OpError::Failed(Error::Compacted { .. })) if self.state.is_entry() => {
                 self.range(&EtcdRange { revision: 0, ..range.clone() })
             }
             result => result,
         }
     }
 
-    fn range(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
+    fn range(&mut self, range: &EtcdRange) -> OpResult<EtcdResult> {
         let unknown = |_| Refusal::Malformed { what: "sort order or sort target is unknown" };
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
@@ -523,7 +533,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         limit: Option<usize>,
         sort: EtcdSort,
         order: EtcdOrder,
-    ) -> OrStop<Gathered> {
+    ) -> OpResult<Gathered> {
         let part_bytes = usize::try_from(range.part_bytes).ok().filter(|bytes| *bytes > 0);
         let keys = range.keys();
         let is_interval = matches!(keys, EtcdKeys::Interval(..));
@@ -582,7 +592,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         Revision(self.state.base().0 + u64::from(self.state.has_changed()))
     }
 
-    fn entry(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
+    fn entry(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         let mut found = None;
         self.visit(&EtcdKeys::One(key.clone()), None, Needs::Values, |entry| {
             found = Some(entry);
@@ -598,7 +608,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         at: Option<Revision>,
         needs: Needs,
         mut each: impl FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         let (Some(emptied), EtcdKeys::Interval(start, end), None) = (&self.emptied, keys, at)
         else {
             return self.visit_all(keys, at, needs, each);
@@ -626,7 +636,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         at: Option<Revision>,
         needs: Needs,
         mut each: impl FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         let mut left = Some(self.keys_left);
         self.state.visit(keys, at, needs, &mut |entry| {
             left = left.and_then(|left| left.checked_sub(1));
@@ -638,20 +648,20 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
     }
 
     /// Counts keys that were examined without a visit.
-    fn charge_keys(&mut self, keys: usize) -> OrStop<()> {
+    fn charge_keys(&mut self, keys: usize) -> OpResult<()> {
         let limit = self.keys_max as u64;
         self.keys_left = self.keys_left.checked_sub(keys).ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }
 
     /// Counts bytes of the results against the budget.
-    fn charge_bytes(&mut self, bytes: usize) -> OrStop<()> {
+    fn charge_bytes(&mut self, bytes: usize) -> OpResult<()> {
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())
     }
 }
 
-fn too_large() -> Stop {
+fn too_large() -> OpError {
     Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 }.into()
 }
 

@@ -1,9 +1,10 @@
 //! Applies `Expire`, which removes everything whose TTL has passed.
 //!
-//! The *expiry index* lists keys, leases, locks and sessions by the time at which they are due. It
-//! has two *classes*, which are processed one after the other, each in order of time: first leases,
-//! locks and sessions, and then keys. The *floor* of a class is the time at which scans of it
-//! start, because it has no live entry before that.
+//! The *expiry index* lists keys, leases, locks and sessions by the time at which they are due, in
+//! *range time*: the replicated clock of the range (the shard). It has two *classes*, which are
+//! processed one after the other, each in order of time: first leases, locks and sessions, and then
+//! keys. The *floor* of a class is the time at which scans of it start, because it has no live
+//! entry before that.
 //!
 //! If many index entries are due at once, one range tombstone deletes them, from the beginning of
 //! their class. The next such tombstone covers the previous one.
@@ -17,7 +18,7 @@ use holdfast_env::defect;
 use holdfast_lsm::Family;
 use holdfast_model::LeaseId;
 
-use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
+use super::{Applier, CLEAR_RECORDS_MIN, OpResult};
 use crate::command::Expire;
 use crate::event::{EventKind, Previous};
 use crate::records::{ExpiryClass, ExpiryEntry, Subject};
@@ -26,12 +27,15 @@ use crate::{Entry, Outcome, Result};
 /// Maximum number of index entries that one `Expire` handles, whatever its own limit.
 const EXPIRE_KEYS_MAX: usize = 100_000;
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
     /// Processes the index entries that are due at the current range time. Each key is removed
     /// under its own revision, and the keys of a lease under a common one. Stops when the number of
     /// removed keys and examined index entries reaches the operation's limit. The keys themselves
     /// are not read, because the index has all that is needed to remove one.
-    pub(super) fn expire(&mut self, expire: &Expire) -> OrStop<Outcome> {
+    pub(super) fn expire(&mut self, expire: &Expire) -> OpResult<Outcome> {
         self.configured()?;
         let bound = usize::try_from(expire.keys_max).unwrap_or(EXPIRE_KEYS_MAX);
         let bound = bound.clamp(1, EXPIRE_KEYS_MAX);
@@ -79,8 +83,8 @@ impl Applier<'_> {
     }
 
     fn key_due(&mut self, key: &Bytes, lease: LeaseId) -> Result<u64> {
-        // The engine may already have dropped a key outside the span; the result must not
-        // depend on that.
+        // After a split, the engine may already have dropped a key of the other half; the result
+        // must not depend on that.
         if !self.owns(key) {
             return Ok(0);
         }
@@ -88,6 +92,8 @@ impl Applier<'_> {
         self.reattach(key, lease, LeaseId(0))?;
         let tombstone = Entry { key: key.clone(), revision, ..Entry::default() };
         // The index has entries only for stored keys.
+        // `defect!` is true only if a test enables that seeded bug. Here, the expired key stays in
+        // the count of keys.
         let existed = !defect!(EXPIRED_KEY_STILL_COUNTED);
         self.work.write(EventKind::Delete, tombstone, 0, Previous::OnDemand, existed);
         Ok(1)

@@ -11,8 +11,8 @@
 //! compacted revision at different times. A version that might be older than such a deletion is
 //! therefore rejected without reading the key.
 //!
-//! Such a batch invalidates the engine's row cache, and becomes visible record by record. No client
-//! sees that, because the range is suspended.
+//! A batch with such old versions invalidates the storage engine's row cache, and becomes visible
+//! record by record. No client sees that, because the range is suspended.
 //!
 //! For a migration, an import can also raise the revision and the compacted revision, and remove a
 //! lease without keys, which makes no revision. The lease of a version must exist, even if etcd has
@@ -25,7 +25,7 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, Revision};
 
 use super::data::lease_of;
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::auth::{AuthRecordId, AuthStore};
 use crate::command::{Import, KeyVersion};
 use crate::validate::Limits;
@@ -36,8 +36,11 @@ const NOT_ASCENDING: &str = "a version to import is not newer than the last vers
 const COMPACTED: &str = "a version to import is older than the compacted revision of a range that \
                          was in use; import into a new keyspace";
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn import(&mut self, import: &Import) -> OrStop<Outcome> {
+    pub(super) fn import(&mut self, import: &Import) -> OpResult<Outcome> {
         self.configured()?;
         // This check comes first, so that a caller can query the cursor of any range without
         // changing it.
@@ -47,6 +50,7 @@ impl Applier<'_> {
         if !self.backup.is_suspended {
             return Err(Refusal::NotSuspended.into());
         }
+        // A prepared transaction across ranges still holds locks here, and may write.
         if let Some(part) = self.transactions.parts.iter().next() {
             return Err(Refusal::Claimed { by: part.attempt.id, gives_way: false }.into());
         }
@@ -81,11 +85,13 @@ impl Applier<'_> {
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
         backup.has_imported_users |= import.has_users();
-        // `u64::MAX` stands for "none". Revision 1 would not do, because an import may leave the
-        // range there.
+        // The revision at which the range is known never to have stored a deletion; `u64::MAX` if
+        // there is none. Revision 1 could not stand for that, because an import may leave the range
+        // at 1.
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
+        // The times of the imported deletions are unknown.
         self.has_undated_history = true;
         Ok(self.restore_status(false))
     }
@@ -97,6 +103,7 @@ impl Applier<'_> {
         touched: &mut BTreeSet<AuthRecordId>,
     ) -> Result<Option<AuthStore>, Refusal> {
         let Import { auth, auth_set, token_key, .. } = import;
+        // The first import of users replaces rules under which clients may have been served.
         let has_served = !self.backup.has_imported_users;
         match auth_set {
             Some(set) => self.auth.replaced_by(set, token_key, has_served, touched).map(Some),
@@ -105,7 +112,7 @@ impl Applier<'_> {
         }
     }
 
-    fn import_records(&mut self, import: &Import, had_no_deletions: bool) -> OrStop<()> {
+    fn import_records(&mut self, import: &Import, had_no_deletions: bool) -> OpResult<()> {
         for lease in &import.leases {
             self.import_lease(lease)?;
         }
@@ -115,7 +122,7 @@ impl Applier<'_> {
         import.removed_leases.iter().try_for_each(|id| self.remove_unused_lease(LeaseId(*id)))
     }
 
-    fn import_version(&mut self, version: &KeyVersion, had_no_deletions: bool) -> OrStop<()> {
+    fn import_version(&mut self, version: &KeyVersion, had_no_deletions: bool) -> OpResult<()> {
         let key = &version.key;
         let revision = Revision(version.revision);
         if !self.owns(key) {
@@ -145,6 +152,7 @@ impl Applier<'_> {
         let old_lease = lease_of(old.as_ref());
         let old_expiry = old.map_or(0, |old| old.entry.expires_at_ms);
         self.check_lease(entry.lease, old_lease)?;
+        // Updates the expiry index, and the key's attachment to its lease.
         self.reindex(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
         self.reattach(key, old_lease, entry.lease)?;
         let kind = if version.is_deletion() { EventKind::Delete } else { EventKind::Put };

@@ -26,7 +26,7 @@ use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, RangeEpoch, Span};
 
-use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
+use super::{Applier, CLEAR_RECORDS_MIN, OpResult};
 use crate::command::{LeaseGrant, LeaseRevoke, Renew, SPLITS_APPLY_VERSION, SavedLease};
 use crate::records::{
     Attachment, ExpiryEntry, LeaseRecord, Subject, attachment_from_key, attachment_key,
@@ -39,9 +39,13 @@ pub(super) const FETCH_KEYS: usize = 1_000;
 /// Range time after which an overdue lease that a transaction has claimed is examined again.
 const CLAIMED_DELAY_MS: u64 = 100;
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OrStop<Outcome> {
+    pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OpResult<Outcome> {
         let id = LeaseId(grant.id);
+        // Each lease belongs to one range (shard), which its ID determines.
         self.check_lease_owned(id)?;
         if id.0 == 0 || grant.ttl_ms == 0 {
             return Err(Refusal::Malformed { what: "lease has no id or no TTL" }.into());
@@ -56,6 +60,7 @@ impl Applier<'_> {
             indexed_ms: expires_at_ms,
             attached: 0,
             owner: grant.owner.clone(),
+            // A later restore or recovery makes the lease stale by raising `stale_below`.
             generation: self.backup.stale_below,
         };
         self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
@@ -66,7 +71,7 @@ impl Applier<'_> {
     }
 
     /// Stores a lease of a backup, or replaces the TTL and owner of an existing one.
-    pub(super) fn import_lease(&mut self, saved: &SavedLease) -> OrStop<()> {
+    pub(super) fn import_lease(&mut self, saved: &SavedLease) -> OpResult<()> {
         let id = LeaseId(saved.id);
         let what = "a lease to import is outside the span of the range";
         self.check_lease_owned(id).map_err(|_| Refusal::Malformed { what })?;
@@ -89,7 +94,7 @@ impl Applier<'_> {
     }
 
     /// Removes a lease for an import, if it exists. This never makes a revision.
-    pub(super) fn remove_unused_lease(&mut self, id: LeaseId) -> OrStop<()> {
+    pub(super) fn remove_unused_lease(&mut self, id: LeaseId) -> OpResult<()> {
         let Some(record) = self.lease(id)? else { return Ok(()) };
         if record.attached > 0 {
             let what = "a lease to remove still has keys or locks; import their deletions first";
@@ -100,7 +105,9 @@ impl Applier<'_> {
         Ok(())
     }
 
-    pub(super) fn renew(&mut self, renew: &Renew) -> OrStop<Outcome> {
+    pub(super) fn renew(&mut self, renew: &Renew) -> OpResult<Outcome> {
+        // A lease is *foreign* if it belongs to another range. Earlier releases do not report that,
+        // and the range's apply version selects the behaviour during an upgrade.
         let reports_foreign = self.configured()?.apply_version >= SPLITS_APPLY_VERSION;
         let mut renewals = Vec::with_capacity(renew.leases.len());
         for id in renew.leases.iter().copied().map(LeaseId) {
@@ -122,6 +129,8 @@ impl Applier<'_> {
 
     /// Returns the result for a lease of another range. Only that range knows whether it is alive.
     fn foreign_renewal(&mut self, unrenewed: Renewal) -> Result<Renewal> {
+        // `defect!` is true only if a test enables that seeded bug. Here, a lease of another range
+        // is reported as renewed.
         if !defect!(FOREIGN_LEASE_RENEWED) {
             return Ok(Renewal { is_foreign: true, ..unrenewed });
         }
@@ -135,7 +144,7 @@ impl Applier<'_> {
         }))
     }
 
-    pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> OrStop<Outcome> {
+    pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> OpResult<Outcome> {
         let id = LeaseId(revoke.id);
         self.check_lease_owned(id)?;
         let Some(record) = self.lease(id)? else {
@@ -213,7 +222,7 @@ impl Applier<'_> {
 
     /// Refuses to attach a key to a lease that is missing, expired or full; `held` is the key's
     /// current lease.
-    pub(super) fn check_lease(&self, id: LeaseId, held: LeaseId) -> OrStop<()> {
+    pub(super) fn check_lease(&self, id: LeaseId, held: LeaseId) -> OpResult<()> {
         if id.0 == 0 {
             return Ok(());
         }
@@ -227,7 +236,7 @@ impl Applier<'_> {
 
     /// Like [`Applier::check_lease`], for a client's write. It also requires the key and the lease
     /// to be in the same eighth of the hash ring, if the range may split.
-    pub(super) fn check_attachment(&self, key: &Bytes, id: LeaseId, held: LeaseId) -> OrStop<()> {
+    pub(super) fn check_attachment(&self, key: &Bytes, id: LeaseId, held: LeaseId) -> OpResult<()> {
         if id != held {
             self.check_eighth(id, key)?;
         }

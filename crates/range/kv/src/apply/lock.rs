@@ -26,7 +26,7 @@ use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::command::{
     LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, STALE_LOCKS_APPLY_VERSION, Txn,
     lock_secret, owner_hash,
@@ -34,8 +34,11 @@ use crate::command::{
 use crate::records::{Attachment, Contender, ExpiryEntry, LockRecord, Subject, encode_record};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error.
 impl Applier<'_> {
-    pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OrStop<Outcome> {
+    pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OpResult<Outcome> {
         self.check_owned(&acquire.name)?;
         if (acquire.ttl_ms == 0) == (acquire.lease == 0) {
             return Err(Refusal::Malformed { what: "a lock needs either a TTL or a lease" }.into());
@@ -43,12 +46,14 @@ impl Applier<'_> {
         let old = self.lock(&acquire.name)?;
         self.check_contender_lease(&acquire.name, LeaseId(acquire.lease), &old)?;
         let mut lock = old.clone();
+        // Removes an expired holder, and grants a free lock to the first live waiter.
         self.advance_queue(&acquire.name, &mut lock)?;
         self.drop_dead_waiters(&mut lock, |contender| is_of(contender, &acquire.owner))?;
         // A holder whose grant is stale gives it up by acquiring again, and can get a new one.
         if self.has_stale_holder(&lock)? {
             lock.holder.take_if(|holder| is_of(holder, &acquire.owner));
         }
+        // Whether the caller already holds the lock or waits for it.
         let is_known = standing(&lock, &acquire.owner).is_some();
         if lock.holder.is_none() {
             let contender = self.contender(acquire);
@@ -69,7 +74,7 @@ impl Applier<'_> {
         self.store_and_report(&acquire.name, &acquire.owner, &old, lock, changed)
     }
 
-    pub(super) fn lock_keep_alive(&mut self, keep: &LockKeepAlive) -> OrStop<Outcome> {
+    pub(super) fn lock_keep_alive(&mut self, keep: &LockKeepAlive) -> OpResult<Outcome> {
         self.check_owned(&keep.name)?;
         let old = self.lock(&keep.name)?;
         let mut lock = old.clone();
@@ -95,12 +100,14 @@ impl Applier<'_> {
         self.store_and_report(&keep.name, &keep.owner, &old, lock, true)
     }
 
-    pub(super) fn lock_release(&mut self, release: &LockRelease) -> OrStop<Outcome> {
+    pub(super) fn lock_release(&mut self, release: &LockRelease) -> OpResult<Outcome> {
         self.check_owned(&release.name)?;
         let old = self.lock(&release.name)?;
         let mut lock = old.clone();
         self.advance_queue(&release.name, &mut lock)?;
         let is_caller = |contender: &Contender| {
+            // `defect!` is true only if a test enables that seeded bug. Here, an old token releases
+            // a newer grant.
             (release.token == 0 || contender.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
                 && (is_of(contender, &release.owner)
                     || release.owner.is_empty() && release.token != 0)
@@ -117,9 +124,11 @@ impl Applier<'_> {
     }
 
     /// Refuses a transaction whose guard does not hold.
-    pub(super) fn check_guard(&mut self, txn: &Txn) -> OrStop<()> {
+    pub(super) fn check_guard(&mut self, txn: &Txn) -> OpResult<()> {
         let Some((name, grant)) = txn.guard() else { return Ok(()) };
         self.check_owned(name)?;
+        // The current grant, as (token, holder, lease). A *slot* is a key with a lease that stands
+        // for a member of an election or semaphore; its revision is its token.
         let held = if grant.is_slot {
             let slot = self.find(name)?.visible.filter(|slot| slot.entry.lease.0 != 0);
             slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0, slot.entry.lease))
@@ -145,7 +154,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Whether locks can be stale. Replicas of earlier versions exempt them.
+    /// Whether locks can be stale. During an upgrade, the range keeps the apply version (the
+    /// command semantics) of the earlier release, in which they cannot.
     pub(super) fn has_stale_locks(&self) -> bool {
         self.sessions.apply_version >= STALE_LOCKS_APPLY_VERSION
     }
@@ -261,7 +271,7 @@ impl Applier<'_> {
         old: &LockRecord,
         lock: LockRecord,
         changed: bool,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let (standing, expires_at_ms) = standing(&lock, owner).unwrap_or((LockStanding::Absent, 0));
         let state = state_of(&lock);
         self.set_lock(name, old, lock)?;
@@ -317,7 +327,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn check_contender_lease(&self, name: &Bytes, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
+    fn check_contender_lease(&self, name: &Bytes, id: LeaseId, lock: &LockRecord) -> OpResult<()> {
         if id.0 == 0 {
             return Ok(());
         }

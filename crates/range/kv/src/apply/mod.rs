@@ -26,7 +26,7 @@ mod bulk;
 mod commit;
 mod confined;
 mod data;
-mod emptied;
+mod deleted_intervals;
 mod etcd;
 mod expire;
 mod import;
@@ -52,6 +52,7 @@ use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, RUNS_APPLY_VERSION, User};
 use crate::deletion_times::DeletionTimes;
+use crate::empty_interval::EmptyInterval;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
@@ -60,7 +61,6 @@ use crate::records::{
 };
 use crate::runs::Runs;
 use crate::sessions::Sessions;
-use crate::swept::EmptyInterval;
 use crate::tally::Tally;
 use crate::transactions::Transactions;
 use crate::working::Working;
@@ -82,30 +82,31 @@ use crate::{
 const CLEAR_RECORDS_MIN: usize = 64;
 
 /// The reason why an operation ends early.
-pub(crate) enum Stop {
+pub(crate) enum OpError {
     /// The state of the range does not allow the operation. The client gets this error.
     Refused(Refusal),
     /// The engine failed: the replica stops.
     Failed(Error),
 }
 
-impl From<Refusal> for Stop {
+impl From<Refusal> for OpError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl From<Error> for Stop {
+impl From<Error> for OpError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
 }
 
-/// The result of a step of an operation.
-pub(crate) type OrStop<T> = std::result::Result<T, Stop>;
+/// The result of an operation, or of one of its steps.
+pub(crate) type OpResult<T> = std::result::Result<T, OpError>;
 
 /// The state of the range while entries are applied, with their effects.
 pub(crate) struct Applier<'a> {
+    /// The write buffer, which also holds the current revision and range time.
     work: Working<'a>,
     sessions: &'a mut Sessions,
     config: Option<RangeConfig>,
@@ -115,7 +116,8 @@ pub(crate) struct Applier<'a> {
     /// Samples of the revision at past times, which drive the compaction of history.
     marks: Cow<'a, [RevisionSample]>,
     marks_changed: bool,
-    /// Owned once they have changed.
+    /// The approximate wall times of past deletions. This and the other `Cow`s are borrowed until
+    /// they change.
     deletions: Cow<'a, Arc<DeletionTimes>>,
     /// Whether the current entry adds history whose deletion times are unknown, as an import does.
     has_undated_history: bool,
@@ -124,25 +126,30 @@ pub(crate) struct Applier<'a> {
     alarms_changed: bool,
     auth: Arc<AuthStore>,
     auth_changed: bool,
+    /// The revisions that are retained for backups, and the state of a restore.
     backup: Cow<'a, Arc<BackupState>>,
     backup_changed: bool,
-    /// Owned once they have changed.
+    /// The prepared transactions and commit decisions of two-phase commit.
     transactions: Cow<'a, Transactions>,
+    /// The kinds of changes that these entries have made to `transactions`.
     commits: CommitChanges,
     /// The claims (transaction locks) of the current command's items that hit a conflict, and the
     /// refusal that they got.
     deferred: Option<Box<(Claims, Refusal)>>,
-    /// The client ID and sequence number of the current command's `Decide`, for the audit.
+    /// The client ID and sequence number of the command that commits a transaction across ranges.
+    /// Only the simulation's checks use it.
     deciding_request: Option<(u128, u64)>,
+    /// The split that created the range, and its own latest split.
     lineage: Lineage,
-    /// Owned once they have changed.
+    /// The latest leaders, each with the index of its first entry.
     runs: Cow<'a, Arc<Runs>>,
     has_split: bool,
-    /// The obstacles to a split before these entries.
+    /// The leases and transactions that a split could break, as of before these entries.
     loose_before: Loose,
-    /// Whether an entry has suspended or advanced the range.
+    /// Whether a restore has suspended the range or raised its revision, which cancels its watches.
     ends_watches: bool,
     has_imported: bool,
+    /// The locks that these entries have granted.
     grants: Vec<LockGrant>,
     /// Whether this replica responds to the clients. If not, it skips reads that only a response
     /// needs.
@@ -452,11 +459,13 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies an operation that is not part of a session.
-    fn outside_session(&mut self, operation: Operation, user: Option<&User>) -> OrStop<Outcome> {
+    fn outside_session(&mut self, operation: Operation, user: Option<&User>) -> OpResult<Outcome> {
         if let Some(outcome) = self.backup_operation(&operation) {
             return outcome;
         }
         match &operation {
+            // `defect!` is true only if a test enables that seeded bug. Here, a suspended range
+            // refuses to finish transactions.
             _ if defect!(SUSPENDED_REFUSES) && self.backup.is_suspended => {}
             // Nothing may keep a transaction that has begun from finishing.
             Operation::Finish(finish) => return self.finish_part(finish),
@@ -496,7 +505,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies an operation whose result a session can store.
-    fn mutation(&mut self, operation: &Operation) -> OrStop<Outcome> {
+    fn mutation(&mut self, operation: &Operation) -> OpResult<Outcome> {
         if !self.transactions.parts.is_empty() {
             self.check_claims(operation)?;
         }
@@ -515,7 +524,7 @@ impl<'a> Applier<'a> {
             Operation::LockRelease(release) => self.lock_release(release),
             _ => Err(Refusal::Malformed { what: "this operation cannot run in a session" }.into()),
         };
-        if matches!(result, Ok(Outcome::ConditionFailed { .. }) | Err(Stop::Refused(_)))
+        if matches!(result, Ok(Outcome::ConditionFailed { .. }) | Err(OpError::Refused(_)))
             && !matches!(operation, Operation::LockAcquire(_) | Operation::LockKeepAlive(_))
         {
             assert_eq!(self.work.revision, before, "a refused operation makes no revision");
@@ -547,10 +556,10 @@ impl<'a> Applier<'a> {
 }
 
 /// Converts a refusal into an outcome, and passes an engine error on.
-fn into_outcome(step: OrStop<Outcome>) -> Result<Outcome> {
+fn into_outcome(step: OpResult<Outcome>) -> Result<Outcome> {
     match step {
         Ok(outcome) => Ok(outcome),
-        Err(Stop::Refused(refusal)) => Ok(Outcome::Refused(refusal)),
-        Err(Stop::Failed(error)) => Err(error),
+        Err(OpError::Refused(refusal)) => Ok(Outcome::Refused(refusal)),
+        Err(OpError::Failed(error)) => Err(error),
     }
 }

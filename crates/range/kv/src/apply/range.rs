@@ -17,15 +17,15 @@ use holdfast_env::defect;
 use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span, millis};
 
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_APPLY_VERSION};
 use crate::deletion_times::{DeletionTimes, EntryTime};
+use crate::empty_interval::EmptyInterval;
 use crate::loose::Loose;
 use crate::records::{
     COMPACTED, CompactedRecord, DELETIONS, MARKS, MarksRecord, RANGE_CONFIG, RevisionSample,
     encode_record,
 };
-use crate::swept::EmptyInterval;
 use crate::tally::Tally;
 use crate::{Outcome, RangeConfig, Refusal};
 
@@ -59,8 +59,11 @@ impl RangeConfig {
     }
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn configure(&mut self, configure: &Configure) -> OrStop<Outcome> {
+    pub(super) fn configure(&mut self, configure: &Configure) -> OpResult<Outcome> {
         let current = self.config;
         let refusal = Refusal::StaleConfiguration {
             epoch: current.map_or(RangeEpoch(0), |config| config.epoch),
@@ -75,14 +78,20 @@ impl Applier<'_> {
             {
                 return Err(refusal.into());
             }
+            // The apply version selects the semantics of commands, and is never lowered.
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
+        // Deletions from before the range began to record their times have no date.
         self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
+        // `defect!` is true only if a test enables that seeded bug. Here, prepared transactions
+        // survive a change of the span.
         if current.is_some_and(|it| it.span != config.span) && !defect!(NARROWED_KEEPS_PART) {
+            // Some keys of the prepared transactions may now belong to another range.
             self.abort_parts()?;
         }
+        // `loose` counts the keys and locks that a split could separate from their lease.
         if !config.may_split {
             self.work.loose = Loose::default();
         } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {
@@ -101,12 +110,12 @@ impl Applier<'_> {
         self.config = Some(config);
         self.config_changed = true;
         self.work.span = config.span;
-        // Keys outside the old span may be inside the new one.
+        // Forget the interval that is known to be empty: the new span may have keys in it.
         self.work.swept = EmptyInterval::default();
         self.work.set(Family::Meta, RANGE_CONFIG, Some(encode_record(&config.to_configure())));
     }
 
-    pub(super) fn compact(&mut self, compact: &Compact) -> OrStop<Outcome> {
+    pub(super) fn compact(&mut self, compact: &Compact) -> OpResult<Outcome> {
         self.configured()?;
         let revision = Revision(compact.revision);
         if revision <= self.compacted {

@@ -1,12 +1,13 @@
 //! Determines, before an operation runs, whether its keys belong to this range (one shard).
 //!
-//! Keys are hashed to *positions*, and a range owns one interval of positions, its *span*. Anything
-//! outside the span is *foreign*. Keys with the same `{tag}` share a position. An interval of keys
-//! without a common tag is *wide*: its keys can be in any range.
+//! Keys are hashed to *positions* on a ring, and a range owns one interval of positions, its
+//! *span*. Anything outside the span is *foreign*. If a key contains a `{tag}`, only the tag is
+//! hashed. An interval of keys without a common tag is *wide*: its keys can be in any range. The
+//! range's *epoch* starts at 1, and increases with each split.
 //!
 //! Execution notices a foreign key only when it reaches that key. After a split, that is not
-//! enough. A session would return the stored result of a retry without executing it, and an
-//! interval within a foreign `{tag}` would appear empty.
+//! enough. A retried write would get its stored result without being executed, and an interval
+//! within a foreign `{tag}` would appear empty.
 
 use holdfast_model::{LeaseId, Span, position};
 
@@ -26,6 +27,7 @@ pub(super) struct Reach {
     pub has_wide_interval: bool,
 }
 
+// `Applier` is the state of the range while log entries are applied.
 impl Applier<'_> {
     /// Whether the range has split, or was created by a split.
     pub(super) fn has_split_before(&self) -> bool {
@@ -39,6 +41,8 @@ impl Applier<'_> {
         let span = self.config.map_or(Span::ALL, |config| config.span);
         let mut visitor = PositionVisitor::new(span);
         match operation {
+            // Legacy rule: such a transaction ignores reads of a `{tag}` outside the eighths of the
+            // ring that contain its single keys.
             Operation::Txn(txn) if !self.allows_cross_range() => {
                 visitor.txn(txn, KeyEighths::of(txn))
             }
@@ -47,7 +51,8 @@ impl Applier<'_> {
         visitor.reach
     }
 
-    /// Returns the relation of `share` to the range's span.
+    /// Returns the relation of `share`, this range's portion of a transaction across ranges, to its
+    /// span.
     pub(super) fn reach_of_share(&self, share: &Share) -> Reach {
         let mut visitor = PositionVisitor::new(self.work.span);
         visitor.txn(&share.txn, KeyEighths::default());
@@ -64,8 +69,8 @@ impl Applier<'_> {
 pub(super) struct PositionVisitor {
     pub span: Span,
     pub reach: Reach,
-    /// Whether the operation has no single key. Gateways then require the starts of all its
-    /// intervals to share a range.
+    /// Whether the operation has only intervals, and no single key. Each interval then counts at
+    /// the position of its start, because the request was routed by that.
     pub lacks_keys: bool,
     /// The first position that it has met.
     pub first: Option<u64>,

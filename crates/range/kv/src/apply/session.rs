@@ -12,12 +12,12 @@
 //! A stored result contains no values. Those are read again from the history of the keys.
 //!
 //! In a split, the new range (the *child*) inherits all sessions of the *parent*, so whichever half
-//! has the keys recognizes a retry. But older clients keep one sequence of numbers per range. Two
-//! sequences must not feed one session of the child, because the watermark of one would discard
-//! results that the other still needs. So a *young* child, in its first five minutes, makes the
-//! client choose a new client ID. It does not if the first sequence has become idle, or if the
-//! session was opened after the split. A write that the other sequence's watermark then overtakes
-//! is refused, and never runs twice.
+//! has the keys recognizes a retry. But older clients number their writes separately for each
+//! range. A client could then use one session of the child with two sequences of numbers, the
+//! parent's and the child's, and the watermark of one would discard results that the other still
+//! needs. To prevent that, a *young* child, in its first five minutes, makes the client choose a
+//! new client ID, unless the inherited session has become idle or was opened after the split. If
+//! two sequences do meet, a write below the watermark is refused, and never runs twice.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use holdfast_env::defect;
 use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 
-use super::{Applier, OrStop, Stop, into_outcome};
+use super::{Applier, OpError, OpResult, into_outcome};
 use crate::auth::AuthRefusal;
 use crate::command::{
     Item, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen, SessionTag,
@@ -71,13 +71,20 @@ mod code {
 const RESULT_BYTES_MAX: usize = 10 * 11;
 const _: () = assert!(RESULT_BYTES_MAX <= SESSION_ANSWER_BYTES_MAX);
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error.
 impl Applier<'_> {
+    /// Applies the items (single operations) of a command in the session that `tag` identifies by
+    /// client ID and watermark. An item is *foreign* if one of its keys belongs to another range.
     pub(super) fn in_session(
         &mut self,
         tag: &SessionTag,
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
+        // `defect!` is true only if a test enables that seeded bug. Here, the session stores the
+        // refusal of a foreign item.
         if self.has_split_before()
             && items.iter().any(|item| self.is_foreign(item))
             && !defect!(WRONG_SPAN_REMEMBERED)
@@ -239,7 +246,11 @@ impl Applier<'_> {
         self.lineage.is_young(self.work.clock_ms)
     }
 
-    fn checked_mutation(&mut self, operation: &Operation, user: Option<&User>) -> OrStop<Outcome> {
+    fn checked_mutation(
+        &mut self,
+        operation: &Operation,
+        user: Option<&User>,
+    ) -> OpResult<Outcome> {
         self.check_alarms(operation)?;
         self.check_leases(operation, user)?;
         self.mutation(operation)
@@ -249,7 +260,7 @@ impl Applier<'_> {
         &mut self,
         open: &SessionOpen,
         user: Option<&User>,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let range = self.configured()?.range;
         let client = client(&open.client)?;
         let name = user.map(|user| &user.name);
@@ -281,7 +292,7 @@ impl Applier<'_> {
         &mut self,
         keep: &SessionKeepAlive,
         user: Option<&User>,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let client = client(&keep.client)?;
         let name = user.map(|user| &user.name);
         self.sessions.touch(client, name, keep.watermark, &mut self.work)?;
@@ -292,7 +303,7 @@ impl Applier<'_> {
         &mut self,
         close: &SessionClose,
         user: Option<&User>,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let client = client(&close.client)?;
         self.sessions.close(client, user.map(|user| &user.name), &mut self.work)?;
         Ok(Outcome::Session { idle_max_ms: 0 })
@@ -378,7 +389,7 @@ impl Applier<'_> {
 
     /// Rebuilds the outcome from a stored result. Values are read from history, unless it is
     /// compacted.
-    fn outcome(&mut self, cached: &CachedResult, operation: &Operation) -> OrStop<Outcome> {
+    fn outcome(&mut self, cached: &CachedResult, operation: &Operation) -> OpResult<Outcome> {
         let (result, index) = (&cached.result, cached.index);
         let revision = Revision(result.revision);
         Ok(match result.code {
@@ -415,7 +426,7 @@ impl Applier<'_> {
     }
 
     /// Rebuilds the outcome of a transaction. Either attempt may be for one range or for several.
-    fn replay_txn(&self, cached: &CachedResult, operation: &Operation) -> OrStop<Outcome> {
+    fn replay_txn(&self, cached: &CachedResult, operation: &Operation) -> OpResult<Outcome> {
         let StoredResult { flag: succeeded, changed, clock_ms, .. } = cached.result;
         let revision = Revision(cached.result.revision);
         let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
@@ -460,7 +471,7 @@ impl Applier<'_> {
         &mut self,
         result: &StoredResult,
         operation: &Operation,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let (key, condition) = match operation {
             Operation::Put(put) => (&put.key, put.condition.as_ref()),
             Operation::Delete(delete) => (&delete.key, delete.condition.as_ref()),
@@ -507,7 +518,7 @@ impl Applier<'_> {
 
     /// Rebuilds a lock outcome from the caller's stored relation to the lock, and the lock's
     /// current state.
-    fn lock_outcome(&self, result: &StoredResult, operation: &Operation) -> OrStop<Outcome> {
+    fn lock_outcome(&self, result: &StoredResult, operation: &Operation) -> OpResult<Outcome> {
         let name = match operation {
             Operation::LockAcquire(acquire) => &acquire.name,
             Operation::LockKeepAlive(keep) => &keep.name,
@@ -533,8 +544,8 @@ fn client(bytes: &Bytes) -> std::result::Result<ClientId, Refusal> {
 }
 
 /// The error for a stored result that does not fit the operation. The payload hash rules this out.
-fn payload_mismatch() -> Stop {
-    Stop::Refused(Refusal::SessionPayload)
+fn payload_mismatch() -> OpError {
+    OpError::Refused(Refusal::SessionPayload)
 }
 
 /// Returns the code and detail of a refusal.

@@ -12,16 +12,16 @@
 //! Only metadata records change, and no key is copied. Both halves still store all keys, and each
 //! skips those of the other.
 //!
-//! A split is refused while the range has a prepared transaction, or if it could separate a key or
-//! lock from its lease. Such an attachment, whose hash differs from that of its lease, is called
-//! *loose*. `loose.rs` counts them for each *eighth* of the ring.
+//! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit),
+//! or if it could separate a key or lock from its lease. Such an attachment, whose hash differs
+//! from that of its lease, is called *loose*. `loose.rs` counts them for each *eighth* of the ring.
 
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, LogIndex, RangeEpoch, RangeId, Span, position};
 
-use super::{Applier, OrStop, into_outcome};
+use super::{Applier, OpResult, into_outcome};
 use crate::command::Split;
 use crate::decode::SplitEntry;
 use crate::loose::{Loose, crosses_eighths};
@@ -42,6 +42,9 @@ pub(crate) enum Half {
     Child,
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
     /// Applies the entry at `index` for one half. `membership` is the index of the last membership
     /// entry before it.
@@ -61,7 +64,7 @@ impl Applier<'_> {
         split: &Split,
         membership: Option<LogIndex>,
         half: Half,
-    ) -> OrStop<Outcome> {
+    ) -> OpResult<Outcome> {
         let parent = self.configured()?;
         let (lower, upper) = self.halves(parent, split, membership)?;
         let epoch = RangeEpoch(parent.epoch.0.saturating_add(1));
@@ -76,10 +79,11 @@ impl Applier<'_> {
                 (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
             }
         };
-        // The child has a log of its own.
+        // The child has a log of its own, so it drops the record of the parent's leaders.
         if half == Half::Child && !self.runs.runs.is_empty() {
             self.set_runs(Runs::default());
         }
+        // The size of this half's live data. `set_config` resets the count.
         let tally = self.tally.of_half(half);
         self.set_config(RangeConfig { range, span, epoch, ..parent });
         self.tally = tally;
@@ -96,7 +100,7 @@ impl Applier<'_> {
         config: RangeConfig,
         split: &Split,
         membership: Option<LogIndex>,
-    ) -> OrStop<(Span, Span)> {
+    ) -> OpResult<(Span, Span)> {
         let refused = |obstacle| Err(Refusal::Unsplittable(obstacle).into());
         if split.epoch != config.epoch.0 {
             return refused(SplitObstacle::Epoch);
@@ -104,7 +108,10 @@ impl Applier<'_> {
         if validate::split(split).is_err() || split.child_range == config.range.0 {
             return Err(Refusal::Malformed { what: "the child of the split is invalid" }.into());
         }
+        // The split is valid only for the membership entry on which it was planned.
         let members_since = membership.map_or(0, |index| index.0);
+        // `defect!` is true only if a test enables that seeded bug. Here, a split ignores a change
+        // of the members.
         if split.planned_on != members_since && !defect!(SPLIT_IGNORES_MEMBERS) {
             return refused(SplitObstacle::Members);
         }
@@ -114,9 +121,11 @@ impl Applier<'_> {
         let Some((lower, upper)) = config.span.halves() else {
             return refused(SplitObstacle::TooNarrow);
         };
+        // A transaction has run whose keys this split could separate.
         if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
             return refused(SplitObstacle::LooseTransactions);
         }
+        // Seeded bug: a split does not wait for prepared transactions.
         if !self.transactions.parts.is_empty() && !defect!(SPLIT_WHILE_PREPARED) {
             return refused(SplitObstacle::Parts);
         }
@@ -148,7 +157,7 @@ impl Applier<'_> {
 
     /// Refuses to attach a key or lock to a lease of another eighth of the ring, if the range may
     /// split. A keyspace of eight ranges does not find such a lease either.
-    pub(super) fn check_eighth(&self, id: LeaseId, name: &Bytes) -> OrStop<()> {
+    pub(super) fn check_eighth(&self, id: LeaseId, name: &Bytes) -> OpResult<()> {
         if id.0 != 0 && self.may_split() && crosses_eighths(id, position(name)) {
             return Err(Refusal::LeaseNotFound.into());
         }

@@ -8,9 +8,9 @@
 //! One rule covers all of them. A grant has a *generation*: that of its lease, or its fencing token
 //! if it has no lease. The command `Advance` raises the revision to a *floor*, and can declare all
 //! lower generations stale, without rewriting any record. A stale grant cannot be renewed, and
-//! writes that it guards are refused. It is not revoked, because that would admit the next holder
-//! before the current one knows, and would delete restored keys early. It expires in the ordinary
-//! way.
+//! writes that are conditional on it are refused. It is not revoked, because that would admit the
+//! next holder before the current one knows, and would delete restored keys early. It expires in
+//! the ordinary way.
 //!
 //! Leases that are known to be unchanged may continue. `DigestLeases` returns a hash of each lease,
 //! for comparison with its copy in another keyspace, and `ConfirmLeases` makes the matching ones
@@ -22,7 +22,7 @@ use holdfast_model::LeaseId;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::lease::FETCH_KEYS;
-use super::{Applier, OrStop};
+use super::{Applier, OpResult};
 use crate::command::{ConfirmLeases, DigestLeases};
 use crate::records::{Attachment, LeaseRecord, attachment_from_key, attachments_of, decode_record};
 use crate::working::Visit;
@@ -31,6 +31,9 @@ use crate::{LeaseDigest, Outcome, Result};
 /// A page of digests ends once its leases and their attachments reach this number.
 const PAGE_RECORDS: u64 = 2_000;
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error.
 impl Applier<'_> {
     /// Whether a grant is stale, or its lease is gone. `lease` is 0 for a lock with a TTL.
     pub(super) fn is_stale(&self, token: u64, lease: LeaseId) -> Result<bool> {
@@ -41,7 +44,7 @@ impl Applier<'_> {
         Ok(generation.is_none_or(|generation| self.backup.is_stale(generation)))
     }
 
-    pub(super) fn digest_leases(&self, digest: &DigestLeases) -> OrStop<Outcome> {
+    pub(super) fn digest_leases(&self, digest: &DigestLeases) -> OpResult<Outcome> {
         let (_, start) = attachments_of(LeaseId(digest.after));
         let (_, end) = attachments_of(LeaseId(u64::MAX));
         let mut leases = Vec::new();
@@ -61,8 +64,11 @@ impl Applier<'_> {
         Ok(Outcome::LeaseDigests(leases))
     }
 
-    pub(super) fn confirm_leases(&mut self, confirm: &ConfirmLeases) -> OrStop<Outcome> {
+    pub(super) fn confirm_leases(&mut self, confirm: &ConfirmLeases) -> OpResult<Outcome> {
+        // `order` is a fencing number, by which a delayed command of a restore is ignored. A range
+        // is *suspended*, and rejects clients, while it is being restored.
         if self.accept_order(confirm.order) && self.backup.is_suspended {
+            // The lowest generation that is not stale.
             let generation = self.backup.stale_below;
             for id in confirm.leases.iter().copied().map(LeaseId) {
                 if let Some(record) = self.lease(id)? {

@@ -1,4 +1,5 @@
-//! Evaluates native transactions: first the compares, then the steps of one branch.
+//! Evaluates the transactions of the native API (as opposed to etcd's): first the compares, then
+//! the steps of one branch.
 //!
 //! For example, `if a = 1 then put b 2, get b else get a` at revision 7 finds that `a` is 1, writes
 //! `b` at revision 8, and returns the new value. All writes share that revision. If a step is
@@ -9,7 +10,8 @@
 //! history. `commit.rs` also uses it for a *share*, the compares and steps that concern this range
 //! (one shard) in a transaction across ranges.
 //!
-//! A read is *wide* if its interval is not within one `{tag}`, so that its keys can be in any
+//! Keys are assigned to ranges by their hash, and if a key contains a `{tag}`, only the tag is
+//! hashed. A read is *wide* if its interval is not within one tag, so that its keys can be in any
 //! range.
 //!
 //! etcd's transactions (`etcd.rs`) have different rules. Here, a nested transaction compares the
@@ -24,7 +26,7 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::data::{lease_of, number};
 use super::session::refused;
-use super::{Applier, KeyEighths, OrStop, Stop};
+use super::{Applier, KeyEighths, OpError, OpResult};
 use crate::claims::KeyClaim;
 use crate::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Share,
@@ -89,31 +91,36 @@ impl Compare {
 /// The state a transaction runs on.
 pub(super) trait TxnState {
     /// Returns the entry of a key, after the steps so far.
-    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>>;
+    fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>>;
     /// Visits the keys of `[start, end)` in order, after the steps so far.
     fn visit(
         &mut self,
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()>;
+    ) -> OpResult<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
-    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>>;
+    fn put(&mut self, put: &Put) -> OpResult<Option<Entry>>;
     /// Removes a key; returns the removed entry, possibly without its value unless `is_wanted`.
-    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OrStop<Option<Entry>>;
+    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>>;
     /// Adds to a number; returns the sum.
-    fn increment(&mut self, increment: &Increment) -> OrStop<i64>;
+    fn increment(&mut self, increment: &Increment) -> OpResult<i64>;
     /// Removes expired versions of the keys that a branch stores.
-    fn clear(&mut self, steps: &[TxnStep]) -> OrStop<()>;
-    /// Handles a read whose entries the coordinator fetches later.
-    fn defer(&mut self, _read: &RangeRead) -> OrStop<()> {
+    fn clear(&mut self, steps: &[TxnStep]) -> OpResult<()>;
+    /// Handles a wide read whose entries the coordinator of a transaction across ranges fetches
+    /// later.
+    fn defer(&mut self, _read: &RangeRead) -> OpResult<()> {
         Ok(())
     }
 }
 
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
+// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
+// error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    pub(super) fn txn(&mut self, txn: &Txn) -> OrStop<Outcome> {
+    pub(super) fn txn(&mut self, txn: &Txn) -> OpResult<Outcome> {
         self.configured()?;
+        // A guard requires the client to still hold a lock.
         self.check_guard(txn)?;
         let savepoint = self.work.savepoint();
         match self.run(txn) {
@@ -128,21 +135,25 @@ impl Applier<'_> {
         }
     }
 
-    fn run(&mut self, txn: &Txn) -> OrStop<TxnOutcome> {
+    fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
         let rules = self.rules(txn, !self.allows_cross_range());
         let mut live = LiveState::new(self);
         let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;
+        // `ordinal` counts the changes that the transaction has made.
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
         }
         if rules.is_confined && self.may_split() {
+            // Blocks automatic splits that could separate the keys of this transaction.
             self.mark_if_loose(txn, rules.eighths);
         }
         let revision = self.work.revision;
         Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false, across: None })
     }
 
+    /// Returns the rules for `txn`. A *confined* one follows the legacy rules, by which it must
+    /// stay within one range, and sees only the eighths of the hash ring that contain its keys.
     fn rules(&self, txn: &Txn, is_confined: bool) -> Rules {
         let eighths = if is_confined { self.eighths_of(txn) } else { KeyEighths::default() };
         let fits_wide_reads = !is_confined && self.may_split() || txn.covers_all();
@@ -157,7 +168,7 @@ impl Applier<'_> {
         known: TxnOutcome,
         clock_ms: u64,
         was_confined: bool,
-    ) -> OrStop<TxnOutcome> {
+    ) -> OpResult<TxnOutcome> {
         let base = Revision(known.revision.0.saturating_sub(u64::from(known.changed)));
         if base < self.compacted {
             return Ok(TxnOutcome { results_lost: true, ..known });
@@ -171,7 +182,7 @@ impl Applier<'_> {
         };
         match Evaluator::new(&mut past, self.rules(txn, was_confined)).txn(txn, 1) {
             // Earlier releases dropped history too early; see `entry_at` in `session.rs`.
-            Err(Stop::Failed(Error::Compacted { .. })) => {
+            Err(OpError::Failed(Error::Compacted { .. })) => {
                 Ok(TxnOutcome { results_lost: true, ..known })
             }
             result => Ok(TxnOutcome { results: result?.1, ..known }),
@@ -196,8 +207,8 @@ impl Applier<'_> {
             PastState { applier: self, base, made: base, clock_ms, overlay: BTreeMap::new() };
         match past.run_share(share, succeeded) {
             Ok(outcome) => Ok(outcome),
-            Err(Stop::Refused(_) | Stop::Failed(Error::Compacted { .. })) => Ok(None),
-            Err(Stop::Failed(error)) => Err(error),
+            Err(OpError::Refused(_) | OpError::Failed(Error::Compacted { .. })) => Ok(None),
+            Err(OpError::Failed(error)) => Err(error),
         }
     }
 }
@@ -234,7 +245,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
     }
 
     /// Whether all compares of `txn` hold, apart from its guard, which was checked before.
-    pub fn compares(&mut self, txn: &Txn) -> OrStop<bool> {
+    pub fn compares(&mut self, txn: &Txn) -> OpResult<bool> {
         let mut compares = txn.compares.iter().skip(usize::from(txn.guard().is_some()));
         compares.try_fold(true, |holds, compare| Ok(holds && self.compare(compare)?))
     }
@@ -248,7 +259,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         let steps = share.txn.branch(succeeded);
         let indexes = if succeeded { &share.success_steps } else { &share.failure_steps };
         // This can be refused only for a key of another range, which its step refuses as well.
-        if let Err(Stop::Failed(error)) = self.state.clear(steps) {
+        if let Err(OpError::Failed(error)) = self.state.clear(steps) {
             return Err(error);
         }
         let (mut results, mut trial) = (Vec::with_capacity(steps.len()), Trial::default());
@@ -262,8 +273,8 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             };
             match result {
                 Ok(result) => results.push(result),
-                Err(Stop::Refused(refusal)) => (tried.refusal, tried.detail) = refused(&refusal),
-                Err(Stop::Failed(error)) => return Err(error),
+                Err(OpError::Refused(refusal)) => (tried.refusal, tried.detail) = refused(&refusal),
+                Err(OpError::Failed(error)) => return Err(error),
             }
             tried.bytes = (before.0 - self.bytes_left) as u64;
             tried.keys = (before.1 - self.keys_left) as u64;
@@ -277,7 +288,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         Ok((results, trial))
     }
 
-    fn txn(&mut self, txn: &Txn, depth: usize) -> OrStop<(bool, Vec<TxnResult>)> {
+    fn txn(&mut self, txn: &Txn, depth: usize) -> OpResult<(bool, Vec<TxnResult>)> {
         if depth > TXN_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
@@ -296,7 +307,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         Ok((succeeded, results))
     }
 
-    fn step(&mut self, step: &TxnStep, depth: usize) -> OrStop<TxnResult> {
+    fn step(&mut self, step: &TxnStep, depth: usize) -> OpResult<TxnResult> {
         let Some(operation) = &step.operation else {
             return Err(Refusal::Malformed { what: "operation is missing" }.into());
         };
@@ -325,7 +336,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         })
     }
 
-    fn range(&mut self, range: &RangeRead, is_fitted: bool) -> OrStop<TxnResult> {
+    fn range(&mut self, range: &RangeRead, is_fitted: bool) -> OpResult<TxnResult> {
         if self.rules.eighths.excludes(range) {
             return Ok(TxnResult::Range { entries: Vec::new(), more: false });
         }
@@ -354,14 +365,14 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         Ok(TxnResult::Range { entries, more: more || is_full })
     }
 
-    fn delete(&mut self, delete: &Delete) -> OrStop<TxnResult> {
+    fn delete(&mut self, delete: &Delete) -> OpResult<TxnResult> {
         let removed = self.state.delete(&delete.key, delete.return_previous)?;
         let count = u64::from(removed.is_some());
         let previous = self.counted(removed.filter(|_| delete.return_previous))?;
         Ok(TxnResult::Delete { count, previous: previous.into_iter().collect() })
     }
 
-    fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<TxnResult> {
+    fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<TxnResult> {
         let keys_max = if self.rules.is_confined { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
         let mut to_delete = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
@@ -381,12 +392,12 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
     }
 
     /// Counts an entry that becomes part of the results.
-    fn counted(&mut self, entry: Option<Entry>) -> OrStop<Option<Entry>> {
+    fn counted(&mut self, entry: Option<Entry>) -> OpResult<Option<Entry>> {
         let fits = entry.as_ref().is_none_or(|entry| try_charge(&mut self.bytes_left, entry));
         if fits { Ok(entry) } else { Err(RESULT_TOO_LARGE.into()) }
     }
 
-    fn compare(&mut self, compare: &Compare) -> OrStop<bool> {
+    fn compare(&mut self, compare: &Compare) -> OpResult<bool> {
         let malformed = Refusal::Malformed { what: "compare has no target or operator" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
@@ -470,7 +481,7 @@ impl<'b, 'a> LiveState<'b, 'a> {
 }
 
 impl TxnState for LiveState<'_, '_> {
-    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
+    fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         self.applier.check_owned(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| self.applier.work.complete(&version)).transpose()?)
@@ -481,7 +492,7 @@ impl TxnState for LiveState<'_, '_> {
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         let config = self.applier.configured()?;
         let clock_ms = self.applier.work.clock_ms;
         let revision = self.revision();
@@ -510,7 +521,7 @@ impl TxnState for LiveState<'_, '_> {
     }
 
     /// Claims the entries that the read may return, and the next one, which determines `more`.
-    fn defer(&mut self, read: &RangeRead) -> OrStop<()> {
+    fn defer(&mut self, read: &RangeRead) -> OpResult<()> {
         let Phase::Trying(_) = self.phase else { return Ok(()) };
         let mut wanted = 0..limit_of(read);
         self.visit(&read.start, &read.end, &mut |_| {
@@ -518,7 +529,7 @@ impl TxnState for LiveState<'_, '_> {
         })
     }
 
-    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OpResult<Option<Entry>> {
         if put.condition.is_some() {
             return Err(
                 Refusal::Malformed { what: "a transaction step cannot have a condition" }.into()
@@ -540,7 +551,7 @@ impl TxnState for LiveState<'_, '_> {
         Ok(replaced)
     }
 
-    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OrStop<Option<Entry>> {
+    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>> {
         self.applier.check_owned(key)?;
         let Some(version) = self.applier.find(key)?.visible else { return Ok(None) };
         self.write_once(key)?;
@@ -552,7 +563,7 @@ impl TxnState for LiveState<'_, '_> {
         Ok(Some(removed))
     }
 
-    fn increment(&mut self, increment: &Increment) -> OrStop<i64> {
+    fn increment(&mut self, increment: &Increment) -> OpResult<i64> {
         self.applier.check_owned(&increment.key)?;
         self.write_once(&increment.key)?;
         let old = self.applier.find(&increment.key)?.visible;
@@ -565,7 +576,7 @@ impl TxnState for LiveState<'_, '_> {
     }
 
     /// Removes expired keys under revisions of their own, before the transaction's.
-    fn clear(&mut self, steps: &[TxnStep]) -> OrStop<()> {
+    fn clear(&mut self, steps: &[TxnStep]) -> OpResult<()> {
         for step in steps {
             let key = match &step.operation {
                 Some(TxnOperation::Put(put)) => &put.key,
@@ -599,7 +610,7 @@ struct PastState<'b, 'a> {
 
 impl PastState<'_, '_> {
     /// Rebuilds the outcome of a share; none if it has not run.
-    fn run_share(mut self, share: &Share, succeeded: bool) -> OrStop<Option<TxnOutcome>> {
+    fn run_share(mut self, share: &Share, succeeded: bool) -> OpResult<Option<TxnOutcome>> {
         // The key was claimed until the share ran, so its next version is the share's.
         if let Some(key) = self.first_changed(share.txn.branch(succeeded))? {
             let Some(made) = self.applier.work.next_change(&key, self.base)? else {
@@ -614,7 +625,7 @@ impl PastState<'_, '_> {
     }
 
     /// Returns the first key that `steps` change.
-    fn first_changed(&mut self, steps: &[TxnStep]) -> OrStop<Option<Bytes>> {
+    fn first_changed(&mut self, steps: &[TxnStep]) -> OpResult<Option<Bytes>> {
         let mut first = None;
         for operation in steps.iter().filter_map(|step| step.operation.as_ref()) {
             match operation {
@@ -635,7 +646,7 @@ impl PastState<'_, '_> {
     }
 
     /// Returns the version of `key` that the transaction itself wrote.
-    fn made(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
+    fn made(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         let entry = self.applier.work.at(key, self.made)?;
         self.overlay.insert(key.clone(), entry.clone());
         Ok(entry)
@@ -643,7 +654,7 @@ impl PastState<'_, '_> {
 }
 
 impl TxnState for PastState<'_, '_> {
-    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
+    fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         if let Some(entry) = self.overlay.get(key) {
             return Ok(entry.clone());
         }
@@ -656,7 +667,7 @@ impl TxnState for PastState<'_, '_> {
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         let config = self.applier.configured()?;
         let inside = |key: &Bytes| key >= start && (end.is_empty() || key < end);
         let mut over = self.overlay.iter().filter(|(key, _)| inside(key)).peekable();
@@ -680,25 +691,25 @@ impl TxnState for PastState<'_, '_> {
         Ok(())
     }
 
-    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OpResult<Option<Entry>> {
         let old = self.get(&put.key)?;
         self.made(&put.key)?;
         Ok(if put.return_previous { old } else { old.and_then(|old| metadata_for(put, &old)) })
     }
 
-    fn delete(&mut self, key: &Bytes, _is_wanted: bool) -> OrStop<Option<Entry>> {
+    fn delete(&mut self, key: &Bytes, _is_wanted: bool) -> OpResult<Option<Entry>> {
         let old = self.get(key)?;
         self.overlay.insert(key.clone(), None);
         Ok(old)
     }
 
-    fn increment(&mut self, increment: &Increment) -> OrStop<i64> {
+    fn increment(&mut self, increment: &Increment) -> OpResult<i64> {
         let entry = self.made(&increment.key)?;
-        let value = entry.ok_or_else(|| Stop::from(Refusal::NotANumber))?.value;
+        let value = entry.ok_or_else(|| OpError::from(Refusal::NotANumber))?.value;
         Ok(number(&value)?)
     }
 
-    fn clear(&mut self, _steps: &[TxnStep]) -> OrStop<()> {
+    fn clear(&mut self, _steps: &[TxnStep]) -> OpResult<()> {
         Ok(())
     }
 }

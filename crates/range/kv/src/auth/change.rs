@@ -2,6 +2,9 @@
 //!
 //! Each request makes the same checks in the same order as etcd, so that clients get the same
 //! errors. A change adds the records that it modified to `touched`, and the caller stores them.
+//!
+//! The *revision* here is the version of the users and roles. It increases with each change, and is
+//! unrelated to the revisions of keys.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Users, roles and permissions of an etcd keyspace.
+//! Users, roles and permissions of an etcd keyspace, a collection of keys that is served through
+//! etcd's API.
 //!
 //! Owns: the rules of etcd's authentication, the decision about an access, the effects of changes.
 //! Must never know: how passwords are hashed and tokens made, where the state is stored.
@@ -6,9 +7,10 @@
 //! * The auth revision starts at 1, and grows by one with every change of users and roles. A
 //!   command that was authorized at the current revision was therefore authorized by the current
 //!   rules. As in etcd, enabling authentication does not change the revision, because no command
-//!   was authorized before. For the same reason, an import before enabling only raises it to the
-//!   saved revision. An import that replaces rules under which clients were served raises it by at
-//!   least one.
+//!   was authorized before.
+//! * An import (by a restore or a migration) while authentication is disabled only raises the
+//!   revision to the saved one. An import that replaces rules under which clients were served
+//!   raises it by at least one.
 //! * A refused change changes nothing.
 //! * While authentication is enabled, `root` keeps existing and keeps its role, so that there is
 //!   always an administrator.

@@ -6,8 +6,9 @@
 //! "user/" ‖ name   AuthUserRecord
 //! "~settings"      SavedSettings: absent if the keyspace never had users or roles
 //! ```
-//! Contents are encoded as in `records.rs`. The settings sort last, because authentication can be
-//! enabled only once `root` exists. The key that signs tokens is never saved.
+//! `‖` is concatenation. Contents are encoded as in `records.rs`. The settings sort last, because
+//! authentication can be enabled only once `root` exists. The key that signs tokens is never saved.
+//! The *revision* here is the version of the users and roles.
 
 use std::collections::BTreeSet;
 

@@ -35,7 +35,8 @@ impl AuthStore {
     /// records to be stored or removed to `touched`.
     ///
     /// `has_served` is whether clients may have used this store. Commands that it authorized may
-    /// then still be in flight, and only a higher revision makes apply refuse them.
+    /// then still be in flight. They carry its revision (the version of the users and roles), so
+    /// the new store needs a higher one for them to be refused.
     pub(crate) fn replaced_by(
         &self,
         set: &AuthSet,

@@ -12,9 +12,10 @@
 //! coordinator has no effect. A command with an equal order is applied, so a step that undoes
 //! another one needs a higher order. Order 0 is unconditional.
 //!
-//! These commands must not be proposed before all nodes have reached cluster version 5. None of
-//! them is subject to the users or alarms of an etcd keyspace, or runs in a session. *Range time*
-//! is the replicated clock that log entries carry.
+//! These commands must not be proposed before the *cluster version*, which enables features once
+//! all nodes support them, has reached 5. None of them is subject to the users or alarms of an etcd
+//! keyspace, or is deduplicated by a client session. *Range time* is the replicated clock that log
+//! entries carry.
 
 use std::fmt;
 
@@ -40,8 +41,9 @@ pub const IMPORT_CURSOR_BYTES_MAX: usize = 8 << 10;
 /// bits.
 pub const REVISION_MAX: u64 = 1 << 62;
 
-/// Returns the range's read point as [`Outcome::Marked`](crate::Outcome::Marked), and can keep the
-/// history from there on for a backup. It makes no revision, and also works in a suspended range.
+/// Returns the range's revision and time as [`Outcome::Marked`](crate::Outcome::Marked), and can
+/// keep the history from there on for a backup. It makes no revision, and also works in a suspended
+/// range.
 #[derive(Clone, PartialEq, Message)]
 pub struct Mark {
     /// The backup schedule that keeps the mark. If it is empty, nothing is stored or dropped.
@@ -100,7 +102,8 @@ pub struct Advance {
     #[prost(uint64, tag = "2")]
     pub order: u64,
     /// Whether all leases and locks become *stale*, as do leases that are imported later: they can
-    /// no longer be renewed, and their guards fail. Requires cluster version 6.
+    /// no longer be renewed, and writes that are conditional on them fail. Requires cluster version
+    /// 6.
     #[prost(bool, tag = "3")]
     pub outdates_leases: bool,
 }

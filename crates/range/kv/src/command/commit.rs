@@ -17,9 +17,9 @@
 //! hash that they own, so that the address survives a split.
 //!
 //! `Prepare`, `Decide` and `Replay` must be [planned](super::Command::planned_for) for the epoch
-//! (the version of the range's boundaries) at which the shares were divided. Only `Decide` runs in
-//! a session. `Finish`, `Resolve` and `Forget` work at every apply version, and in a suspended
-//! range.
+//! (the version of the range's boundaries) at which the shares were divided. Only `Decide` is
+//! deduplicated by the client's session. `Finish`, `Resolve` and `Forget` always work, even during
+//! an upgrade, and while the range rejects clients for a restore.
 
 use holdfast_model::{LogIndex, Revision, Span};
 use prost::Message;
@@ -58,8 +58,8 @@ pub struct Share {
     /// The same for `txn.failure`.
     #[prost(uint32, repeated, tag = "3")]
     pub failure_steps: Vec<u32>,
-    /// Whether reads of intervals without a `{tag}` are only claimed, and return no entries. The
-    /// coordinator reads them later.
+    /// Whether reads of intervals that can span several ranges are only claimed, and return no
+    /// entries. The coordinator reads them later.
     #[prost(bool, tag = "4")]
     pub defers_wide_reads: bool,
 }

@@ -1,6 +1,8 @@
 //! The log commands for basic writes: put, delete, range delete and increment.
 //!
-//! TTLs count in *range time*, the replicated clock that log entries carry.
+//! Each applies to one *range* (shard). TTLs count in *range time*, the replicated clock that log
+//! entries carry. A field that requires a *cluster version* may be set only once all nodes support
+//! that version.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,8 +1,9 @@
 //! The log command for a transaction with the semantics of etcd's protocol.
 //!
-//! It differs from [`Txn`](super::Txn) in when compares are evaluated: every compare, including
-//! those of nested transactions, sees the state before the first step. Keys are given as in etcd;
-//! see [`EtcdKeys`]. Numbers are signed, since etcd's clients send negative ones.
+//! It differs from the native [`Txn`](super::Txn) in when compares are evaluated: every compare,
+//! including those of nested transactions, sees the state before the first step. Keys are given as
+//! in etcd, by `key` and `range_end`; see [`EtcdKeys`]. Numbers are signed, since etcd's clients
+//! send negative ones.
 
 use bytes::Bytes;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;

@@ -14,8 +14,8 @@ pub struct LeaseGrant {
     /// Its time to live, milliseconds of range time; every renewal restarts it.
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
-    /// The user of the cluster who grants it; empty if there is none. It is only stored. Set from
-    /// cluster version 5 on, because earlier replicas would store the lease without it.
+    /// The user who grants it; empty if there is none. It is only stored. It is set only once all
+    /// nodes support cluster version 5, because earlier replicas would store the lease without it.
     #[prost(bytes = "bytes", tag = "3")]
     pub owner: Bytes,
 }

@@ -11,7 +11,7 @@ use prost::Message;
 
 /// Longest id of a lock's holder or waiter, bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 64;
-/// Size of each half of an owner that consists of a secret and a suffix; see [`lock_secret`].
+/// Size of the secret that identifies an owner, and of the suffix that may follow it.
 pub const LOCK_SECRET_BYTES: usize = 16;
 /// Longest value of a lock, bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 1_024;
@@ -24,7 +24,7 @@ pub const LOCK_WAITERS_MAX: usize = 256;
 /// Repeated by the holder, it returns the same token again; repeated by a waiter, its position.
 #[derive(Clone, PartialEq, Message)]
 pub struct LockAcquire {
-    /// Name of the lock; routes like a key.
+    /// Name of the lock. It is hashed like a key to find its range (shard).
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
     /// The id of the caller.
@@ -87,7 +87,8 @@ pub fn lock_secret(owner: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns the number by which a guard identifies `owner`. It does not reveal the secret.
+/// Returns the number by which a *guard*, a transaction's condition that a lock is still held,
+/// identifies `owner`. It does not reveal the secret.
 pub fn owner_hash(owner: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(lock_secret(owner))
 }

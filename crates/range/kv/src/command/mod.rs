@@ -74,7 +74,8 @@ pub use transaction::{
 
 /// The newest apply version that this build knows. The apply version selects the semantics of
 /// commands. Replicas of other builds apply the same entries, so a range uses the version of its
-/// last [`Configure`], which follows the cluster version.
+/// last [`Configure`]. That follows the *cluster version*, which is raised once all nodes are
+/// upgraded.
 ///
 /// | version | difference from the previous one |
 /// |---|---|
@@ -100,14 +101,15 @@ pub const BULK_APPLY_VERSION: u32 = 4;
 /// The first apply version in which a range records the times of its deletions.
 pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
 
-/// The first apply version in which locks become stale.
+/// The first apply version in which a restore or a recovery invalidates locks, as it does leases.
 pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
 
 /// The first apply version that records the latest changes of the leader; see `runs.rs`.
 pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
-/// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
-/// an epoch, so code that does not look for the bit refuses the command instead of executing it.
+/// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at), which only looks up the
+/// stored results of a session. No range reaches such an epoch, so code that does not look for the
+/// bit refuses the command instead of executing it.
 pub(crate) const RECALL_BIT: u64 = 1 << 63;
 
 /// The oldest apply version that knows every field of an envelope. Replicas with an older one would

@@ -1,9 +1,10 @@
 //! The log commands that maintain a range (one shard): expiry, compaction of history, and
 //! configuration.
 //!
-//! Only the range's leader and the cluster's placement propose them. A range owns a *span*, an arc
-//! of the ring of key hashes (*positions*). *Range time* is the replicated clock that log entries
-//! carry.
+//! Only the range's leader and the cluster's placement of ranges propose them. A range owns a
+//! *span*, an arc of the ring of key hashes (*positions*). *Range time* is the replicated clock
+//! that log entries carry. The *apply version* selects the semantics of commands, so that replicas
+//! of different releases compute the same state.
 
 use std::time::Duration;
 
@@ -88,7 +89,8 @@ impl Configure {
     }
 
     /// Returns the same for a range that may split, or may not. Allowing it makes every replica
-    /// read all attachments of the range's leases once.
+    /// scan the keys and locks of all leases once, for those that a split could separate from their
+    /// lease.
     #[must_use]
     pub fn with_may_split(self, may_split: bool) -> Self {
         Self { may_split, ..self }

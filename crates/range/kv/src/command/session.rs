@@ -22,9 +22,9 @@ pub struct SessionOpen {
     /// the session too. Any other range refuses.
     #[prost(uint64, tag = "2")]
     pub parent: u64,
-    /// Whether a young child may open a session that it has inherited, provided that the client
-    /// sends one request at a time. Until the session has been [quiet](Self::QUIET), the refusal is
-    /// `WrongSpan`, which is retried.
+    /// Whether a young child may reuse a session that it has inherited, provided that the client
+    /// sends one request at a time. Until the session has been unused for [`Self::QUIET`], the
+    /// child responds with `WrongSpan`, which the client retries.
     #[prost(bool, tag = "3")]
     pub takes_over: bool,
 }

@@ -43,7 +43,8 @@ impl Txn {
         self.success.iter().chain(&self.failure).filter_map(|step| step.operation.as_ref())
     }
 
-    /// Whether a read of either branch has [`RangeRead::covers_all`].
+    /// Whether a read of either branch must cover all ranges (shards); see
+    /// [`RangeRead::covers_all`].
     pub fn covers_all(&self) -> bool {
         self.operations().any(|step| matches!(step, TxnOperation::Range(read) if read.covers_all))
     }
@@ -120,14 +121,15 @@ pub enum CompareTarget {
     Guard(Grant),
 }
 
-/// A grant of the lock or slot that the key of its compare names.
+/// One grant of the lock that the key of its compare names, or of a *slot*: a key with a lease that
+/// stands for a member of an election or semaphore.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Grant {
     /// The fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
-    /// Whether a key is the slot of an election or semaphore, and `holder` is its lease. Otherwise
-    /// `holder` is the [`owner_hash`](super::owner_hash) of a lock.
+    /// Whether the key is a slot, and `holder` is its lease. Otherwise `holder` is the
+    /// [`owner_hash`](super::owner_hash) of a lock.
     #[prost(bool, tag = "2")]
     pub is_slot: bool,
     /// Identifies the holder, because tokens start over in a keyspace that is created again.

@@ -1,8 +1,9 @@
 //! Computes digests of a replica's state at one log index, so that the replicas of a range (one
 //! shard) can be compared while writes continue.
 //!
-//! The digests cover the logical state, as listed in `hash.rs`. Equal states therefore have equal
-//! digests, however differently they were flushed and compacted.
+//! The digests cover the logical state: the newest versions of keys, leases, locks, sessions and
+//! settings. Equal states therefore have equal digests, however differently they were flushed and
+//! compacted.
 //!
 //! The state is divided into *parts* with one digest each: 64 equal arcs of the range's *span* (its
 //! interval of key hashes), and five parts for leases, locks and other internal records. The parts
@@ -119,6 +120,7 @@ fn arc(span: Span, number: usize) -> Span {
 /// retains that state in memory and on disk.
 pub struct Digester {
     tree: MerkleTree,
+    /// The position of the scan over all records.
     walk: Walk,
     /// One for each part.
     hashes: Vec<Xxh3>,

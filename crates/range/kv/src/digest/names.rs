@@ -1,6 +1,7 @@
 //! Translates the stored key of a record into terms that users know, such as a key, lease or lock.
 //!
-//! A comparison of replicas uses these names to report the records that differ.
+//! A comparison of replicas uses these names to report the records that differ. It divides the
+//! state into numbered *parts*: `KEY_PARTS` for the keys, and one for each other kind of record.
 
 use bytes::Bytes;
 use holdfast_model::{ClientId, LeaseId};
@@ -36,7 +37,7 @@ pub enum RecordSubject {
 /// A record that refers to its subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IndexEntry {
-    /// The subject expires at this range time, in milliseconds.
+    /// The subject expires at this time of the replicated clock, in milliseconds.
     Expiry(u64),
     /// The subject is attached to this lease.
     Attachment(LeaseId),
@@ -64,6 +65,7 @@ fn decode(part: usize, key: &Bytes) -> Option<(RecordSubject, Option<IndexEntry>
             };
             (subject, Some(IndexEntry::Expiry(at_ms)))
         }
+        // The flag is true for a record that attaches a key or lock to the lease.
         LEASES => match lease_from_key(key).ok()? {
             (lease, false) => (RecordSubject::Lease(lease), None),
             (lease, true) => {

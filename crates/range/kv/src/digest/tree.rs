@@ -6,7 +6,7 @@
 //! ```text
 //! number of its part 8 ‖ hash of its whole key 56
 //! ```
-//! The hash by which keys are routed would not do, because all keys with one `{tag}` share it. The
+//! The hash by which keys are assigned to shards would not do, because many keys can share it. The
 //! hash of a subtree is the sum of the hashes of its leaves, so they can be added in any order. The
 //! engine orders records by key and not by path, so each level costs one scan of the column
 //! families that it covers.
@@ -33,9 +33,12 @@ pub(super) const SUBTREES_MAX: usize = 1 << 16;
 /// Bytes that a record counts besides its key and value.
 const RECORD_BYTES: usize = 16;
 
-/// The state of a range after one entry. Until it is dropped, the engine keeps that state.
+/// The state of a range (one shard) after one log entry. Until it is dropped, the engine keeps that
+/// state.
 pub struct MerkleTree {
+    /// The storage engine's snapshot.
     pub(super) held: HeldState,
+    /// The configuration and other settings at that snapshot.
     pub(super) published: Arc<Published>,
     pub(super) shared: Arc<SharedState>,
 }
@@ -56,7 +59,8 @@ impl MerkleTree {
         is_owned(self.published.span(), family, key).then_some(part)
     }
 
-    /// Returns the path of a record. Two keys that collide do not do so again in the next check.
+    /// Returns the path of a record. The log index seeds the hash, so two keys that collide do not
+    /// do so again in the next check.
     fn path(&self, part: usize, key: &[u8]) -> u64 {
         let hash = xxh3_64_with_seed(key, self.held.point().index.0);
         ((part as u64) << (u64::BITS - PART_BITS)) | (hash >> PART_BITS)

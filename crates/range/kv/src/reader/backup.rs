@@ -36,8 +36,8 @@ const RECORD_BYTES: usize = 64;
 const VERSIONS_EXAMINED_MAX: usize = 200_000;
 /// Maximum number of leases that one page examines.
 const LEASES_EXAMINED_MAX: usize = 10_000;
-/// Maximum change of the lag of range time (the replicated clock) by slewing, which corrects up to
-/// a thousandth of the elapsed time.
+/// Maximum amount by which gradual correction (slewing) changes the lag of the range's replicated
+/// clock behind wall time.
 const SLEW_MS_MAX: u64 = 3_000;
 
 const BAD_CURSOR: Error =
@@ -117,7 +117,7 @@ pub struct BackupPage {
     pub upto: Revision,
     /// The part of the requested span that the range owns, and that was read.
     pub span: Span,
-    /// The newest read point of the replica.
+    /// The newest revision, log index and clock of the replica.
     pub point: ReadPoint,
     /// The size of the records as `bytes_max` counts it, bytes.
     pub bytes: usize,
@@ -285,6 +285,8 @@ impl Reader {
         while page.bytes < bytes_max {
             let Some(change) = cursor.next_version()? else { break };
             let is_increment = page.since < page.upto;
+            // `defect!` is true only if a test enables that seeded bug. Here, an incremental backup
+            // omits deletions.
             if change.value.is_none() && is_increment && defect!(INCREMENT_SKIPS_DELETIONS) {
                 continue;
             }

@@ -73,9 +73,9 @@ impl Reader {
         })
     }
 
-    /// Runs a read of the keys or the owner of a lease. A range that has never split returns none
-    /// for a lease of another range, instead of an error: they are read to authorize a write that
-    /// apply will refuse.
+    /// Runs a read of the keys or the owner of a lease. Such a read serves to authorize a write. If
+    /// the lease is in another range, and this range has never split (epoch 1), the read finds
+    /// nothing instead of failing, because apply will refuse that write anyway.
     fn detail_of_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
         self.in_span(|config| {
             if config.epoch.0 <= 1 || config.span.contains(id.position()) {

@@ -3,6 +3,10 @@
 //! The fast path uses the engine's precomputed sums of created and deleted keys, and reads no key.
 //! But those sums include keys that have expired and are not removed yet, which reads hide. So the
 //! keys are scanned if such a key may exist, and whenever the engine has no sums.
+//!
+//! A `View` is the state that one read sees: its *read point* (revision, log index and replicated
+//! clock), the configuration of the range (the shard), and `hide_ms`, the time up to which expired
+//! keys are hidden.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -58,6 +62,7 @@ impl Reader {
         if !end.is_empty() && end <= start {
             return Ok((0, None));
         }
+        // `defect!` is true only if a test enables that seeded bug. Here, expired keys are counted.
         if (!self.may_hide_keys(view)? || defect!(HIDDEN_KEYS_COUNTED))
             && let Some(count) = self.count_by_sums(view, start, end)?
         {
@@ -70,6 +75,7 @@ impl Reader {
     /// Whether the view may hide a stored key because it has expired.
     fn may_hide_keys(&self, view: &View) -> Result<bool> {
         let Some(clock_ms) = view.hide_ms else { return Ok(false) };
+        // The expiry index lists keys by their expiry time, and has no entry before its floor.
         let floor_ms = self.shared.floors.load().of(ExpiryClass::Keys);
         if floor_ms <= clock_ms {
             let (first, end) = ExpiryClass::Keys.interval(floor_ms, clock_ms.saturating_add(1));
@@ -83,13 +89,14 @@ impl Reader {
         if self.has_parts() && self.parts().has_overdue(clock_ms) {
             return Ok(true);
         }
-        // Last, since apply may have removed an entry while the index was read.
+        // The index is valid only from the revision of its last removal on. This is checked last,
+        // since apply may have removed an entry while the index was read.
         Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
     }
 
-    /// Returns the engine's count, unless a snapshot may have replaced the state meanwhile. The
-    /// engine then briefly does not know which keys the range owns, and its sums include those of
-    /// other ranges.
+    /// Returns the engine's count, unless a Raft snapshot may have replaced the state meanwhile.
+    /// The engine then briefly does not know which keys the range owns, and its sums include those
+    /// of other ranges.
     fn count_by_sums(&self, view: &View, start: &Bytes, end: &Bytes) -> Result<Option<u64>> {
         let before = self.shared.published.load_full();
         let count = self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?;

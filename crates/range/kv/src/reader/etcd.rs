@@ -1,14 +1,15 @@
 //! Runs read-only etcd transactions, without a log entry. etcd's plain `Range` request is such a
 //! transaction with one step.
 //!
-//! They use the evaluator of `apply/etcd.rs`, on a state that rejects all writes.
+//! They use the same evaluator as log entries (`apply/etcd.rs`), on a state that rejects all
+//! writes. A `Refusal` is an error for the client, as opposed to a failure of the storage engine.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{At, Reader, ScanRequest, View, visible_entry};
-use crate::apply::{BulkDeletion, EtcdTxnState, Needs, OrStop, Stop, evaluate_etcd};
+use crate::apply::{BulkDeletion, EtcdTxnState, Needs, OpError, OpResult, evaluate_etcd};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
 use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
@@ -19,6 +20,8 @@ const READ_ONLY: Refusal =
 /// A reader's state, which does not change.
 struct ReadOnlyState<'r> {
     reader: &'r Reader,
+    /// The revision that is read, the time up to which expired keys are hidden, and the
+    /// configuration of the range (the shard).
     view: &'r View,
     compacted: Revision,
 }
@@ -38,9 +41,10 @@ impl Reader {
                 Ok(Some((succeeded, results))) => {
                     Ok(Ok(EtcdOutcome { succeeded, revision, changed: false, results }))
                 }
+                // The evaluator returns `None` only for a put.
                 Ok(None) => Ok(Err(READ_ONLY)),
-                Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
-                Err(Stop::Failed(error)) => Err(error),
+                Err(OpError::Refused(refusal)) => Ok(Err(refusal)),
+                Err(OpError::Failed(error)) => Err(error),
             }
         })
     }
@@ -99,6 +103,7 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         false
     }
 
+    /// Whether the transaction is a log entry.
     fn is_entry(&self) -> bool {
         false
     }
@@ -109,37 +114,38 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         at: Option<Revision>,
         needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> OrStop<()> {
+    ) -> OpResult<()> {
         Ok(self.visit_at(&self.view_at(at), keys, needs, each)?)
     }
 
-    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OrStop<u64> {
+    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OpResult<u64> {
         Ok(self.reader.count_keys(&self.view_at(at), start, end, usize::MAX)?.0)
     }
 
-    fn lease_of(&mut self, _key: &Bytes) -> OrStop<Option<LeaseId>> {
+    fn lease_of(&mut self, _key: &Bytes) -> OpResult<Option<LeaseId>> {
         Err(READ_ONLY.into())
     }
 
-    fn check_lease(&mut self, _id: LeaseId, _held: LeaseId) -> OrStop<()> {
+    fn check_lease(&mut self, _id: LeaseId, _held: LeaseId) -> OpResult<()> {
         Err(READ_ONLY.into())
     }
 
-    fn clear(&mut self, _key: &Bytes) -> OrStop<()> {
+    fn clear(&mut self, _key: &Bytes) -> OpResult<()> {
         Err(READ_ONLY.into())
     }
 
-    fn put(&mut self, _put: &Put) -> OrStop<Option<Entry>> {
+    fn put(&mut self, _put: &Put) -> OpResult<Option<Entry>> {
         Err(READ_ONLY.into())
     }
 
+    /// Does nothing: this hook records a large deletion.
     fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
 
-    fn delete_all(&mut self, _start: &Bytes, _doomed: BulkDeletion) -> OrStop<u64> {
+    fn delete_all(&mut self, _start: &Bytes, _to_delete: BulkDeletion) -> OpResult<u64> {
         Err(READ_ONLY.into())
     }
 
-    fn delete(&mut self, _entry: &Entry, _previous: Previous) -> OrStop<()> {
+    fn delete(&mut self, _entry: &Entry, _previous: Previous) -> OpResult<()> {
         Err(READ_ONLY.into())
     }
 }

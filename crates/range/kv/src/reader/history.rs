@@ -47,6 +47,7 @@ impl Reader {
         at: At,
     ) -> Result<Versions> {
         self.read_at(at, |view| {
+            // Fails if the key belongs to another range (shard).
             self.check_span(view, key)?;
             let compacted = self.compacted();
             // One more than wanted shows whether there are more.
@@ -62,7 +63,8 @@ impl Reader {
             let mut events: Vec<Event> = Vec::new();
             for change in found {
                 let is_oldest = change.revision <= compacted;
-                // Compactions drop such a removal sooner on one replica than on another.
+                // Hide a deletion at or below the compacted revision, because replicas drop it at
+                // different times.
                 if is_oldest && change.value.is_none() {
                     break;
                 }
@@ -139,6 +141,8 @@ impl Reader {
         count_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
+        // `defect!` is true only if a test enables that seeded bug. Here, compacted changes are
+        // skipped silently.
         if since.0.saturating_add(1) < self.compacted().0 && !defect!(WATCH_LOSES_COMPACTED) {
             return Err(Error::Compacted { oldest: self.compacted() });
         }

@@ -1,4 +1,4 @@
-//! A hash of the keys of a range as of a revision, like etcd's HashKV.
+//! A hash of the keys of a range (one shard) as of a revision, like etcd's HashKV.
 //!
 //! Covered: every key that existed then, with its value, revisions, version and lease. Older
 //! versions are not: a compaction drops them, and the hash of a revision must stay the same

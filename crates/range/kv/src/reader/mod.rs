@@ -77,15 +77,22 @@ pub(crate) struct Published {
     pub since: LogIndex,
     pub config: Option<RangeConfig>,
     pub compacted: Revision,
+    /// Samples of the revision at past times, which drive the compaction of history.
     pub marks: Vec<RevisionSample>,
+    /// The approximate wall times of past deletions.
     pub deletions: Arc<DeletionTimes>,
     /// By kind and member.
     pub alarms: Vec<EtcdAlarm>,
     pub auth: Arc<AuthStore>,
+    /// The revisions that are retained for backups, and the state of a restore.
     pub backup: Arc<BackupState>,
+    /// The split that created the range, and its own latest split.
     pub lineage: Lineage,
+    /// The latest leaders, each with the index of its first entry.
     pub runs: Arc<Runs>,
+    /// The leases and transactions that a split could break.
     pub loose: Loose,
+    /// The prepared transactions and commit decisions of two-phase commit.
     pub transactions: Transactions,
 }
 
@@ -108,18 +115,21 @@ impl Published {
 #[derive(Default)]
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
+    /// The prepared transactions, whose locks reads must respect.
     pub parts: parts::PublishedParts,
+    /// The times at which scans of the expiry index start, to skip tombstones.
     pub floors: ArcSwap<ExpiryFloors>,
     /// The revision since which no key has been removed from the expiry index. The index has no
     /// history, so it is not valid for older revisions.
     pub indexed_since: AtomicU64,
-    /// Set before the state that suspends the range is visible, and cleared after the one that
-    /// resumes it.
+    /// Whether the range rejects clients, as during a restore. Set before the state that suspends
+    /// the range is visible, and cleared after the one that resumes it.
     pub is_suspended: AtomicBool,
     pub sessions: AtomicU64,
     pub session_results: AtomicU64,
     pub session_bytes: AtomicU64,
-    /// Locked for one copy, so that a size is never seen with the span of another moment.
+    /// The size of the live data, if it is counted. Locked while it is copied, so that a size is
+    /// never seen with the span of another moment.
     pub counted: Mutex<Option<Counted>>,
     /// Called with every error that is caused by corruption of this replica.
     callback: OnceLock<DamageCallback>,

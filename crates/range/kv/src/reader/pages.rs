@@ -125,6 +125,7 @@ impl Reader {
         } else {
             self.engine.list(bounds, view.point)?
         };
+        // The scan stops if the caller cancels the read.
         let scan = scan.while_wanted(self.is_wanted.clone());
         let mut examined = 0;
         let mut examine = |entry: Entry| -> Result<ControlFlow<Option<Bytes>>> {
@@ -143,6 +144,7 @@ impl Reader {
             })
         };
         if request.keys_only && !request.reverse {
+            // A head is the metadata of a record, without its value.
             let mut end = Ok(None);
             scan.visit_heads(|key, seq, head| {
                 match Entry::decode_head(key, Revision(seq), head).and_then(&mut examine) {

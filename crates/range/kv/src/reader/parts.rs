@@ -6,8 +6,8 @@
 //!
 //! The parts are kept in memory, outside the engine. Apply publishes a part before the batch that
 //! stores it, and withdraws it after the batch that deletes it. A reader loads the parts, then the
-//! engine's read point, and retries if the parts have changed meanwhile, as with a seqlock. The
-//! result contains every part of that read point.
+//! engine's *read point* (its newest revision, log index and clock), and retries if the parts have
+//! changed meanwhile, as with a seqlock. The result contains every part of that read point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl Reader {
         }
     }
 
-    /// Returns the stored decisions, by the ID of their attempt.
+    /// Returns the stored decisions, by the ID of their attempt (one run of the commit protocol).
     pub fn decisions(&self) -> Arc<BTreeMap<u64, Arc<Decision>>> {
         self.shared.published.load().transactions.decisions.clone()
     }

@@ -28,8 +28,8 @@ pub struct SizePage {
 impl Reader {
     /// Measures the live data from the key `start` on, which is empty for the first page.
     ///
-    /// Cost: reads about 4 MiB, and no long value. A range that is counted for a quota is not read:
-    /// its first page is its whole current count.
+    /// Cost: reads about 4 MiB, and no long value. If the range already maintains its size for a
+    /// quota, nothing is read, and the first page has the whole size.
     ///
     /// # Errors
     /// As [`Reader::scan`].

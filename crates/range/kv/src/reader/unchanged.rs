@@ -60,8 +60,8 @@ impl Reader {
                 if self.may_have_expired(keys, since, view)? {
                     return Ok(false);
                 }
-                // The expiry index has no history. A key that was just removed from it is among the
-                // later changes.
+                // The expiry index has no history, so it lacks a key whose expiry was applied just
+                // now. Search the changes up to the last such removal for it.
                 upto = upto.max(Revision(self.shared.indexed_since.load(Ordering::SeqCst)));
             }
             Ok(!self.may_have_versions(keys, since, upto)?)
@@ -95,6 +95,8 @@ impl Reader {
         let page = self.changes(since.revision, upto, EXAMINED_BYTES_MAX, false)?;
         let events = page.revisions.into_iter().flat_map(crate::RevisionEvents::unpack);
         let mut changed = events.map(|event| event.entry.key).filter(|key| keys.contains(key));
+        // `defect!` is true only if a test enables that seeded bug. Here, values are compared
+        // instead of versions.
         if defect!(READ_COMPARES_VALUES) {
             let value = |key: &_, at| self.get(key, at).ok().flatten().map(|entry| entry.value);
             return Ok(changed.any(|key| value(&key, At::Point(since)) != value(&key, At::Current)));

@@ -1,7 +1,8 @@
 //! Validates the commands of backups and restores before they are proposed to Raft.
 //!
-//! `Mark` retains a revision for a backup, `Import` loads saved data, and `Advance` raises the
-//! revision to a minimum, its *floor*.
+//! `Mark` retains a revision for a backup schedule (its *holder*), `Import` loads saved data, and
+//! `Advance` raises the revision to a minimum, its *floor*. Each import has a *cursor*, its
+//! position in the data, and names the previous cursor in `after`.
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::millis;

@@ -63,6 +63,7 @@ impl Limits {
         }
         let by_key = range.comes_sorted() && range.sort == i32::from(EtcdSort::Key);
         let is_plain = by_key && !range.is_filtered() && !range.count_only;
+        // `part_bytes` requests one page of the result.
         if range.part_bytes > 0 && !is_plain {
             return rule("a partial range read cannot be sorted, filtered or counted");
         }
@@ -114,6 +115,7 @@ impl<'t> Writes<'t> {
                     let key = delete.key.as_ref();
                     let range_end = delete.range_end.as_ref();
                     let mut added = Self::default();
+                    // As in etcd, no end means one key, and a zero byte means no upper bound.
                     match range_end {
                         [] => _ = added.removed.insert(key),
                         [0] => added.clear(key, None),

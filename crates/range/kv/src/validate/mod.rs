@@ -112,7 +112,8 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Invalid> {
         limits.batch_operations_max,
         command.items.len(),
     )?;
-    // The attempt and the votes must not make a valid transaction too large.
+    // Only the share counts: the metadata of two-phase commit must not make a valid transaction too
+    // large.
     let only = command.items.first().filter(|_| command.items.len() == 1);
     let share = only.and_then(|item| item.operation.as_ref()?.share());
     let bytes = share.map_or_else(|| command.encoded_len(), |share| share.txn.encoded_len());

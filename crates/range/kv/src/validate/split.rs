@@ -1,5 +1,5 @@
 //! Validates the command that splits a range (one shard). The *child* is the new range that it
-//! creates.
+//! creates. The *epoch* is the version of the old range's boundaries, and starts at 1.
 
 use super::{Checked, rule};
 use crate::command::Split;

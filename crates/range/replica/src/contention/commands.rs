@@ -1,9 +1,12 @@
 //! Proposes commands that may conflict with *claims*, the key locks of transactions across ranges.
 //!
-//! An ordinary write waits outside the log until the *holder*, the transaction attempt that has the
-//! claim, finishes. The commit steps of an attempt (`Prepare`, `Decide`) follow wait-die: an older
-//! attempt waits, and a younger one *gives way*, which aborts it. A *part* is the share of a
-//! transaction that `Prepare` has stored in this range.
+//! Such a transaction uses two-phase commit, and an *attempt* is one run of that protocol.
+//! `Prepare` stores a *part*, the transaction's share of this range (shard), with its claims.
+//! `Decide` commits the attempt, and `Finish` applies or discards a part.
+//!
+//! An ordinary write waits outside the log until the *holder*, the attempt that has the claim,
+//! finishes. `Prepare` and `Decide` follow wait-die: an older attempt waits, and a younger one
+//! *gives way*, which aborts it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,14 +38,17 @@ pub type Recheck<'a> = dyn Fn(&Command) -> BoxFuture<'a, bool> + Sync + 'a;
 pub struct Waited {
     /// The time for which it waited.
     pub time: Duration,
-    /// The error of the items whose outcome is still [`Refusal::Claimed`].
+    /// The error of the items (single operations) whose outcome is still [`Refusal::Claimed`].
     pub error: Option<Box<ProposeError>>,
 }
 
 /// The next step of an attempt.
 enum Step {
+    /// Propose the step. The ticket registers it as in flight.
     Propose(Ticket),
+    /// Wait for the attempt with this ID.
     AwaitAttempt(u64),
+    /// Wait, at most until then, while a backup picks its consistent point (a *cut*).
     AwaitCut(Deadline),
 }
 
@@ -54,6 +60,7 @@ struct Unfinished<'a> {
     committed: Option<Committed>,
 }
 
+// `Inner` is the state that a replica shares with its tasks.
 impl Inner {
     /// See [`Replica::propose_items`](crate::Replica::propose_items).
     pub(crate) async fn propose(
@@ -70,6 +77,7 @@ impl Inner {
         let is_step =
             matches!(operations(command).next(), Some(Prepare(_) | Decide(_) | Finish(_)));
         let mut refused = None;
+        // The fast path: an ordinary write that no stored claim blocks.
         if !is_step && self.blocker(command).is_none() {
             let committed = self.proposer.submit(command, deadline).await?;
             if !committed.outcomes.iter().any(is_claimed) {
@@ -80,6 +88,7 @@ impl Inner {
         Box::pin(self.contend(command, refused, deadline, waited, recheck)).await
     }
 
+    /// The slow path of `propose`. `refused` is the result of a first proposal that hit a claim.
     async fn contend(
         &self,
         command: &Command,
@@ -91,6 +100,8 @@ impl Inner {
         let mut waiter = Waiter::new(self, deadline);
         let result = match operations(command).next() {
             Some(Operation::Finish(_)) => {
+                // At a `stall_point`, a simulation may pause the task. In production it does
+                // nothing.
                 stall_point("leader proposes a finish").await;
                 self.note_aborts(command);
                 self.proposer.submit(command, deadline).await
@@ -144,6 +155,7 @@ impl Inner {
                 let mut claims = Claims::default();
                 operations(&write.rest).for_each(|operation| claims.add(operation));
                 waiter.join(holder, write.rest.weight(), Some((claims.into(), None)))?;
+                // `sometimes!` records for the simulation that a rare state was reached.
                 sometimes!(WRITE_WAITED_FOR_CLAIM);
                 let is_worth_trying = || {
                     deadline.remaining() > RECHECK
@@ -225,6 +237,8 @@ impl Inner {
         }
         let in_flight = state.preparing().filter(|(_, other)| other.conflicts(claims));
         let in_flight = in_flight.map(|(other, _)| other).min();
+        // `defect!` is true only if a test enables that seeded bug. Here, a younger attempt waits
+        // for an older one.
         let is_younger = in_flight.is_some_and(|other| other < attempt) && !defect!(YOUNGER_WAITS);
         let holder = match self.reader.parts().refusal(operation) {
             _ if is_younger => return Err(ProposeError::GaveWay),

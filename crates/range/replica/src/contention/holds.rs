@@ -1,5 +1,9 @@
 //! Pauses transactions across ranges, so that a consistent cut or a split finds none unfinished.
 //!
+//! They use two-phase commit, and an *attempt* is one run of it. `Prepare` locks the keys in one
+//! range (shard), `Decide` stores the commit *decision*, and `Finish` applies it in a prepared
+//! range. A *hold* is a period in which one of these commands is not proposed.
+//!
 //! * A *cut* (the consistent point of a backup) holds back `Decide`s, which commit transactions,
 //!   and waits until the committed ones have finished in all their ranges.
 //! * A split rejects `Prepare`s, and waits until the range stores no *part* (prepared share) of a
@@ -18,7 +22,8 @@ use crate::replica::{Inner, Replica};
 
 /// Time for which a split first rejects `Prepare`s. It doubles with each failed attempt to split.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
-/// The limit of that time. A part needs three commits in a row, which may be on slow disks.
+/// The limit of that time. A transaction needs three log commits in a row, which may be on slow
+/// disks.
 const SPLIT_HOLD_MAX: Duration = Duration::from_secs(15);
 /// The limit while a part is older than [`SPLIT_HOLD_MAX`]. That part is stuck, so a long hold
 /// would gain nothing.
@@ -45,6 +50,7 @@ impl Replica {
         };
         let was_drained = is_drained(&contention.state.lock());
         if !was_drained && deadline.limit(contention.until(is_drained)).await.is_ok() {
+            // `sometimes!` records for the simulation that a rare state was reached.
             sometimes!(CUT_DRAINED);
         }
     }
@@ -65,6 +71,7 @@ impl Replica {
     }
 }
 
+// `Inner` is the state that a replica shares with its tasks.
 impl Inner {
     /// Rejects `Prepare`s until the result is dropped, and waits until no part is stored or in
     /// flight.
@@ -78,6 +85,8 @@ impl Inner {
         let hold_max = if is_stuck { STUCK_SPLIT_HOLD_MAX } else { SPLIT_HOLD_MAX };
         let hold = (failed * 2).clamp(SPLIT_HOLD_MIN, hold_max);
         let is_free = |state: &State| state.preparing().count() == 0 && !self.reader.has_parts();
+        // `defect!` is true only if a test enables that seeded bug. Here, a split does not wait for
+        // prepared transactions.
         if !defect!(SPLIT_WHILE_PREPARED) && timeout(hold, contention.until(is_free)).await.is_err()
         {
             contention.state.lock().failed_split_hold = hold;
@@ -86,6 +95,7 @@ impl Inner {
         Ok(ticket)
     }
 
+    /// Registers `activity` as in progress until the ticket is dropped.
     fn begin(&self, activity: Activity) -> Ticket {
         let contention = &self.progress.contention;
         contention.begin(&mut contention.state.lock(), &self.reader, activity)

@@ -42,7 +42,7 @@ pub use self::reads::ClaimWait;
 /// The requests of one replica that contend for keys.
 #[derive(Default)]
 pub(crate) struct Contention {
-    /// A lock, because requests arrive on any reactor.
+    /// A lock, because requests arrive on any thread.
     state: Mutex<State>,
     /// Notified when an activity, a part or a decision ends.
     changed: Notify,
@@ -50,6 +50,7 @@ pub(crate) struct Contention {
 
 #[derive(Default)]
 struct State {
+    /// A ticket is the sequence number of an activity or of a waiting request.
     last_ticket: u64,
     /// By ticket.
     activities: BTreeMap<u64, Activity>,
@@ -80,6 +81,7 @@ enum Activity {
     Split,
 }
 
+/// A waiting request that has priority over conflicting `Prepare`s.
 struct Queued {
     claims: Arc<Claims>,
     /// `None` for a read or a write, which sorts before all attempts.

@@ -1,8 +1,9 @@
 //! Makes linearizable reads wait for transactions across ranges that may have changed their keys.
 //!
-//! A transaction takes effect when its *home* range commits the decision. Every other range has a
-//! prepared *part*, and stores that part's writes only at `Finish`. In between, the keys on which
-//! the part has exclusive *claims* (locks) have outdated values.
+//! Such a transaction uses two-phase commit, and takes effect when its *home*, the range (shard)
+//! that coordinates it, commits the decision. Every other range has a *part*, which `Prepare` has
+//! stored, and applies that part's writes only at `Finish`. In between, the keys on which the part
+//! has exclusive *claims* (locks) have outdated values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +33,9 @@ pub enum ClaimWait {
 }
 
 impl Replica {
-    /// Returns a point at which a read that [`Replica::read`] has confirmed may be served. `waited`
-    /// is set to the time that this took, even after an error.
+    /// Waits for the parts that conflict with `claims`, the keys of a read that [`Replica::read`]
+    /// has confirmed. Returns the state (revision, log index and clock) at which to serve it.
+    /// `waited` is set to the time that this took, even after an error.
     ///
     /// # Errors
     /// [`ReadError::Claimed`] at the deadline; [`ReadError::NotLeader`] if new claims keep coming.
@@ -70,6 +72,7 @@ impl Replica {
         claims: Arc<Claims>,
         mode: ClaimWait,
     ) -> Result<ReadPoint, ReadError> {
+        // `holders` are the IDs of the commit attempts whose parts block the read.
         let (mut rounds, mut holders) = (0, Vec::new());
         loop {
             // It fails while a snapshot replaces the state.
@@ -85,6 +88,8 @@ impl Replica {
             holders = parts.map_or_else(Vec::new, |parts| {
                 parts.conflicting(&claims).filter(is_awaited).map(|part| part.attempt.id).collect()
             });
+            // `defect!` is true only if a test enables that seeded bug. Here, a read ignores later
+            // claims, or all claims.
             if holders.is_empty()
                 || rounds > 0 && defect!(LATER_CLAIM_IGNORED)
                 || defect!(READ_IGNORES_CLAIM)
@@ -100,6 +105,7 @@ impl Replica {
                 while !waiter.wait().await? {}
             }
             rounds += 1;
+            // Both are for simulations: they record a rare state, and may pause the task here.
             sometimes!(READ_WAITED_FOR_CLAIM);
             waiter.in_order(stall_point("read has waited for claims")).await;
         }

@@ -1,8 +1,9 @@
 //! One request that waits for a *claim*, the key lock of a transaction across ranges.
 //!
-//! Each transaction attempt with claims has a FIFO queue, which is a semaphore without permits.
-//! When the attempt ends, the semaphore gets one permit. The request at the head takes it, proposes
-//! its command, and then releases it to the next, which preserves their order.
+//! An *attempt* is one run of a transaction's two-phase commit, whose `Prepare` command takes the
+//! claims. Each attempt with claims has a FIFO queue, which is a semaphore without permits. When
+//! the attempt ends, the semaphore gets one permit. The request at the head takes it, proposes its
+//! command, and then releases it to the next, which preserves their order.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -26,17 +27,19 @@ pub(super) const RECHECK: Duration = Duration::from_millis(100);
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The smallest size that a request is counted with, which bounds the number of requests.
 const REQUEST_BYTES_MIN: usize = WAITING_BYTES_MAX / READS_WAITING_MAX;
-/// Number of waits after which a read or a write briefly has priority over all `Prepare`s. Only
-/// apply finds the claims that follow from the TTLs and leases of keys, and those could starve it.
+/// Number of waits after which a read or a write briefly has priority over all `Prepare`s. Some
+/// claims depend on the TTLs and leases of keys, and are known only once a `Prepare` is applied, so
+/// they could otherwise starve the request.
 const STARVING_WAITS: usize = 4;
 
 type Acquire = BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>;
 
 /// A request that may have to wait. Dropping it leaves the queue.
 pub(super) struct Waiter<'a> {
+    /// The state of the replica.
     inner: &'a Inner,
     deadline: Deadline,
-    /// Its ticket and its size, from the first wait on.
+    /// Its sequence number (*ticket*) and its size, from the first wait on.
     admitted: Option<(u64, usize)>,
     /// The attempt for which it waits, and the pending acquisition of that queue's permit.
     acquire: Option<(u64, Acquire)>,
@@ -49,9 +52,10 @@ pub(super) struct Waiter<'a> {
 
 /// The reason why a request stops waiting.
 pub(super) enum Interruption {
+    /// The waiting requests have reached [`WAITING_BYTES_MAX`].
     Full,
     Deadline,
-    /// The replica may not learn of the end of the claim.
+    /// The replica is not keeping up with a leader, so it may not learn of the end of the claim.
     CutOff,
     Stopped,
 }
@@ -102,6 +106,7 @@ impl<'a> Waiter<'a> {
     /// then.
     pub(super) async fn wait(&mut self) -> Result<bool, Interruption> {
         let Some((holder, mut acquire)) = self.acquire.take() else { return Ok(true) };
+        // Attributes this time to the claim in the request's latency breakdown.
         let _wait = stages::wait(Stage::Claim);
         let began = self.inner.clock.monotonic();
         let limit = RECHECK.min(self.deadline.remaining());

@@ -23,8 +23,8 @@ use crate::range_time::{LeaderTime, Origin, RangeTime};
 const AGREEMENT_POLLS: u32 = 50;
 /// Longest time that a request waits for the agreed wall time; the clock then starts without it.
 pub(crate) const REQUEST_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The same while no request needs the clock. The only voter of a range leads as soon as it is
-/// open, long before its node is connected.
+/// The same while no request needs the clock. It is longer because a single voter becomes the
+/// leader as soon as it is opened, long before its node has reached the others.
 pub(crate) const IDLE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the wall time on which the nodes of the cluster agree, if they do.
@@ -35,7 +35,7 @@ pub(crate) type AgreedWall = dyn Fn() -> Option<Duration> + Send + Sync;
 pub(super) struct Times {
     /// The running clock of this leadership.
     running: Option<RangeTime>,
-    /// The origin of this leadership's clock, while it waits for the agreed wall time.
+    /// The starting point of this leadership's clock, while it waits for the agreed wall time.
     starting: Option<Origin>,
     /// Milliseconds by which the applied range clock was behind wall time, if that is known.
     applied_lag_ms: Option<i64>,
@@ -44,7 +44,8 @@ pub(super) struct Times {
     received: Option<LeaderTime>,
     /// Range time that the voters knew when this replica last asked for their votes.
     reported: Option<LeaderTime>,
-    /// The newest leader that is known. A term may have several, of which the highest id wins.
+    /// The newest leader that is known. In openraft, a term may have several, of which the highest
+    /// id wins.
     newest: (Term, ReplicaId),
     /// Whether another leader of the same term has replaced this leadership.
     is_replaced: bool,
@@ -64,6 +65,7 @@ pub(crate) struct LastStamp {
 /// Looks up the last stamp of this replica's log.
 pub(crate) type LookUpStamp = dyn Fn() -> LastStamp + Send + Sync;
 
+// `Leadership` is the replica's view of the leader and of its own role.
 impl Leadership {
     /// Waits until the clock of this leadership runs, or the leadership is over. The clock starts
     /// at once unless it needs the agreed wall time, for which it waits at most for `wait_max`.
@@ -89,6 +91,8 @@ impl Leadership {
         let wall = self.agreed_wall();
         let applied = self.applied_clock_ms.load(Ordering::Acquire);
         let mut times = self.times.lock();
+        // `defect!` is true only if a test enables that seeded bug. Here, entries are stamped with
+        // the local wall clock.
         if defect!(TTL_BY_LOCAL_CLOCK) && times.running.is_some() {
             return u64::try_from(self.clock.wall().as_millis()).ok().map(|ms| (ms, None));
         }
@@ -109,9 +113,11 @@ impl Leadership {
         })
     }
 
-    /// Returns the age of the applied state by the clocks of the nodes, not by a proof.
+    /// Estimates the age of the applied state from wall clocks, for when no quorum has confirmed a
+    /// bound.
     pub(crate) fn estimated_age(&self) -> Duration {
         let wall = (self.wall)().unwrap_or_else(|| self.clock.wall());
+        // Seeded bug: a staleness bound relies on the local wall clock.
         let lag_ms = self.times.lock().applied_lag_ms.filter(|_| !defect!(BOUND_FROM_WALL_CLOCK));
         let stamped_ms = self.applied_ms().saturating_add_signed(lag_ms.unwrap_or(0));
         let stamped = Duration::from_millis(stamped_ms);

@@ -79,8 +79,10 @@ pub(crate) struct Leadership {
     clock: Arc<dyn Clock>,
     node: NodeId,
     timings: Timings,
+    /// Returns the wall time on which the nodes agree, if they do.
     wall: Box<AgreedWall>,
-    /// Used by a new leader that has received no other leader's range time.
+    /// Looks up the timestamp of the last log entry, for a new leader that has received no other
+    /// leader's range time.
     last_stamp: Box<LookUpStamp>,
     /// The nodes of the voters, this one included.
     members: Mutex<Vec<NodeId>>,
@@ -137,7 +139,8 @@ impl Leadership {
     pub(crate) fn replication_state(&self) -> ReplicationState {
         let [is_voter, is_heard, is_stalled] =
             [&self.is_voter, &self.is_heard, &self.is_stalled].map(|f| f.load(Ordering::Acquire));
-        // Without a leader nothing at all would be served: it serves until it is replaced.
+        // A leader whose content differs keeps serving until it is replaced, because the range
+        // would otherwise be unavailable.
         let is_trusted = !self.is_distrusted() || self.is_leader();
         match (is_voter && is_trusted, is_heard, is_stalled) {
             (false, ..) => ReplicationState::Outside,

@@ -1,13 +1,14 @@
 //! Holds back the commands of a range during a consistent cut.
 //!
-//! A *cut* is one read point in each range, which together form a consistent state for a backup. A
-//! `Mark` command records the point in the range's log. A *gate* keeps the mark, and all commands
-//! behind it, from being appended until every range of the cut has been stopped in this way.
+//! A *cut* is one revision in each range (shard), which together form a consistent state for a
+//! backup. A `Mark` command records that revision in the range's log. A *gate* keeps the mark, and
+//! all commands behind it, from being appended until every range of the cut has been stopped in
+//! this way.
 //!
 //! Closing a gate queues the mark like any other command. The packer, which turns queued commands
 //! into log entries, waits at that command until the gate opens. The order of the queue is
-//! therefore the only synchronization between the thread that closes a gate and the reactors, and
-//! writes share no flag between cuts.
+//! therefore the only synchronization between the thread that closes a gate and the threads that
+//! run the replicas. Ordinary writes need no shared flag.
 //!
 //! Invariants:
 //! * The mark follows every command that was queued before the close, and precedes all later ones.
@@ -35,6 +36,7 @@ use crate::replica::Replica;
 #[derive(Debug)]
 pub struct Gate {
     is_open: watch::Sender<bool>,
+    /// The time at which commands pass even if the gate has not opened.
     held_until: Deadline,
 }
 
@@ -47,7 +49,8 @@ pub struct PendingMark {
     outcome: oneshot::Receiver<Result<Committed, ProposeError>>,
     /// Closes when all earlier commands are applied, or the mark has failed.
     settled: oneshot::Receiver<()>,
-    /// Range time after those commands, if [`PendingMark::settle`] has waited for them.
+    /// Range time (the replicated clock) after those commands, if [`PendingMark::settle`] has
+    /// waited for them.
     settled_ms: Option<u64>,
 }
 
@@ -58,11 +61,11 @@ pub struct Marked {
     pub revision: Revision,
     /// Range time at the mark, or just before it after [`PendingMark::settle`], milliseconds.
     pub clock_ms: u64,
-    /// The span of the range at the mark.
+    /// The arc of the hash ring that the range owns at the mark.
     pub span: Span,
-    /// The attempts of transactions that have a part in the range at the mark.
+    /// The IDs of the two-phase commits that are prepared in the range at the mark.
     pub parts: Vec<u64>,
-    /// The attempts whose decision the range stores at the mark.
+    /// The IDs of those whose commit decision the range stores at the mark.
     pub decisions: Vec<u64>,
 }
 
@@ -87,6 +90,7 @@ pub enum MarkError {
 pub(super) struct ClosedGate {
     is_open: watch::Receiver<bool>,
     held_until: Deadline,
+    /// Dropped once all earlier commands are applied, which closes [`PendingMark::settled`].
     unsettled: oneshot::Sender<()>,
 }
 

@@ -37,7 +37,8 @@ pub(crate) struct Growth {
     refused: AtomicBool,
     /// The overload found last: the lag of flushes and compactions, in thousandths.
     overload_milli: AtomicU32,
-    /// Whether this is range 0, which accepts everything.
+    /// Whether this is the system range (range 0), the shard with the cluster's metadata. It
+    /// accepts everything.
     pub(super) is_system: bool,
 }
 
@@ -111,7 +112,8 @@ pub fn grows(command: &Command) -> bool {
         Operation::Etcd(txn) => txn.stores(),
         Operation::Prepare(prepare) => prepare.share.txn.stores(),
         Operation::Decide(decide) => decide.share.txn.stores(),
-        // The data of a `Finish` was admitted with its `Prepare`.
+        // `Prepare` to `Replay` are the steps of two-phase commit. The data of a `Finish` was
+        // admitted with its `Prepare`.
         Operation::Finish(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)

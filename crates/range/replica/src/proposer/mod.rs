@@ -52,18 +52,18 @@ use crate::unapplied::{Unapplied, shortest_lifetime_ms};
 /// Time that an overloaded client is asked to wait.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// A command that is in the journals of a quorum and applied here.
+/// A command that is durable on a quorum and applied here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// One outcome per item of the command.
+    /// One outcome per operation of the command.
     pub outcomes: Vec<Outcome>,
-    /// The read point of the batch it was applied in, at the command's own revision: a
-    /// read at it or later sees the command, and a watch that continues from there
+    /// The state (log index and clock) of the batch it was applied in, with the command's own
+    /// revision: a read at it or later sees the command, and a watch that continues from there
     /// misses nothing that came after it.
     pub point: ReadPoint,
     /// Term of its entry.
     pub term: Term,
-    /// Epoch of the range when it was applied.
+    /// The range's epoch, which increases with each split, when it was applied.
     pub epoch: RangeEpoch,
 }
 
@@ -116,7 +116,8 @@ pub(crate) struct Proposal {
     keys_removed: u64,
     /// The shortest TTL of a key, lease or lock that it may create.
     lifetime_ms: Option<u64>,
-    /// Set for the `Mark` of a consistent cut, which waits in the queue until its gate has opened.
+    /// Set for the command that records a backup's consistent point. It blocks the queue until all
+    /// ranges of the backup have paused their writes.
     gate: Option<Box<ClosedGate>>,
     /// Set instead of `command` for a split, which has an entry of its own.
     split: Option<Box<ProposedSplit>>,
@@ -124,8 +125,8 @@ pub(crate) struct Proposal {
     responder: Responder,
 }
 
-/// A split on its way into the log. It keeps its permit until it is applied or discarded, even if
-/// its caller has given up.
+/// A split on its way into the log. It keeps its permit, which excludes other splits and membership
+/// changes, until it is applied or discarded, even if its caller has given up.
 struct ProposedSplit {
     split: Split,
     _permit: ChangePermit,
@@ -144,8 +145,10 @@ pub(crate) struct Proposer {
     leadership: Arc<Leadership>,
     range_budget: Arc<Admission>,
     node_budget: Arc<Admission>,
+    /// Decides whether commands that add data are accepted.
     growth: Arc<Growth>,
     reader: Reader,
+    /// Estimates how many keys the deletion of an interval removes.
     intervals: IntervalKeys,
     /// Threads that may wait for the disk.
     reads: Pool,

@@ -1,9 +1,9 @@
 //! Packs queued commands into Raft entries, and returns each command's outcome to its caller.
 //!
-//! The packer is one task of the replica. It waits until its reactor thread has nothing else to do,
-//! or at most a moment, and then puts all queued commands into one entry. Only a few entries are in
-//! flight at once, and commands that arrive meanwhile wait for the next. Batches thus grow with the
-//! load, and a single client never waits for a timer.
+//! A *command* is one write request. The packer is one task of the replica. It waits until its
+//! thread has nothing else to do, or at most a moment, and then puts all queued commands into one
+//! entry. Only a few entries are in flight at once, and commands that arrive meanwhile wait for the
+//! next. Batches thus grow with the load, and a single client never waits for a timer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,7 +44,7 @@ const SINGLES_MIN: u32 = 8;
 /// Interval at which a blocked packer checks that this leader still has its lease.
 const LEASE_POLL: Duration = Duration::from_millis(50);
 
-/// The responders of the commands of one entry.
+/// The channels to the callers of the commands of one entry.
 type Responders = SmallVec<[Responder; 1]>;
 
 /// The number of entries in flight, and a signal for the packer that one has ended.
@@ -95,7 +95,7 @@ struct Batch {
     bytes: usize,
     /// The shortest TTL that one of them may set.
     lifetime_ms: Option<u64>,
-    /// Set if the only command is a split.
+    /// Set if the only command splits the range (the shard).
     split: Option<Box<ProposedSplit>>,
 }
 
@@ -111,6 +111,7 @@ impl Batch {
         self.commands.push(command);
     }
 
+    /// Encodes the entry with its timestamp, and the lag of that timestamp behind wall time.
     fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> Encoded {
         assert!(self.split.is_none() || self.count == 1, "a split has an entry of its own");
         let envelope = match &self.split {
@@ -135,13 +136,16 @@ pub(crate) struct Packer {
     carried: Option<Box<Proposal>>,
     raft: Group,
     leadership: Arc<Leadership>,
+    /// Decides whether commands that add data are accepted.
     growth: Arc<Growth>,
     in_flight: Arc<InFlight>,
+    /// The entries in flight that start a TTL, for which reads may have to wait.
     unapplied: Arc<Unapplied>,
     /// Time for which openraft accepts a leader's writes although no quorum acknowledges it.
     lease: Duration,
     clock: Arc<dyn Clock>,
     journal: Arc<Journal>,
+    /// Wakes the leader of an idle range before an entry is proposed.
     sleep: Arc<Sleep>,
     batch: Batch,
     /// Number of the last entries in a row that carried a single command.

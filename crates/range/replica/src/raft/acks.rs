@@ -5,9 +5,10 @@
 //! has expired, it sends no heartbeats for two leases, in which theirs expire too. It then sends
 //! for two leases, in case they could not elect anyone, and so on.
 //!
-//! openraft has the same feature. But it does not know of the *shared heartbeats* with which an
-//! idle, *sleeping* leader replaces its own. It would take that leader for one without responses,
-//! and hold back the heartbeats that wake its range.
+//! openraft has the same feature, but it cannot be used. The leader of an idle range (shard)
+//! *sleeps*: it stops openraft's heartbeats, and its node sends one *shared heartbeat* for many
+//! ranges instead. openraft would take that leader for one without responses, and hold back the
+//! heartbeats that wake its range.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(crate) struct QuorumAcks {
     clock: Arc<dyn Clock>,
     lease: Duration,
     leadership: Arc<Leadership>,
-    /// Unset until openraft is built.
+    /// openraft's handle of the Raft group. Unset until openraft is built.
     raft: OnceLock<Group>,
     /// Term and sending time of the latest shared heartbeat that a quorum has accepted.
     shared_at: Mutex<Option<(Term, Duration)>>,

@@ -1,6 +1,8 @@
 //! Conversions between openraft's messages and the peer protocol.
 //!
 //! Messages of peers are checked here; one that lacks a field is refused, never given a default.
+//! Some also carry *range time*, the leader's clock by which the data of the range (the shard)
+//! expires.
 
 use holdfast_model::{ReplicaId, Term};
 use holdfast_wire::peer::v1 as peer;
@@ -51,6 +53,7 @@ pub(crate) fn append_to_wire(request: &AppendEntries, clock_ms: u64) -> peer::Ap
         commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(entry).collect(),
         clock_ms,
+        // A summary of the leader's log, which only the first append of a stream carries.
         runs: Vec::new(),
     }
 }

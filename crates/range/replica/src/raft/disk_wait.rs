@@ -1,8 +1,8 @@
 //! Distinguishes a slow disk from one that hangs, by timing the replica's writes to its log.
 //!
 //! openraft's *core*, its main task, awaits votes, truncations, and appends for which the journal
-//! has no space. Meanwhile it processes no messages. After a second, requests must therefore wait
-//! elsewhere or be refused, or they would fill memory.
+//! (the node's shared log) has no space. Meanwhile it processes no messages. After a second,
+//! requests must therefore wait elsewhere or be refused, or they would fill memory.
 //!
 //! A disk *hangs* if it has finished no sync for 5 s plus twice the latency of its last write, or
 //! for 30 s. After a write of 3 s, for example, a follower accepts heartbeats for 11 s without a
@@ -18,7 +18,8 @@ use crate::options::DISK_SILENCE_MAX;
 
 /// Time after which a waiting core is sent nothing more until it continues.
 const LONG: Duration = Duration::from_secs(1);
-/// Two writes in a row, each of which may wait for a sync that is in progress.
+/// Syncs that a vote may take: two writes in a row, each of which may first wait for a sync that is
+/// in progress.
 const SYNCS_ALLOWED: u32 = 4;
 /// Longest time without a sync for a disk whose last write was slow as well.
 const SLOW_DISK_SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -26,7 +27,8 @@ const SLOW_DISK_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The waits of one replica's core for the disk.
 pub(crate) struct DiskWait {
     clock: Arc<dyn Clock>,
-    /// Monotonic nanoseconds; `u64::MAX` while it does not wait.
+    /// The start of the current wait, monotonic nanoseconds; `u64::MAX` while the core does not
+    /// wait.
     since_nanos: AtomicU64,
     /// The end of the last wait, likewise; `u64::MAX` before the first one.
     ended_nanos: AtomicU64,

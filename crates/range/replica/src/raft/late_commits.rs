@@ -2,9 +2,10 @@
 //!
 //! Each entry that a follower receives also shows that the one before it is committed. Applying
 //! that entry at once costs a run of the state machine, a batch of the storage engine and a record
-//! in the journal, however little it carries. On a follower, only reads and watches wait for the
-//! result, and few followers have any. So the commit index is removed from the request, and
-//! openraft learns of it with a later one, unless something here waits for it.
+//! in the node's write-ahead log (the *journal*), however little it carries. On a follower, only
+//! reads and watches wait for the result, and few followers have any. So the commit index is
+//! removed from the request, and openraft learns of it with a later one, unless something here
+//! waits for it.
 //!
 //! Invariant: a commit is held back only if the log has entries after it. The leader sends the
 //! commit of the last entry in a request without entries, and heartbeats carry it as well; neither
@@ -56,8 +57,8 @@ fn commits_last(request: &AppendEntries) -> bool {
     request.entries.last().is_none_or(|last| last.log_id.index <= committed)
 }
 
-/// Returns the bytes of an entry. A change of the members, or a split, justifies an apply by
-/// itself.
+/// Returns the bytes of an entry. A change of the members, or a split of the shard, justifies an
+/// apply by itself.
 fn weight(entry: &Entry) -> usize {
     match &entry.payload {
         _ if codec::has_split(entry) => BYTES_WORTH,

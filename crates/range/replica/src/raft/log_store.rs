@@ -22,8 +22,8 @@ use prost::Message;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::append_batcher::AppendBatcher;
 use crate::health::Health;
-use crate::landing::AppendBatcher;
 use crate::leadership::LastStamp;
 use crate::options::ENTRY_BYTES_MAX;
 use crate::promises::{self, Promise};
@@ -34,7 +34,7 @@ use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
 /// Bytes read from the journal at a time if a whole range of entries is requested.
 const READ_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
-/// Newest entries that are searched for range time and its lag.
+/// Number of newest entries that are searched for a leader's timestamp.
 const STAMPED_ENTRIES_MAX: u64 = 64;
 /// Time an append waits before it tries a full journal again.
 const FULL_RETRY: Duration = Duration::from_millis(20);
@@ -47,11 +47,15 @@ type InlineEntries = [holdfast_journal::Entry; 1];
 #[derive(Clone)]
 pub(crate) struct LogStore {
     pub(crate) journal: Arc<Journal>,
+    /// Identifies this replica's log in the journal.
     pub(crate) group: GroupId,
+    /// The last appended, synced and committed indexes.
     pub(crate) tail: Arc<Tail>,
     pub(crate) health: Arc<Health>,
+    /// Times the waits for the disk, to detect one that hangs.
     pub(crate) disk_wait: Arc<DiskWait>,
-    pub(crate) landing: AppendBatcher,
+    /// Batches the appends of all replicas on this thread into one sync.
+    pub(crate) batcher: AppendBatcher,
     /// Threads that read entries which are no longer in memory.
     pub(crate) reads: Pool,
     /// The last vote whose sync was awaited. Only openraft's core saves votes.
@@ -112,7 +116,8 @@ impl LogStore {
         result
     }
 
-    /// Fails if the journal has retired the log: the journal then treats it as empty.
+    /// Fails if the journal has retired (permanently discarded) the log, which it then treats as
+    /// empty.
     fn check(&self) -> io::Result<()> {
         if self.journal.is_retired(self.group) {
             Err(self.failed(holdfast_journal::Error::GroupRetired(self.group)))
@@ -127,9 +132,9 @@ fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
     Ok(Entry { log_id: codec::from_journal(entry.position), payload })
 }
 
-/// Returns the range time stamped on the newest entry that has one. The lag of an older entry does
-/// not count: range time may have lost an outage since. Waits for the disk if they are not in
-/// memory.
+/// Returns the timestamp of the newest entry that has one, in *range time* (the clock by which data
+/// expires), with its lag behind wall time. The lag of an older entry is not used, because an
+/// outage may have increased the lag since. Waits for the disk if the entries are not in memory.
 pub(crate) fn last_stamp(journal: &Journal, group: GroupId, health: &Health) -> LastStamp {
     let state = journal.log_state(group);
     let Some(last) = state.last else { return LastStamp::default() };
@@ -173,7 +178,7 @@ impl LogStore {
         let health = Arc::downgrade(&self.health);
         let tail = Arc::downgrade(&self.tail);
         let group = self.group;
-        let landing = self.landing.clone();
+        let batcher = self.batcher.clone();
         let note_durable = self.disk_wait.time_write();
         Box::new(move |result: io::Result<()>| {
             if let Err(error) = &result
@@ -189,7 +194,7 @@ impl LogStore {
                         tail.synced(last.index);
                         note_durable();
                     }
-                    landing.add(flushed);
+                    batcher.add(flushed);
                 }
                 (result, _) => flushed.io_completed(result),
             }
@@ -353,6 +358,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // That the candidate has won is no new promise: no vote lies between the two, and the boot
         // delay protects its lease. Its entries follow this record in the journal.
         let is_promised = self.durable_vote.is_some_and(|known| known.leader_id == vote.leader_id);
+        // `defect!` is true only if a test enables that seeded bug. Here, a vote is granted before
+        // it is on disk.
         if is_promised || defect!(VOTE_NOT_DURABLE) {
             let saved = self.journal.save_vote(self.group, bytes, self.completion(None, None));
             return saved.map_err(|e| self.failed(e));
@@ -399,7 +406,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let (part, later) = rest.split_at(count);
             let mut part_done = (!later.is_empty()).then(|| self.completion(None, last));
             let done = if later.is_empty() { &mut all_done } else { &mut part_done };
-            match self.landing.append(&self.journal, self.group, part, done) {
+            match self.batcher.append(&self.journal, self.group, part, done) {
                 // All together may be more than the journal ever accepts at once.
                 Err(holdfast_journal::Error::Full { .. }) if count > 1 => count /= 2,
                 Err(error @ holdfast_journal::Error::Full { .. }) => {

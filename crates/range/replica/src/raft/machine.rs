@@ -3,14 +3,14 @@
 //! Entries are applied in batches on the replica's *reactor*, a thread that other ranges share, so
 //! apply never waits for a disk. Other threads first read the keys that the batch needs and that
 //! are not in memory. The engine flushes the result later, and only once the journal (the node's
-//! log) is durable up to the batch's *gate* position.
+//! log) is durable up to a position that the batch names, its *gate*.
 //!
 //! A *long* batch touches many keys, and is applied on another thread, so that it delays no
 //! heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry by
 //! entry. If apply fails with an error that is not the client's, the replica stops.
 //!
-//! A `Split` is the one entry that waits: it is a batch of its own, and is applied only after the
-//! new range has been *seeded* with this one's data.
+//! A `Split`, which divides the range (the shard), is the one entry that waits: it is a batch of
+//! its own, and is applied only after the new range has been *seeded* with this one's data.
 //!
 //! [`Progress`] publishes the results to the rest of the replica. They include when data is next
 //! *due* to expire, in *range time*, the clock with which leaders stamp their entries.
@@ -114,6 +114,7 @@ impl Due {
 pub(crate) struct Progress {
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
+    /// The range's epoch, which increases with each split.
     pub(crate) epoch: AtomicU64,
     /// Index of the last applied membership entry; `u64::MAX` if there is none. It is stored after
     /// the epoch.
@@ -128,11 +129,15 @@ pub(crate) struct Progress {
     looked_up: watch::Sender<()>,
     /// Notified when a read waits for the range clock to advance.
     pub(crate) clock_wanted: Notify,
+    /// The request, if any, to capture the state after one entry for a consistency check.
     pub(crate) captures: Captures,
+    /// The requests that wait for the locks of transactions.
     pub(crate) contention: Arc<Contention>,
+    /// The time for which a split has been waiting for its seed.
     pub(crate) seed_wait: SeedWait,
     /// Snapshots installed since the replica was opened.
     pub(crate) snapshots_installed: AtomicU64,
+    /// Distributes the applied changes to watches.
     pub(crate) hub: Arc<Hub>,
     pub(crate) leadership: Arc<Leadership>,
 }
@@ -377,6 +382,8 @@ impl Machine {
                 true => match long.run_if_room(move || with_patience(apply)).await {
                     Ok(applied) => applied,
                     // Nothing was applied.
+                    // `defect!` is true only if a test enables that seeded bug. Here, a full thread
+                    // pool stops the replica.
                     Err(PoolError::Full) if !defect!(POOL_REFUSAL_ENDS_REPLICA) => {
                         holdfast_runtime::sleep(LONG_QUEUE_PAUSE).await;
                         prepared = self.prepare(entries, has_callers).await?;

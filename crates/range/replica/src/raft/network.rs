@@ -64,7 +64,7 @@ const LOG_SPACE_POLL: Duration = Duration::from_secs(1);
 /// Pause before an interrupted snapshot continues.
 const RESUME_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the leader's range time, milliseconds.
+/// Returns the leader's *range time*, the clock by which data expires, in milliseconds.
 pub(crate) type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// State shared by all network objects of one replica.
@@ -78,28 +78,34 @@ pub(crate) struct NetworkShared {
     pub(crate) engine: Arc<Engine>,
     pub(crate) timings: Timings,
     pub(crate) disk_wait: Arc<DiskWait>,
-    /// The last term whose leader began a transfer, and until when the successor is awaited. A
-    /// lock, since transfers begin on any thread.
+    /// The last term whose leader began a leadership transfer, and until when the successor is
+    /// awaited. A lock, since transfers begin on any thread.
     pub(crate) successor_due: Mutex<Option<(Term, Deadline)>>,
-    /// Number of read rounds in flight: heartbeats go out at once while there are any. openraft
-    /// does not distinguish a probe for a read from a periodic heartbeat.
+    /// Number of *read rounds* in flight, in which a quorum confirms the leader for linearizable
+    /// reads. Heartbeats go out at once while there are any, because openraft does not distinguish
+    /// a round's heartbeat from a periodic one.
     pub(crate) rounds: AtomicUsize,
     /// Notified when a read is about to have openraft send a heartbeat to every member.
     pub(crate) probed: Notify,
     /// Log indexes at which snapshots in progress end: no entry after them may be purged.
     pub(crate) holds: Holds,
+    /// Holds back snapshots and membership changes around a split.
     pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
+    /// Finds the followers that are slow but keep up.
     pub(crate) pace: PaceTracker,
+    /// The progress of the snapshots that are being sent.
     pub(crate) transfers: Transfers,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) health: Arc<Health>,
+    /// Detects a peer that has committed different entries.
     pub(crate) forks: Forks,
     /// The end of the log, and the index up to which it is committed.
     pub(crate) tail: Arc<Tail>,
     pub(crate) time: LeaderClock,
     pub(crate) leadership: Arc<Leadership>,
+    /// The times at which a quorum has acknowledged this leader.
     pub(crate) acks: QuorumAcks,
 }
 
@@ -132,9 +138,9 @@ impl NetworkShared {
         GroupId { range: self.range, replica: self.replica }
     }
 
-    /// Whether a snapshot, in progress or just installed, may hold the log back. Once the journal
-    /// is three quarters full, a snapshot may not keep its oldest segment: clients are refused at
-    /// nine tenths.
+    /// Whether the log may be retained for a snapshot that is in progress or just installed. Once
+    /// the journal is three quarters full, this range may not keep the journal's oldest segment
+    /// from being reused: writes are refused at nine tenths.
     pub(crate) fn may_hold_log(&self) -> bool {
         let is_filling = self.journal.usage() > self.journal.limit() / 4 * 3;
         let is_pin = || self.journal.pins().iter().any(|(group, _)| *group == self.group());

@@ -15,8 +15,8 @@ use holdfast_lsm::Staging;
 
 use crate::error::{Error, Result};
 
-/// Opens the staging area in `dir` again, which holds all files that `manifest` names, and removes
-/// all other files in it. Waits for the disk.
+/// Opens the staging area in `dir` again, and removes the files that `manifest`, the snapshot's
+/// list of files, does not name. All that it names must be there. Waits for the disk.
 ///
 /// # Errors
 /// [`Error::Engine`], [`Error::Stopped`]: the files can no longer be used.

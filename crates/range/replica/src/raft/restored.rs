@@ -14,7 +14,7 @@ use holdfast_model::ReplicaId;
 /// no longer has the log retained.
 pub(crate) const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
-/// The followers for which more log is kept than for others.
+/// The followers that are catching up after a snapshot, each with its last sampled progress.
 #[derive(Debug, Default)]
 pub(crate) struct Restored(Mutex<BTreeMap<ReplicaId, Option<Position>>>);
 

@@ -7,7 +7,7 @@
 //!
 //! [`Instant`] is `env::Clock::monotonic` (CLOCK_BOOTTIME), so that leases count the time for which
 //! a process is paused. Timers only decide when to wake up, and are tokio's.
-#![allow(clippy::disallowed_methods)] // This is the adapter that the bans point to.
+#![allow(clippy::disallowed_methods)] // Other code reaches tokio through adapters like this one.
 
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};

@@ -48,7 +48,8 @@ pub(crate) struct SessionStream<S> {
     address: PeerAddress,
     /// The request taken from the input before the session was opened.
     first: Option<AppendEntries>,
-    /// A summary of the leader's log for the follower's fork detection. The first request takes it.
+    /// A summary of the leader's log, with which the follower checks that their committed histories
+    /// agree. The first request takes it.
     runs: Vec<peer::LogRun>,
     /// `None` once openraft has nothing more to send; the session then ends by itself.
     input: Option<S>,
@@ -58,10 +59,12 @@ pub(crate) struct SessionStream<S> {
     in_flight: VecDeque<u64>,
     /// Index of the last entry sent.
     sent: u64,
+    /// Follows the end and the commit index of the leader's log.
     subscription: Subscription,
+    /// The leader's clock by which data expires. Every request carries its time.
     time: LeaderClock,
     traffic: Arc<Traffic>,
-    /// Runs while openraft is not polled for requests.
+    /// The timer of a held-back commit. It runs while openraft is not polled for requests.
     held: Alarm,
     /// A commit that has waited long enough, and is sent without entries.
     due: u64,
@@ -70,6 +73,7 @@ pub(crate) struct SessionStream<S> {
     may_retain: RetentionCheck,
     /// Index that the follower is known to have matched.
     matched: u64,
+    /// Time without a response after which the session is given up.
     idle_max: Duration,
     /// Runs while responses are outstanding.
     check_timer: Alarm,
@@ -122,6 +126,8 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         if self.first.is_some() || self.subscription.has_entries(self.sent, context.waker()) {
             return true;
         }
+        // The commit index, if the whole log is committed. The follower reports whether it can
+        // wait.
         let committed = self.subscription.settled();
         if committed.is_some_and(|committed| !self.subscription.can_wait() || committed <= self.due)
         {

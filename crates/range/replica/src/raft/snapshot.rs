@@ -34,8 +34,8 @@ use crate::raft::staging::StagingDir;
 use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 
-/// Interval at which an installation checks whether the journal is durable up to the position that
-/// it needs.
+/// Interval at which an installation checks whether the journal (the node's write-ahead log) is
+/// durable up to the position that it needs, its *gate*.
 const GATE_POLL: Duration = Duration::from_millis(2);
 /// Pause before the next attempt to switch to a snapshot after the disk was full.
 const SWITCH_RETRY: Duration = Duration::from_millis(50);

@@ -30,9 +30,9 @@ use super::tail::Tail;
 use super::types::{
     Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
+use crate::append_batcher::AppendBatcher;
 use crate::deps::{ApplyPools, FatalHook};
 use crate::health::Health;
-use crate::landing::AppendBatcher;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
@@ -172,7 +172,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         health: health.clone(),
         tail: Tail::new(0),
         disk_wait: DiskWait::new(Arc::new(RealClock)),
-        landing: AppendBatcher::at_once(),
+        batcher: AppendBatcher::at_once(),
         reads: Pool::inline(),
         durable_vote: None,
     }

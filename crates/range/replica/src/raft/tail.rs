@@ -28,15 +28,16 @@ pub(crate) struct Tail {
     synced: AtomicU64,
     /// Index of the last entry that was applied since the replica was opened.
     applied: AtomicU64,
-    /// The time that the log spends in each [stage](Self::stage).
+    /// The time that the log spends in each [stage](Self::stage), for the latency breakdown of
+    /// requests.
     stages: Arc<StageClock>,
-    /// Index of the last `Split` that was appended; 0 if there was none. It may have been
-    /// truncated.
+    /// Index of the last `Split` (the entry that divides a shard) that was appended; 0 if there was
+    /// none. It may have been truncated.
     split: AtomicU64,
     /// Index of the last entry when the replica was opened.
     opened: u64,
-    /// The durable end of the journal while `synced` lags behind the log, and when it was first
-    /// seen.
+    /// While `synced` lags behind the log: the durable end of the journal (the node's shared log),
+    /// and when that value was first seen.
     lagging: Mutex<Option<(u64, Duration)>>,
     /// Sessions to wake, one for each other replica of the range. The lock is held
     /// while they are woken.
@@ -89,7 +90,7 @@ impl Tail {
         assert!(before <= index, "what is committed stays committed");
         self.stages.update(|| self.stage());
         if self.is_settled() {
-            // The others have a timer.
+            // Sessions whose follower can wait are woken by their own timer.
             let sessions = self.sessions.lock();
             let urgent = sessions.iter().filter(|s| !s.can_wait.load(Ordering::Acquire));
             urgent.for_each(|session| session.waker.wake());

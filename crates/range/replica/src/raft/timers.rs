@@ -14,8 +14,9 @@ use crate::raft::Group;
 
 /// The timers of one replica.
 pub(crate) struct Timers {
+    /// openraft's handle of the Raft group.
     raft: Group,
-    /// A lock, since a leader sleeps on its reactor and is checked by its node on another: the last
+    /// A lock, since the replica's thread and the node's periodic check both change them: the last
     /// change must also be the last that openraft sees.
     reasons: Mutex<Reasons>,
 }

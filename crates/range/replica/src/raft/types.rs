@@ -1,4 +1,4 @@
-//! openraft's type parameters for a range.
+//! openraft's type parameters for the Raft group of a range (one shard).
 
 use std::fmt;
 
@@ -58,7 +58,7 @@ pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
-/// A normal entry's payload: the encoded `kv::Envelope`.
+/// A normal entry's payload: the encoded `kv::Envelope`, a batch of commands (write requests).
 ///
 /// Encoded once at the leader; journal, wire and apply share these bytes.
 #[derive(Clone, PartialEq, Eq)]
@@ -83,13 +83,13 @@ pub struct RaftNode(pub(crate) NodeId);
 /// The result of applying one entry.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
-    /// Outcomes per command and item; empty for blanks and memberships.
+    /// One outcome per operation of each command; empty for blanks and memberships.
     pub(crate) outcomes: PerCommand<Vec<Outcome>>,
     /// The newest revision after each command.
     pub(crate) revisions: PerCommand<Revision>,
-    /// The read point of the batch the entry was applied in.
+    /// The revision, log index and clock after the batch the entry was applied in.
     pub(crate) point: ReadPoint,
-    /// The range's epoch after it.
+    /// The range's epoch after it, which increases with each split.
     pub(crate) epoch: u64,
 }
 

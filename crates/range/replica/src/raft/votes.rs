@@ -25,16 +25,20 @@ use crate::raft::network::NetworkShared;
 use crate::raft::types::VoteRequest;
 use crate::split::child;
 
+// `NetworkShared` is the state that all of a replica's connections to its peers share.
 impl NetworkShared {
-    /// Whether an election may be in progress here: the core waits for the disk, usually to save a
-    /// vote, or has done so within an election timeout. openraft counts that timeout from the start
-    /// of the wait, when the candidate cannot have won yet.
+    /// Whether an election may be in progress here: openraft's main task waits for the disk,
+    /// usually to save a vote, or has done so within an election timeout. openraft counts that
+    /// timeout from the start of the wait, when the candidate cannot have won yet.
     pub(crate) fn is_voting(&self) -> bool {
         let has_voted = self.disk_wait.has_waited_within(self.timings.election_min);
+        // `defect!` is true only if a test enables that seeded bug. Here, a new campaign starts
+        // while votes are being synced.
         (has_voted || self.awaits_successor()) && !defect!(CAMPAIGN_ABANDONED)
     }
 
-    /// Whether the successor of this term's leader may still be syncing its log or its vote.
+    /// Whether the voter chosen by a leadership transfer of this term may still be syncing its log
+    /// or its vote.
     pub(crate) fn awaits_successor(&self) -> bool {
         let term = self.leadership.info().term;
         self.successor_due.lock().is_some_and(|(of, until)| of == term && !until.has_passed())
@@ -59,7 +63,8 @@ impl NetworkShared {
             return Err(PeerError::Refused("an election is in progress".into()));
         }
         let request = convert::vote_request_to_wire(request, true);
-        // In the new child of a split, the voter may be restarting to install its initial data.
+        // In a range that a split has just created, the voter may be restarting to install its
+        // initial data.
         let repeats = || child::is_newborn(&self.journal, self.group());
         self.request(to, request, self.timings.election_max, repeats).await
     }
@@ -71,8 +76,10 @@ impl NetworkShared {
         request: &VoteRequest,
     ) -> Result<peer::VoteResponse, PeerError> {
         let is_transfer = request.leadership_transfer_from.is_some();
+        // Lets a simulation check that the candidate's own vote is durable.
         promises::report(self.group(), Promise::vote(&request.vote, is_transfer));
-        // A response that comes just after the victory still carries range time.
+        // Wait at least one election timeout: a response that comes just after the victory still
+        // carries the voter's time, from which a new leader starts its clock.
         let is_over = join(sleep(self.timings.election_min), self.acks.superseded(request.vote));
         let request = convert::vote_request_to_wire(request, false);
         let mut limit = self.timings.session_idle_max;

@@ -47,10 +47,10 @@ use crate::sleep::Sleep;
 use crate::split::child::seed_index;
 use crate::standstill::Standstill;
 
-/// Longest wait for the tasks of a stopping replica, and for its core.
+/// Longest wait for the tasks of a stopping replica, and for openraft's main task, its *core*.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One copy of a range. Clones are the same replica.
+/// One copy of a range (one shard). Clones are the same replica.
 #[derive(Clone)]
 pub struct Replica {
     pub(crate) inner: Arc<Inner>,
@@ -60,20 +60,28 @@ pub struct Replica {
 pub(crate) struct Inner {
     pub(crate) options: ReplicaOptions,
     pub(crate) group: GroupId,
+    /// The write-ahead log that all replicas of the node share.
     pub(crate) journal: Arc<Journal>,
     pub(crate) engine: Arc<Engine>,
+    /// Wakes the threads that flush and compact the storage engine.
     pub(crate) engine_work: Arc<dyn Fn() + Send + Sync>,
+    /// The node's budget of bytes in flight.
     pub(crate) admission: Arc<Admission>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
+    /// The files of a snapshot that is being received.
     pub(crate) staging: Arc<StagingArea>,
+    /// Threads for reads that wait for the disk.
     pub(crate) pool: Pool,
+    /// The single-threaded runtime of the replica's tasks.
     reactor: Handle,
     tasks: Tasks,
+    /// The clock and randomness for openraft's tasks.
     pub(crate) context: Arc<Context>,
     pub(crate) raft: Group,
     pub(crate) state: SharedMachine,
     pub(crate) reader: Reader,
+    /// The applied index, and the other results of apply.
     pub(crate) progress: Arc<Progress>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) health: Arc<Health>,
@@ -86,8 +94,11 @@ pub(crate) struct Inner {
     has_ended: Arc<AtomicBool>,
     pub(crate) network: Arc<NetworkShared>,
     pub(crate) proposer: Proposer,
+    /// The queue of linearizable reads that wait for a quorum to confirm the leader.
     pub(crate) rounds: Rounds,
+    /// The same for reads that may rely on the leader lease.
     pub(crate) lease_rounds: Rounds,
+    /// The staleness bounds that these confirmations have proven for follower reads.
     pub(crate) proofs: Arc<Proofs>,
     pub(crate) follower_reads: FollowerReads,
     pub(crate) renewals: Renewals,
@@ -97,15 +108,18 @@ pub(crate) struct Inner {
     pub(crate) heard_commit: AtomicU64,
     /// Time at which the replica was opened, monotonic.
     pub(crate) opened_at: Duration,
+    /// Whether the time after a restart has passed in which the replica must not vote.
     pub(crate) boot_delay_over: AtomicBool,
+    /// Whether it may have promised a leader, before the restart, not to vote for another.
     pub(crate) may_have_granted_lease: bool,
-    /// The time until which the empty child of a split waits for its initial data from its parent,
-    /// before it accepts a snapshot.
+    /// The time until which a replica that a split has created waits for its initial data from the
+    /// old range, before it accepts a snapshot.
     pub(crate) seed_deadline: OnceLock<Deadline>,
     /// Nodes whose connection is lost. A lock, since other threads report them.
     pub(crate) lost: Mutex<elections::Losses>,
+    /// Stops the timers while the range is idle.
     pub(crate) sleep: Arc<Sleep>,
-    /// Whether the range had a leader when `tend` was last called.
+    /// Whether the range had a leader at the node's last periodic check (`tend`).
     led: watch::Sender<bool>,
 }
 
@@ -123,12 +137,13 @@ impl Replica {
     /// Proposes a command and waits until it is committed and applied here.
     ///
     /// Commands that wait together share one entry. Validate the command before (`kv::validate`).
-    /// Items whose keys a transaction has locked wait outside the log. A `Decide` that is in the
-    /// log is awaited beyond `deadline`: its outcome is unknown only once its term is over.
+    /// Items (single operations) whose keys a transaction has locked wait outside the log. A
+    /// `Decide`, the commit step of a transaction across ranges, is awaited beyond `deadline` once
+    /// it is in the log: its outcome is unknown only once its term is over.
     ///
     /// # Errors
     /// All but [`ProposeError::Unknown`] mean that nothing was executed: the command may be sent
-    /// elsewhere. After `Unknown` only a session can find out the outcome.
+    /// elsewhere. After `Unknown`, only a retry in a client session can find out the outcome.
     pub fn propose<'a>(
         &'a self,
         command: &'a Command,
@@ -144,7 +159,7 @@ impl Replica {
     }
 
     /// Like [`Replica::propose`], but succeeds if any item was executed. `waited` then has the
-    /// error of the others. Items that have waited for a claim must pass `recheck`.
+    /// error of the others. Items that have waited for a transaction's lock must pass `recheck`.
     ///
     /// # Errors
     /// Those of [`Replica::propose`].

@@ -2,6 +2,9 @@
 //!
 //! The storage engine holds the applied state as of its last flush. The journal, the node's shared
 //! log, holds the Raft log and the vote. openraft applies the entries between the two again.
+//!
+//! When a range (one shard) splits, the old one is the *parent*, and the new one the *child*. The
+//! child is created empty, and is reopened once it has been *seeded* with the parent's data.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,7 +50,7 @@ use crate::split::child::{self, Heritage};
 use crate::split::holds::SplitHolds;
 use crate::split::seed::{self, Seeder};
 use crate::standstill::Standstill;
-use crate::{elections, keeper};
+use crate::{background, elections};
 
 /// The receiving ends of the callers' queues, for the tasks.
 struct Queues {
@@ -61,8 +64,8 @@ impl Replica {
     /// Opens a replica whose group exists in the journal and whose engine is open, and starts it.
     ///
     /// It resumes the log where the engine's durable state ends, and is passive until it hears
-    /// from a leader or may campaign. All its tasks run on `deps.reactor`; this may be called
-    /// anywhere.
+    /// from a leader or may campaign. All its tasks run on the thread `deps.reactor`; this may be
+    /// called anywhere.
     ///
     /// # Errors
     /// [`Error::Option`]; [`Error::Machine`], [`Error::Corrupt`]: the replica must be replaced;
@@ -72,7 +75,8 @@ impl Replica {
     }
 
     /// Opens the child of a split like [`Replica::open`], after [`StagedSeed::install`] has stopped
-    /// it. It keeps its vote, and campaigns at once if its parent leads.
+    /// it. It keeps its vote, and campaigns at once if its parent leads. `heritage` has that role
+    /// and the parent's clock.
     ///
     /// # Errors
     /// Those of [`Replica::open`].
@@ -86,8 +90,9 @@ impl Replica {
         Self::open_with(options, deps, None, Some(heritage))
     }
 
-    /// Opens a replica like [`Replica::open`], as the only member of its range. Its whole log and
-    /// the commands of `force` are durable and applied when this returns.
+    /// Opens a replica like [`Replica::open`], as the only member of its range, for disaster
+    /// recovery. Its whole log and the commands of `force` are durable and applied when this
+    /// returns.
     ///
     /// No other replica of the range may ever reach this one again, or commit anything.
     ///
@@ -136,12 +141,14 @@ async fn recover(
 ) -> Result<(StateMachine, Arc<Health>)> {
     let state = open_state(deps).await?;
     let group = GroupId { range: options.range, replica: options.replica };
+    // Makes the log continue from the applied state if it ends before that, as after a snapshot.
     close_gap(&deps.journal, group, state.applied().position)?;
     let health = new_health(group, deps, &state.reader());
     if let Some(force) = force {
         let applied = (state.applied().position, state.reader());
         force::append(force, (group, options.node), deps, applied, &health).await?;
     } else if deps.relatives.has_empty_child(group) {
+        // The split must not be replayed yet, because its child may be opened later.
         let (journal, applied) = (deps.journal.clone(), state.applied().point.index.0);
         let deferred = deps.pool.run(move || seed::defer_split(&journal, group, applied)).await;
         let deferred = deferred.map_err(|error| Error::Stopped(error.to_string()))?;
@@ -225,6 +232,8 @@ async fn open_here(
 /// Whether a lease that the replica granted before it was opened may still be valid.
 fn may_have_granted_lease(journal: &Journal, group: GroupId, heritage: Option<Heritage>) -> bool {
     let is_possible = heritage.is_none_or(|heritage| heritage.may_have_granted_lease);
+    // `defect!` is true only if a test enables that seeded bug. Here, a restarted voter votes at
+    // once.
     is_possible && journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE)
 }
 
@@ -240,7 +249,7 @@ fn new_log(
         tail: tail.clone(),
         health: health.clone(),
         disk_wait: disk_wait.clone(),
-        landing: deps.landing.clone(),
+        batcher: deps.landing.clone(),
         reads: deps.apply_pools.reads.clone(),
         durable_vote: None,
     }
@@ -436,7 +445,7 @@ impl Inner {
     fn start(self: &Arc<Self>, queues: Queues) {
         self.raft.run();
         self.spawn(elections::follow(self.clone()));
-        self.spawn(keeper::end_on_failure(self.clone()));
+        self.spawn(background::end_on_failure(self.clone()));
         self.spawn(elections::begin_campaigning(self.clone()));
         let lease = self.options.timings.election_max;
         let raft = self.raft.clone();
@@ -450,9 +459,9 @@ impl Inner {
         self.spawn_rounds(queues.reads, Assurance::Quorum);
         self.spawn_rounds(queues.lease_reads, lease);
         self.spawn(renewals::collect(self.clone(), queues.renewal_requests));
-        self.spawn(keeper::expire(self.clone()));
-        self.spawn(keeper::compact(self.clone()));
-        self.spawn(keeper::purge(self.clone()));
+        self.spawn(background::expire(self.clone()));
+        self.spawn(background::compact(self.clone()));
+        self.spawn(background::purge(self.clone()));
         self.spawn(probes::probe(self.clone()));
     }
 
@@ -489,13 +498,13 @@ mod tests {
     fn no_task_of_a_replica_without_work_takes_much_memory() {
         let tasks = [
             bytes_of(elections::follow),
-            bytes_of(keeper::end_on_failure),
+            bytes_of(background::end_on_failure),
             bytes_of(Packer::run),
             bytes_of(RoundTask::run),
             bytes_of(|(inner, disk_wait)| renewals::collect(inner, disk_wait)),
-            bytes_of(keeper::expire),
-            bytes_of(keeper::compact),
-            bytes_of(keeper::purge),
+            bytes_of(background::expire),
+            bytes_of(background::compact),
+            bytes_of(background::purge),
             bytes_of(probes::probe),
         ];
         assert!(tasks.iter().all(|bytes| *bytes <= 1_000), "{tasks:?} bytes");

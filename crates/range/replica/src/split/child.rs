@@ -23,11 +23,11 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The state that a child inherits when it is restarted for its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Heritage {
-    /// The range time of its parent on this node.
+    /// The parent's clock (by which data expires) on this node.
     pub(crate) time: Option<LeaderTime>,
-    /// Whether that parent leads.
+    /// Whether that parent leads, in which case the child campaigns at once.
     pub(crate) campaigns: bool,
-    /// Whether the stopped replica may have granted a lease that is still valid.
+    /// Whether the stopped replica may have promised a leader not to vote for another one yet.
     pub(crate) may_have_granted_lease: bool,
 }
 
@@ -40,6 +40,7 @@ impl Replica {
     }
 }
 
+// `Inner` is the state that a replica shares with its tasks.
 impl Inner {
     /// Whether this replica is a child without data. Cost: one comparison for any other replica.
     pub(crate) fn is_empty_child(&self) -> bool {
@@ -74,7 +75,8 @@ pub(crate) fn is_newborn(journal: &Journal, group: GroupId) -> bool {
 /// their seeds at about the same time, and openraft would pause after each failure to reach them.
 pub(crate) async fn lead_first(inner: Arc<Inner>) {
     let seed = *inner.progress.applied.borrow();
-    // The pre-vote avoids deposing a leader that was elected while this node was seeding.
+    // `elect(true)` starts with a pre-vote, which avoids deposing a leader that was elected while
+    // this node was seeding.
     if inner.may_have_granted_lease || inner.raft.trigger().elect(true).await.is_err() {
         return;
     }

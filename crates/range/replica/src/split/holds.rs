@@ -6,8 +6,8 @@
 //! that installed a snapshot or was moved would skip that entry. So the parent does neither
 //! meanwhile.
 //!
-//! The map lifts this restriction, not a further entry of the parent. Committing that entry could
-//! need the very replica that waits for a snapshot.
+//! The restriction ends when the map has the child, and needs no further entry of the parent.
+//! Committing such an entry could need the very replica that waits for a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,8 +27,10 @@ pub(crate) type ChangePermit = OwnedSemaphorePermit;
 
 /// The state from which the restrictions of one replica follow.
 pub(crate) struct SplitHolds {
+    /// Access to the node's cluster map.
     pub(crate) relatives: Arc<dyn Relatives>,
     reader: Reader,
+    /// The single [`ChangePermit`].
     changes: Arc<Semaphore>,
     /// The end of the log when a publication was first seen; only a seeded defect uses it.
     published_at: AtomicU64,
@@ -40,7 +42,8 @@ impl SplitHolds {
         Self { relatives, reader, changes, published_at: AtomicU64::new(u64::MAX) }
     }
 
-    /// Whether this replica has applied a split that the node's map lacks.
+    /// Whether this replica has applied a split that the node's map lacks. The range's epoch
+    /// increases with each split.
     pub(crate) fn is_unpublished(&self) -> bool {
         let has_split = self.reader.lineage().child.is_some();
         has_split
@@ -54,8 +57,11 @@ impl SplitHolds {
     /// Whether a snapshot that was taken before this call may be sent.
     pub(crate) fn allows_snapshot(&self, tail: &Tail) -> bool {
         if self.is_unpublished() {
+            // `defect!` is true only if a test enables that seeded bug. Here, a snapshot is sent
+            // before the split is published.
             return defect!(SNAPSHOT_BEFORE_PUBLISHED);
         }
+        // Seeded bug: snapshots wait for a further entry of the parent.
         if defect!(RELEASED_BY_ENTRY) && self.reader.lineage().child.is_some() {
             return tail.last_committed()
                 > self.published_at.fetch_min(tail.end(), Ordering::AcqRel);
@@ -64,6 +70,7 @@ impl SplitHolds {
     }
 }
 
+// `Inner` is the state that a replica shares with its tasks.
 impl Inner {
     /// Acquires the permit, and waits until every `Split` in the log is applied, even one that an
     /// earlier leader has proposed.

@@ -4,7 +4,7 @@
 //! * The *seed* is the child's first state: that of the parent just before its `Split` entry. It
 //!   consists of hard links to the parent's files, so no data crosses the network.
 //! * The *epoch* of a range increases with each split.
-//! * A split is *published* once the cluster map has the child.
+//! * A split is *published* once the cluster map, by which requests are routed, has the child.
 //!
 //! For example, range 7 has voters on nodes a, b and c, and splits off range 12:
 //! 1. Each node creates an empty replica of range 12.
@@ -21,10 +21,11 @@
 //! Invariants:
 //! * A `Split` is applied only after the node's child has data, or can never run again.
 //! * A `Split` or a membership is proposed only after the previous one is applied.
-//! * A `Split` is proposed only while no prepared part of a transaction is stored or in flight.
+//! * A `Split` is proposed only while no transaction of a two-phase commit is prepared here, or
+//!   being prepared.
 //! * Until the map has its child, a parent sends no snapshot and proposes no membership.
 //!
-//! `docs/internals/moves-and-splits.md` gives the schedule that needs each of these.
+//! `docs/internals/moves-and-splits.md` gives the sequence of events that needs each of these.
 
 pub(crate) mod child;
 pub(crate) mod holds;
@@ -166,6 +167,8 @@ impl Replica {
         if inner.admission.refuses_growth() || inner.journal.is_disk_full() {
             return Err(refused("the range is out of disk space"));
         }
+        // `defect!` is true only if a test enables that seeded bug. Here, a split ignores a change
+        // of the members.
         if !defect!(SPLIT_IGNORES_MEMBERS) {
             self.check_members(&split, planned_on)?;
         }

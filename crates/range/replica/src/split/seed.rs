@@ -11,8 +11,8 @@
 //!   opened, like a replica that has installed a snapshot, and is left alone.
 //!
 //! A parent with an empty child does not replay `Split` while its node starts, because the child
-//! may be opened later: it waits until a leader reports the commit. Below level 0, a seeded child
-//! loads indexes and filters only when reads need them.
+//! may be opened later: it waits until a leader reports the commit. For its LSM tables below level
+//! 0, a seeded child loads indexes and filters only when reads need them.
 
 use std::io;
 use std::sync::Arc;
@@ -51,6 +51,7 @@ pub(crate) const SEARCH_BYTES_MAX: u64 = 4 << 20;
 
 /// The dependencies of apply for a seed.
 pub(crate) struct Seeder {
+    /// Finds and seeds the child's replica on this node.
     pub(crate) relatives: Arc<dyn Relatives>,
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
@@ -62,13 +63,14 @@ pub(crate) struct Seeder {
 
 /// One attempt to seed a child.
 pub struct Seeding {
+    /// The records that turn the parent's state into the child's.
     seed: Seed,
     range: RangeDescriptor,
     parent: GroupId,
     child: GroupId,
     /// The term of the `Split`.
     term: Term,
-    /// The parent's point before the `Split`.
+    /// The parent's revision, log index and clock before the `Split`.
     before: ReadPoint,
     engine: Arc<Engine>,
     journal: Arc<Journal>,
@@ -82,10 +84,12 @@ pub struct Seeding {
 pub struct StagedSeed {
     files: Verified,
     dir: StagingDir,
+    /// The parent's clock (by which data expires), from which the child continues.
     time: Option<LeaderTime>,
     is_parent_leader: bool,
 }
 
+// `Machine` is the state machine through which openraft applies the parent's entries.
 impl Machine {
     /// Returns once the `Split` in `entry`, which is the next one, may be applied.
     ///
@@ -217,6 +221,8 @@ impl Seeding {
         }
         let files = files.map_err(Error::Engine)?;
         holdfast_env::sometimes!(CHILD_STAGED);
+        // `defect!` is true only if a test enables that seeded bug. Here, the child's clock starts
+        // at wall time.
         let time = match defect!(CHILD_CLOCK_FROM_WALL) {
             true => {
                 let wall_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(0);

@@ -1,5 +1,6 @@
-//! Records how long a splitting range has been trying to *seed* its new half with data, and why it
-//! has not succeeded. The replica applies nothing meanwhile, so its node reports a long wait.
+//! Records how long a splitting range (one shard) has been trying to *seed* its new half, the
+//! *child*, with data, and why it has not succeeded. The replica applies nothing meanwhile, so its
+//! node reports a long wait.
 
 use std::time::Duration;
 

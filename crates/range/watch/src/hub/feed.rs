@@ -42,6 +42,7 @@ pub(super) struct Feed {
 
 #[derive(Default)]
 struct Buffer {
+    /// Revisions and progress reports that the watch has not taken yet.
     items: VecDeque<Pending>,
     bytes: usize,
     waker: Option<Waker>,
@@ -59,8 +60,9 @@ impl Feed {
         Arc::new(Self { id, filter, from, buffer: Mutex::default(), items_total })
     }
 
-    /// Adds a revision, unless the buffer is full or has more than `bytes_max` bytes already.
-    /// Returns whether it did. A buffer without events accepts any revision.
+    /// Adds this watch's `share` of a revision, unless the buffer is full or has more than
+    /// `bytes_max` bytes already. Returns whether it did. A buffer without events accepts any
+    /// revision.
     ///
     /// The size of the new revision does not count. Otherwise a deletion of many keys would close
     /// every feed that is not empty, and each of those watches would read the revision again.
@@ -78,8 +80,8 @@ impl Feed {
         true
     }
 
-    /// Adds a progress report, or updates one that no event follows. Returns false if the feed is
-    /// closed.
+    /// Adds a progress report (everything up to `point` was delivered), or updates one that no
+    /// event follows. Returns false if the feed is closed.
     pub(super) fn report(&self, point: ReadPoint) -> bool {
         let mut buffer = self.buffer.lock();
         if buffer.complete_to.is_some() {

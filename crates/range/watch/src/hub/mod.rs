@@ -73,7 +73,7 @@ pub enum HubItem {
 enum Pending {
     /// A revision with some matching events, and the bytes that it counts for in the buffer.
     Shared(Arc<SharedRevision>, usize),
-    /// The matching events of a revision from history.
+    /// The matching events of a revision from history, perhaps without their long values.
     Past(Outline),
     Item(HubItem),
 }
@@ -104,6 +104,7 @@ pub struct WatchLimits {
 
 #[derive(Default)]
 struct HubState {
+    /// The feeds of the live watches, in an interval tree by key.
     live: Index,
     next_id: u64,
     watches: usize,
@@ -185,6 +186,8 @@ impl Hub {
             if feed.offer(share, if fits { self.limits.buffer_bytes_max } else { 0 }) {
                 reached += 1;
             } else if !defect!(WATCH_LOSES_WHEN_FULL) {
+                // `defect!` is true only if a test enables that seeded bug. Here, events are
+                // dropped if the buffer is full.
                 full.push(feed.clone());
             }
         }

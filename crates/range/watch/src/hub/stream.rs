@@ -46,6 +46,7 @@ enum Mode {
 /// covers.
 #[derive(Default)]
 struct History {
+    /// The events of each, perhaps without their long values.
     revisions: VecDeque<Outline>,
     complete_to: Revision,
 }
@@ -108,6 +109,7 @@ impl Hub {
         let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
         let oldest = reader.compacted();
         if next.0 < oldest.0 {
+            // `sometimes!` records for the simulation that a rare state was reached.
             holdfast_env::sometimes!(WATCH_COMPACTED);
             return Err(WatchError::Compacted { oldest });
         }
@@ -143,6 +145,7 @@ impl Hub {
         state.live.insert(feed.clone());
         assert!(state.live.count() <= state.watches, "every buffer belongs to a counted watch");
         if state.live.count() == state.watches {
+            // All watches are live, so none needs the cached history.
             self.history.evict();
         }
         Some(feed)
@@ -290,6 +293,8 @@ impl WatchStream {
                     Ok(pending) => pending,
                     Err(complete_to) => {
                         self.next = self.next.max(Revision(complete_to.0 + 1));
+                        // `defect!` is true only if a test enables that seeded bug. Here, the watch
+                        // restarts from its first revision.
                         if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
                             self.next = self.source.filter.from.unwrap_or(Revision(1));
                         }

@@ -30,7 +30,8 @@ pub struct AppendBatcher(Option<Arc<Batcher>>);
 
 struct Batcher {
     reactor: Handle,
-    /// Notifies the task that wakes the writer. That task exits when this is dropped.
+    /// Signals that appends are *held*: queued in the journal without waking its writer. The
+    /// receiving task *releases* them, by waking the writer, and exits when this is dropped.
     held: mpsc::Sender<()>,
     /// Appends that are durable since the last sync. A lock, since the journal has a thread of its
     /// own.
@@ -45,9 +46,9 @@ impl AppendBatcher {
     pub fn on(journal: &Arc<Journal>, reactors: impl IntoIterator<Item = Handle>) -> Vec<Self> {
         let batcher = |reactor| Arc::new(Batcher::new(reactor, Arc::downgrade(journal)));
         let batchers: Vec<_> = reactors.into_iter().map(batcher).collect();
-        let landings = batchers.iter().cloned().map(|batcher| Self(Some(batcher))).collect();
+        let handles = batchers.iter().cloned().map(|batcher| Self(Some(batcher))).collect();
         journal.set_synced(move || batchers.iter().for_each(|batcher| batcher.complete_appends()));
-        landings
+        handles
     }
 
     /// Returns one that has no reactor and waits for no other append.
@@ -56,7 +57,7 @@ impl AppendBatcher {
         Self(None)
     }
 
-    /// Appends like [`Journal::append_held`], together with all others of this pass of the reactor.
+    /// Queues entries in the journal, and wakes its writer at the end of this pass of the reactor.
     /// Must be called on the reactor.
     pub(crate) fn append(
         &self,
@@ -67,7 +68,7 @@ impl AppendBatcher {
     ) -> holdfast_journal::Result<()> {
         journal.append_held(group, entries, done)?;
         match &self.0 {
-            // If the channel is full, the release is due already.
+            // If the channel is full, the writer is about to be woken already.
             Some(batcher) => drop(batcher.held.try_send(())),
             None => journal.release(),
         }
@@ -107,7 +108,7 @@ impl Batcher {
 async fn release_after(mut passes: mpsc::Receiver<()>, journal: Weak<Journal>) {
     while passes.recv().await.is_some() {
         yield_now().await;
-        // This release also covers the appends since the first one.
+        // One wake-up also covers the appends since the first one.
         let _ = passes.try_recv();
         journal.upgrade().inspect(|journal| journal.release());
     }
@@ -130,10 +131,10 @@ mod tests {
     #[tokio::test]
     async fn appends_are_reported_together_once_their_sync_has_ended() {
         let batcher = Arc::new(Batcher::new(Handle::current(), Weak::new()));
-        let landing = AppendBatcher(Some(batcher.clone()));
+        let appends = AppendBatcher(Some(batcher.clone()));
         let mut reported = [(); 2].map(|()| {
             let (sender, reported) = TokioOneshot::channel();
-            landing.add(IOFlushed::signal(sender));
+            appends.add(IOFlushed::signal(sender));
             reported
         });
         holdfast_runtime::yield_now().await;
@@ -166,18 +167,18 @@ mod tests {
         journal.set_wake(move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
-        let landing = AppendBatcher(Some(Arc::new(Batcher::new(
+        let appends = AppendBatcher(Some(Arc::new(Batcher::new(
             Handle::current(),
             Arc::downgrade(&journal),
         ))));
         for index in 0..3 {
             while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
             wakes.store(0, Ordering::Relaxed);
-            let (landing, journal, seen) = (landing.clone(), journal.clone(), wakes.clone());
+            let (appends, journal, seen) = (appends.clone(), journal.clone(), wakes.clone());
             let append = move |group| {
                 let position = LogPosition { index, ..LogPosition::default() };
                 let entries = vec![Entry { position, payload: Bytes::from("entry") }];
-                landing.append(&journal, group, &entries, &mut Some(Box::new(drop))).unwrap();
+                appends.append(&journal, group, &entries, &mut Some(Box::new(drop))).unwrap();
                 seen.load(Ordering::Relaxed)
             };
             assert_eq!(append(groups[0]), 0);

@@ -46,16 +46,16 @@ const DUE_SLEEP_MAX: Duration = Duration::from_secs(60);
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
 /// Interval at which a replica checks whether log can be purged.
 const PURGE_EVERY: Duration = Duration::from_secs(2);
-/// Both of these checks happen only at multiples of this time, so that an idle node wakes up for
-/// many replicas at once.
+/// The compaction and purge checks happen only at multiples of this time, so that an idle node
+/// wakes up for many replicas at once.
 const CHECKS_STEP: Duration = Duration::from_millis(250);
 /// Longest wait for openraft to note that entries became durable.
 const SNAPSHOT_NOTED_MAX: Duration = Duration::from_secs(1);
-/// Log that is kept although all of it is durable, while the journal is less than half full, so
-/// that followers that lag a little need no snapshot.
+/// Log that is kept although all of it is durable, so that followers that lag a little need no
+/// snapshot. It applies while the journal (the node's shared log) is less than half full.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
 
-/// Stops the replica once it is retired, or cannot continue.
+/// Stops the replica once it is corrupt, or cannot continue. `inner` is the replica's shared state.
 pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
     inner.health.ended.notified().await;
     if inner.is_only_voter() {
@@ -66,6 +66,7 @@ pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
              keys from a backup"
         );
     }
+    // Cancels its watches.
     inner.progress.hub.stop();
     inner.end_raft().await;
 }
@@ -91,6 +92,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
         {
             let due_ms = inner.progress.due_ms();
             if due_ms > now_ms {
+                // Nothing is overdue, so the leader of this term may serve reads.
                 inner.leadership.settle(term);
                 let wait = Duration::from_millis(due_ms - now_ms).min(DUE_SLEEP_MAX);
                 tokio::select! {
@@ -114,6 +116,8 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
 async fn begin_term(inner: &Inner) {
     let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
     inner.leadership.start_clock(IDLE_WAIT_MAX).await;
+    // `defect!` is true only if a test enables that seeded bug. Here, a new leader does not wait
+    // for apply.
     if !defect!(TERM_SETTLED_BEFORE_APPLY) {
         // The sender lives as long as `inner`.
         let _ = inner.progress.applied.subscribe().wait_for(|applied| *applied >= last).await;
