@@ -118,7 +118,7 @@ impl Claims {
 
     /// Adds the claims of a transaction that is being prepared.
     pub(crate) fn add_part(&mut self, txn: &Txn) {
-        // `defect!` is true only if a test enables that seeded bug. Here, keys that are only
+        // `defect!` is true only if a test enables a seeded bug, in which keys that are only
         // compared are not claimed.
         if defect!(COMPARE_UNCLAIMED) { self.add_steps(txn) } else { self.add_txn(txn) }
     }

@@ -132,7 +132,7 @@ impl StateMachine {
         self.progress = Progress::load(&self.engine)?;
         let before = std::mem::take(&mut self.sessions);
         self.load()?;
-        // `defect!` is true only if a test enables that seeded bug. Here, the old sessions survive
+        // `defect!` is true only if a test enables a seeded bug, in which the old sessions survive
         // the snapshot.
         if defect!(SESSIONS_KEPT_OVER_SNAPSHOT) {
             self.sessions = before;

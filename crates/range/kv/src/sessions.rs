@@ -216,7 +216,7 @@ impl Sessions {
         work: &mut Working<'_>,
     ) -> std::result::Result<(), Refusal> {
         let is_closed = self.table.get(&client).is_some_and(|session| session.record.ended);
-        // `defect!` is true only if a test enables that seeded bug. Here, opening an existing
+        // `defect!` is true only if a test enables a seeded bug, in which opening an existing
         // session resets it.
         let reopens = defect!(SESSION_OPENED_ANEW) && !is_closed
             || defect!(CLOSED_SESSION_REOPENED) && is_closed;

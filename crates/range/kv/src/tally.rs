@@ -185,7 +185,7 @@ impl Tally {
     pub fn of_half(&self, half: Half) -> Self {
         let (lower, upper) = self.sizes.0.split_at(self.sizes.0.len() / 2);
         let sizes = match (self.sizes.0.as_slice(), half) {
-            // `defect!` is true only if a test enables that seeded bug. Here, both halves of a
+            // `defect!` is true only if a test enables a seeded bug, in which both halves of a
             // split report the whole size.
             (all, _) if defect!(HALVES_COUNT_DOUBLE) => all.to_vec(),
             (&[Sum { keys, bytes }], Half::Parent) => {

@@ -132,7 +132,7 @@ impl Parts {
     /// one.
     pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
-        // `defect!` is true only if a test enables that seeded bug. Here, a younger attempt waits
+        // `defect!` is true only if a test enables a seeded bug, in which a younger attempt waits
         // for an older one.
         let gives_way = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
         // Seeded bug: an ordinary write ignores claims.

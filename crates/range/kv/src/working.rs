@@ -745,7 +745,7 @@ impl<'a> Working<'a> {
             found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
         };
         merge(stored.filter(is_left), overlay, |key, found| {
-            // `defect!` is true only if a test enables that seeded bug. Here, expiry counts foreign
+            // `defect!` is true only if a test enables a seeded bug, in which expiry counts foreign
             // index entries toward its limit.
             let is_visited = is_owned(self.span, family, &key)
                 || family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED);

@@ -116,7 +116,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
 async fn begin_term(inner: &Inner) {
     let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
     inner.leadership.start_clock(IDLE_WAIT_MAX).await;
-    // `defect!` is true only if a test enables that seeded bug. Here, a new leader does not wait
+    // `defect!` is true only if a test enables a seeded bug, in which a new leader does not wait
     // for apply.
     if !defect!(TERM_SETTLED_BEFORE_APPLY) {
         // The sender lives as long as `inner`.

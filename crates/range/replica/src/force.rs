@@ -227,7 +227,7 @@ pub(crate) async fn append(
 ) -> Result<()> {
     let journal = &deps.journal;
     let applied = applied.map(|at| codec::to_journal(&codec::from_kv(at)));
-    // `defect!` is true only if a test enables that seeded bug. Here, entries that are not known to
+    // `defect!` is true only if a test enables a seeded bug, in which entries that are not known to
     // be committed are discarded.
     if defect!(LOG_END_DROPPED) {
         let known = journal.committed(group).max(applied).map(|position| position.index);

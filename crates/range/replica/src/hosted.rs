@@ -203,7 +203,7 @@ impl Hosted {
 }
 
 fn own_bytes(stats: &Stats) -> u64 {
-    // `defect!` is true only if a test enables that seeded bug. Here, both halves of a split report
+    // `defect!` is true only if a test enables a seeded bug, in which both halves of a split report
     // the whole size.
     if defect!(HALVES_COUNT_DOUBLE) { stats.held_bytes() } else { stats.own_bytes() }
 }

@@ -126,7 +126,7 @@ impl Replica {
         Box::pin(async move {
             let inner = &self.inner;
             inner.check_ready()?;
-            // `defect!` is true only if a test enables that seeded bug. Here, the new, still empty
+            // `defect!` is true only if a test enables a seeded bug, in which the new, still empty
             // range of a split does not vote.
             if defect!(EMPTY_CHILD_ABSTAINS) && inner.is_empty_child() {
                 return Err(Error::Stopped("it has no data yet".into()));

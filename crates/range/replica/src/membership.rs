@@ -283,7 +283,7 @@ impl Replica {
     async fn await_change(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
         let changing = async {
             self.inner.sleep.wake_for_entry().await;
-            // `defect!` is true only if a test enables that seeded bug. Here, the members change
+            // `defect!` is true only if a test enables a seeded bug, in which the members change
             // before the cluster map has the last split.
             if defect!(MOVE_BEFORE_PUBLISHED) {
                 return position_or_error(changing.await);

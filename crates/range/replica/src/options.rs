@@ -85,7 +85,7 @@ impl Timings {
     /// The age of a quorum's acknowledgement up to which lease reads are served: three quarters of
     /// the lease, so that clocks may drift apart by 10 % and more.
     pub fn lease_ack_age_max(&self) -> Duration {
-        // `defect!` is true only if a test enables that seeded bug. Here, the lease has no margin
+        // `defect!` is true only if a test enables a seeded bug, in which the lease has no margin
         // for clock drift.
         if defect!(LEASE_WITHOUT_DRIFT_MARGIN) {
             return self.election_max;

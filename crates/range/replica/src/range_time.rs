@@ -215,7 +215,7 @@ impl RangeTime {
             Some(lag_ms) => {
                 Some(Duration::from_millis(u64::try_from(lag_ms).unwrap_or(0)) + 2 * offset_max)
             }
-            // `defect!` is true only if a test enables that seeded bug. Here, range time starts at
+            // `defect!` is true only if a test enables a seeded bug, in which range time starts at
             // 0 if the leader's wall clock is off.
             None if origin.clock_ms == 0 || defect!(RANGE_TIME_STARTS_AT_ZERO) => Some(offset_max),
             None => None,

@@ -180,7 +180,7 @@ impl Replica {
         let _wait = stages::wait(Stage::Replication);
         loop {
             match deadline.limit(rounds.join()).await {
-                // `defect!` is true only if a test enables that seeded bug. Here, the commit index
+                // `defect!` is true only if a test enables a seeded bug, in which the commit index
                 // need not be applied first.
                 Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
                 Ok(Ok(found)) => {

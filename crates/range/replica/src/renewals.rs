@@ -200,7 +200,7 @@ impl Inner {
         self.fresh(leases)?;
         let _wait = stages::wait(Stage::Replication);
         let found = deadline.limit(self.lease_rounds.join()).await.ok()?.ok()?;
-        // `defect!` is true only if a test enables that seeded bug. Here, the commit index need not
+        // `defect!` is true only if a test enables a seeded bug, in which the commit index need not
         // be applied first.
         if *self.progress.applied.borrow() < found.index && !defect!(LEASE_READ_SKIPS_APPLY) {
             // Renewing by an entry instead would make the next caller find one in flight too.

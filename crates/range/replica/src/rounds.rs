@@ -126,7 +126,7 @@ pub(crate) struct RoundTask {
 impl RoundTask {
     /// Returns the number of tasks that must [`run`](Self::run) it.
     pub(crate) fn at_once() -> usize {
-        // `defect!` is true only if a test enables that seeded bug. Here, reads join a round that
+        // `defect!` is true only if a test enables a seeded bug, in which reads join a round that
         // is already in flight.
         if defect!(READ_JOINS_ROUND_UNDER_WAY) { 1 } else { ROUNDS_AT_ONCE }
     }

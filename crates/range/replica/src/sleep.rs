@@ -395,7 +395,7 @@ impl Replica {
         }
         inner.sleep.note_leader(true);
         inner.heard();
-        // `defect!` is true only if a test enables that seeded bug. Here, followers ignore the
+        // `defect!` is true only if a test enables a seeded bug, in which followers ignore the
         // clock of a sleeping leader.
         let clock_ms = if defect!(SLEEPER_TELLS_NO_TIME) { 0 } else { shared.clock_ms };
         inner.leadership.note_leader_time(info.term, clock_ms);

@@ -348,7 +348,7 @@ impl ReplicaHistory {
 
     fn find(&self, reader: &Reader, since: Revision) -> Result<Option<Arc<Segment>>, WatchError> {
         let oldest = reader.compacted();
-        // `defect!` is true only if a test enables that seeded bug. Here, compacted changes are
+        // `defect!` is true only if a test enables a seeded bug, in which compacted changes are
         // skipped silently.
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });

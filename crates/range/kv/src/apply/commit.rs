@@ -104,7 +104,7 @@ impl Applier<'_> {
     /// Whether a part has read `key` before its expiry at `due_ms`, and so keeps it from expiring.
     pub(super) fn is_preserved(&self, key: &Bytes, due_ms: u64) -> bool {
         let preserves = |part: &TxnPart| part.clock_ms < due_ms && part.claims.preserves(key);
-        // `defect!` is true only if a test enables that seeded bug. Here, a claimed key expires
+        // `defect!` is true only if a test enables a seeded bug, in which a claimed key expires
         // anyway.
         self.transactions.parts.iter().any(preserves) && !defect!(CLAIMED_KEY_EXPIRES)
     }

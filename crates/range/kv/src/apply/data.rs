@@ -293,7 +293,7 @@ impl Applier<'_> {
     /// Updates the expiry index after a change of a key's expiry or lease.
     pub(super) fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
         let ((old_ms, _), (new_ms, lease)) = (old, new);
-        // `defect!` is true only if a test enables that seeded bug. Here, the key's earlier expiry
+        // `defect!` is true only if a test enables a seeded bug, in which the key's earlier expiry
         // stays in the index.
         if old_ms != 0 && old_ms != new_ms && !defect!(EXPIRY_INDEX_KEPT) {
             self.work.unindex(&ExpiryEntry::new(old_ms, Subject::Key(key.clone())));

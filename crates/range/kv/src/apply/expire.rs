@@ -92,7 +92,7 @@ impl Applier<'_> {
         self.reattach(key, lease, LeaseId(0))?;
         let tombstone = Entry { key: key.clone(), revision, ..Entry::default() };
         // The index has entries only for stored keys.
-        // `defect!` is true only if a test enables that seeded bug. Here, the expired key stays in
+        // `defect!` is true only if a test enables a seeded bug, in which the expired key stays in
         // the count of keys.
         let existed = !defect!(EXPIRED_KEY_STILL_COUNTED);
         self.work.write(EventKind::Delete, tombstone, 0, Previous::OnDemand, existed);

@@ -129,7 +129,7 @@ impl Applier<'_> {
 
     /// Returns the result for a lease of another range. Only that range knows whether it is alive.
     fn foreign_renewal(&mut self, unrenewed: Renewal) -> Result<Renewal> {
-        // `defect!` is true only if a test enables that seeded bug. Here, a lease of another range
+        // `defect!` is true only if a test enables a seeded bug, in which a lease of another range
         // is reported as renewed.
         if !defect!(FOREIGN_LEASE_RENEWED) {
             return Ok(Renewal { is_foreign: true, ..unrenewed });

@@ -106,7 +106,7 @@ impl Applier<'_> {
         let mut lock = old.clone();
         self.advance_queue(&release.name, &mut lock)?;
         let is_caller = |contender: &Contender| {
-            // `defect!` is true only if a test enables that seeded bug. Here, an old token releases
+            // `defect!` is true only if a test enables a seeded bug, in which an old token releases
             // a newer grant.
             (release.token == 0 || contender.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
                 && (is_of(contender, &release.owner)

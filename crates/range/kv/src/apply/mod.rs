@@ -464,7 +464,7 @@ impl<'a> Applier<'a> {
             return outcome;
         }
         match &operation {
-            // `defect!` is true only if a test enables that seeded bug. Here, a suspended range
+            // `defect!` is true only if a test enables a seeded bug, in which a suspended range
             // refuses to finish transactions.
             _ if defect!(SUSPENDED_REFUSES) && self.backup.is_suspended => {}
             // Nothing may keep a transaction that has begun from finishing.

@@ -85,7 +85,7 @@ impl Applier<'_> {
         // Deletions from before the range began to record their times have no date.
         self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
-        // `defect!` is true only if a test enables that seeded bug. Here, prepared transactions
+        // `defect!` is true only if a test enables a seeded bug, in which prepared transactions
         // survive a change of the span.
         if current.is_some_and(|it| it.span != config.span) && !defect!(NARROWED_KEEPS_PART) {
             // Some keys of the prepared transactions may now belong to another range.

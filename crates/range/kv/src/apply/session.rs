@@ -83,7 +83,7 @@ impl Applier<'_> {
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
-        // `defect!` is true only if a test enables that seeded bug. Here, the session stores the
+        // `defect!` is true only if a test enables a seeded bug, in which the session stores the
         // refusal of a foreign item.
         if self.has_split_before()
             && items.iter().any(|item| self.is_foreign(item))

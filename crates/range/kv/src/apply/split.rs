@@ -110,7 +110,7 @@ impl Applier<'_> {
         }
         // The split is valid only for the membership entry on which it was planned.
         let members_since = membership.map_or(0, |index| index.0);
-        // `defect!` is true only if a test enables that seeded bug. Here, a split ignores a change
+        // `defect!` is true only if a test enables a seeded bug, in which a split ignores a change
         // of the members.
         if split.planned_on != members_since && !defect!(SPLIT_IGNORES_MEMBERS) {
             return refused(SplitObstacle::Members);

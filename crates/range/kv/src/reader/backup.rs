@@ -285,7 +285,7 @@ impl Reader {
         while page.bytes < bytes_max {
             let Some(change) = cursor.next_version()? else { break };
             let is_increment = page.since < page.upto;
-            // `defect!` is true only if a test enables that seeded bug. Here, an incremental backup
+            // `defect!` is true only if a test enables a seeded bug, in which an incremental backup
             // omits deletions.
             if change.value.is_none() && is_increment && defect!(INCREMENT_SKIPS_DELETIONS) {
                 continue;

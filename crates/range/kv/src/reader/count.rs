@@ -62,7 +62,7 @@ impl Reader {
         if !end.is_empty() && end <= start {
             return Ok((0, None));
         }
-        // `defect!` is true only if a test enables that seeded bug. Here, expired keys are counted.
+        // `defect!` is true only if a test enables a seeded bug, in which expired keys are counted.
         if (!self.may_hide_keys(view)? || defect!(HIDDEN_KEYS_COUNTED))
             && let Some(count) = self.count_by_sums(view, start, end)?
         {

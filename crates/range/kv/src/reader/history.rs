@@ -141,7 +141,7 @@ impl Reader {
         count_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
-        // `defect!` is true only if a test enables that seeded bug. Here, compacted changes are
+        // `defect!` is true only if a test enables a seeded bug, in which compacted changes are
         // skipped silently.
         if since.0.saturating_add(1) < self.compacted().0 && !defect!(WATCH_LOSES_COMPACTED) {
             return Err(Error::Compacted { oldest: self.compacted() });

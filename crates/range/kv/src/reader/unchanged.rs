@@ -95,7 +95,7 @@ impl Reader {
         let page = self.changes(since.revision, upto, EXAMINED_BYTES_MAX, false)?;
         let events = page.revisions.into_iter().flat_map(crate::RevisionEvents::unpack);
         let mut changed = events.map(|event| event.entry.key).filter(|key| keys.contains(key));
-        // `defect!` is true only if a test enables that seeded bug. Here, values are compared
+        // `defect!` is true only if a test enables a seeded bug, in which values are compared
         // instead of versions.
         if defect!(READ_COMPARES_VALUES) {
             let value = |key: &_, at| self.get(key, at).ok().flatten().map(|entry| entry.value);

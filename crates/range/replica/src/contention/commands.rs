@@ -237,7 +237,7 @@ impl Inner {
         }
         let in_flight = state.preparing().filter(|(_, other)| other.conflicts(claims));
         let in_flight = in_flight.map(|(other, _)| other).min();
-        // `defect!` is true only if a test enables that seeded bug. Here, a younger attempt waits
+        // `defect!` is true only if a test enables a seeded bug, in which a younger attempt waits
         // for an older one.
         let is_younger = in_flight.is_some_and(|other| other < attempt) && !defect!(YOUNGER_WAITS);
         let holder = match self.reader.parts().refusal(operation) {

@@ -85,7 +85,7 @@ impl Inner {
         let hold_max = if is_stuck { STUCK_SPLIT_HOLD_MAX } else { SPLIT_HOLD_MAX };
         let hold = (failed * 2).clamp(SPLIT_HOLD_MIN, hold_max);
         let is_free = |state: &State| state.preparing().count() == 0 && !self.reader.has_parts();
-        // `defect!` is true only if a test enables that seeded bug. Here, a split does not wait for
+        // `defect!` is true only if a test enables a seeded bug, in which a split does not wait for
         // prepared transactions.
         if !defect!(SPLIT_WHILE_PREPARED) && timeout(hold, contention.until(is_free)).await.is_err()
         {

@@ -88,7 +88,7 @@ impl Replica {
             holders = parts.map_or_else(Vec::new, |parts| {
                 parts.conflicting(&claims).filter(is_awaited).map(|part| part.attempt.id).collect()
             });
-            // `defect!` is true only if a test enables that seeded bug. Here, a read ignores later
+            // `defect!` is true only if a test enables a seeded bug, in which a read ignores later
             // claims, or all claims.
             if holders.is_empty()
                 || rounds > 0 && defect!(LATER_CLAIM_IGNORED)

@@ -91,7 +91,7 @@ impl Leadership {
         let wall = self.agreed_wall();
         let applied = self.applied_clock_ms.load(Ordering::Acquire);
         let mut times = self.times.lock();
-        // `defect!` is true only if a test enables that seeded bug. Here, entries are stamped with
+        // `defect!` is true only if a test enables a seeded bug, in which entries are stamped with
         // the local wall clock.
         if defect!(TTL_BY_LOCAL_CLOCK) && times.running.is_some() {
             return u64::try_from(self.clock.wall().as_millis()).ok().map(|ms| (ms, None));

@@ -358,7 +358,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // That the candidate has won is no new promise: no vote lies between the two, and the boot
         // delay protects its lease. Its entries follow this record in the journal.
         let is_promised = self.durable_vote.is_some_and(|known| known.leader_id == vote.leader_id);
-        // `defect!` is true only if a test enables that seeded bug. Here, a vote is granted before
+        // `defect!` is true only if a test enables a seeded bug, in which a vote is granted before
         // it is on disk.
         if is_promised || defect!(VOTE_NOT_DURABLE) {
             let saved = self.journal.save_vote(self.group, bytes, self.completion(None, None));

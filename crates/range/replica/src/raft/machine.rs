@@ -382,7 +382,7 @@ impl Machine {
                 true => match long.run_if_room(move || with_patience(apply)).await {
                     Ok(applied) => applied,
                     // Nothing was applied.
-                    // `defect!` is true only if a test enables that seeded bug. Here, a full thread
+                    // `defect!` is true only if a test enables a seeded bug, in which a full thread
                     // pool stops the replica.
                     Err(PoolError::Full) if !defect!(POOL_REFUSAL_ENDS_REPLICA) => {
                         holdfast_runtime::sleep(LONG_QUEUE_PAUSE).await;

@@ -32,7 +32,7 @@ impl NetworkShared {
     /// timeout from the start of the wait, when the candidate cannot have won yet.
     pub(crate) fn is_voting(&self) -> bool {
         let has_voted = self.disk_wait.has_waited_within(self.timings.election_min);
-        // `defect!` is true only if a test enables that seeded bug. Here, a new campaign starts
+        // `defect!` is true only if a test enables a seeded bug, in which a new campaign starts
         // while votes are being synced.
         (has_voted || self.awaits_successor()) && !defect!(CAMPAIGN_ABANDONED)
     }

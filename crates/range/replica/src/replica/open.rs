@@ -232,7 +232,7 @@ async fn open_here(
 /// Whether a lease that the replica granted before it was opened may still be valid.
 fn may_have_granted_lease(journal: &Journal, group: GroupId, heritage: Option<Heritage>) -> bool {
     let is_possible = heritage.is_none_or(|heritage| heritage.may_have_granted_lease);
-    // `defect!` is true only if a test enables that seeded bug. Here, a restarted voter votes at
+    // `defect!` is true only if a test enables a seeded bug, in which a restarted voter votes at
     // once.
     is_possible && journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE)
 }

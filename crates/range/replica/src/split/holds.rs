@@ -57,7 +57,7 @@ impl SplitHolds {
     /// Whether a snapshot that was taken before this call may be sent.
     pub(crate) fn allows_snapshot(&self, tail: &Tail) -> bool {
         if self.is_unpublished() {
-            // `defect!` is true only if a test enables that seeded bug. Here, a snapshot is sent
+            // `defect!` is true only if a test enables a seeded bug, in which a snapshot is sent
             // before the split is published.
             return defect!(SNAPSHOT_BEFORE_PUBLISHED);
         }

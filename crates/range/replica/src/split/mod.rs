@@ -167,7 +167,7 @@ impl Replica {
         if inner.admission.refuses_growth() || inner.journal.is_disk_full() {
             return Err(refused("the range is out of disk space"));
         }
-        // `defect!` is true only if a test enables that seeded bug. Here, a split ignores a change
+        // `defect!` is true only if a test enables a seeded bug, in which a split ignores a change
         // of the members.
         if !defect!(SPLIT_IGNORES_MEMBERS) {
             self.check_members(&split, planned_on)?;

@@ -221,7 +221,7 @@ impl Seeding {
         }
         let files = files.map_err(Error::Engine)?;
         holdfast_env::sometimes!(CHILD_STAGED);
-        // `defect!` is true only if a test enables that seeded bug. Here, the child's clock starts
+        // `defect!` is true only if a test enables a seeded bug, in which the child's clock starts
         // at wall time.
         let time = match defect!(CHILD_CLOCK_FROM_WALL) {
             true => {

@@ -186,7 +186,7 @@ impl Hub {
             if feed.offer(share, if fits { self.limits.buffer_bytes_max } else { 0 }) {
                 reached += 1;
             } else if !defect!(WATCH_LOSES_WHEN_FULL) {
-                // `defect!` is true only if a test enables that seeded bug. Here, events are
+                // `defect!` is true only if a test enables a seeded bug, in which events are
                 // dropped if the buffer is full.
                 full.push(feed.clone());
             }

@@ -293,7 +293,7 @@ impl WatchStream {
                     Ok(pending) => pending,
                     Err(complete_to) => {
                         self.next = self.next.max(Revision(complete_to.0 + 1));
-                        // `defect!` is true only if a test enables that seeded bug. Here, the watch
+                        // `defect!` is true only if a test enables a seeded bug, in which the watch
                         // restarts from its first revision.
                         if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
                             self.next = self.source.filter.from.unwrap_or(Revision(1));
