@@ -1,5 +1,10 @@
 //! Routes administrative requests from the gateway (the node's request router) to the components of
 //! this crate that serve them.
+//!
+//! A *cut* is one revision of each range (shard), which together form a consistent state for a
+//! backup or a scan. A *mark* makes a range retain the data of such a revision. The `follower`
+//! keeps this node's copy of the cluster's metadata current, and its `look_for_*` methods refresh a
+//! copy that lacks a keyspace or a range.
 
 use std::sync::Arc;
 
@@ -12,7 +17,7 @@ use holdfast_wire::v1;
 
 use crate::system::System;
 
-/// [`System`] as the API's [`ClusterAdmin`].
+/// Implements the API's [`ClusterAdmin`] on [`System`], the node's control plane.
 #[derive(Clone)]
 pub struct Admin(pub Arc<System>);
 
@@ -69,6 +74,7 @@ impl ClusterAdmin for Admin {
         call: &'a Call,
         request: v1::ClaimScheduleRequest,
     ) -> Reply<'a, v1::ClaimScheduleResponse> {
+        // `None` for the cluster's own identity. A user may change only its own backup schedules.
         let user = (!call.identity.is_system()).then(|| call.identity.name());
         Box::pin(async move { self.0.backups.claim(&request, user, call.deadline).await })
     }

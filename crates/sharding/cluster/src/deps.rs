@@ -3,6 +3,10 @@
 //!
 //! The server implements these traits. The loops of this crate see nothing else of the node, so
 //! that tests can run them without sockets and disks.
+//!
+//! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
+//! metadata. `Hosted` is a running replica on this node, and a `GroupId` names a range and one of
+//! its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,9 +54,9 @@ pub struct SystemDeps {
     pub transport: Arc<dyn OtherNodes>,
     /// The replicas.
     pub registry: Arc<dyn LocalReplicas>,
-    /// The same replicas, for a recovery.
+    /// The same replicas, with the operations that a recovery from a lost majority needs.
     pub recovering: Arc<dyn RecoveringReplicas>,
-    /// The load of the node's reactors and ranges.
+    /// The load of the node's reactors (the threads that run replicas) and ranges.
     pub loads: Arc<dyn Loads>,
     /// The node's copy of the cluster map.
     pub map: Arc<MapCache>,
@@ -116,7 +120,7 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// The replicas that do not run, each with the reason.
     fn not_running(&self) -> BTreeMap<GroupId, String>;
 
-    /// The retired ones among them: they are reported as damaged, so that they are replaced.
+    /// Those of them that are *retired*: they are reported as damaged, so that they are replaced.
     fn retired(&self) -> Vec<GroupId>;
 
     /// The forked replicas (whose committed history differs from their range's) whose files are
@@ -131,8 +135,8 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// All replicas with a log on this node, whether or not they run.
     fn logged(&self) -> Vec<GroupId>;
 
-    /// Begins a creation: replicas destroyed from now on, until the result is dropped, are not
-    /// created.
+    /// Begins a creation of replicas, and returns its guard. Until the guard is dropped, a replica
+    /// that is destroyed after this call cannot be created again.
     fn begin_creation(&self) -> Box<dyn Send + Sync>;
 
     /// Creates replicas; those that exist are left alone. After an error some may exist: repeat the

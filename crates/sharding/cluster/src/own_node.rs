@@ -41,7 +41,7 @@ pub struct OwnNode {
     awaited: Mutex<Option<Awaited>>,
 }
 
-/// The reason why a node has not read range 0 yet.
+/// The reason why a node has not yet read range 0, which stores the cluster's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Awaited {
     pub(crate) reason: String,
@@ -104,7 +104,7 @@ impl OwnNode {
     }
 
     /// Returns why the cluster cannot be changed, while this node takes part in a recovery from a
-    /// lost majority and thus stores its fence.
+    /// lost majority. For that time it stores a *fence*, a record that lists the lost nodes.
     pub(crate) fn unfinished_recovery(&self) -> Option<String> {
         let record = self.files.recovery();
         let lost = record.fence.as_ref()?.lost_node_ids.iter().map(u64::to_string);

@@ -1,5 +1,8 @@
 //! The composition root: builds the parts (features) of this crate, starts their control loops, and
 //! routes the requests of peers to them.
+//!
+//! A *control loop* is a background task that brings the cluster closer to the desired state in
+//! range 0, the range (shard) that stores the cluster's metadata.
 
 use std::sync::Arc;
 
@@ -54,9 +57,9 @@ pub struct System {
     pub quotas: Arc<Quotas>,
     /// The transfers of leadership.
     pub transfers: Arc<Transfers>,
-    /// This node's part in a recovery.
+    /// This node's side of a recovery from a lost majority.
     pub participant: Arc<Participant>,
-    /// The status of moves.
+    /// The status of replica moves.
     pub moves: Arc<MoveStatus>,
     /// The status of splits.
     pub splits: Arc<SplitStatus>,
@@ -64,17 +67,25 @@ pub struct System {
     pub verdicts: Arc<Verdicts>,
     /// The status and the readiness of this node.
     pub health: Arc<Health>,
+    /// Admits new nodes.
     pub(crate) admission: NodeAdmission,
     pub(crate) keyspaces: Keyspaces,
+    /// Captures all ranges at one instant, for backups and snapshot scans.
     pub(crate) cuts: Cuts,
     pub(crate) recovery: Coordinator,
+    /// Serves the commands that move replicas and drain nodes.
     pub(crate) commands: MoveCommands,
     pub(crate) split_commands: SplitCommands,
+    /// Compares the replicas of a range.
     pub(crate) checker: Arc<Checker>,
     creator: Arc<ReplicaCreator>,
+    /// The replacements of keyspaces, as in a restore, that are stalled.
     replacements: Arc<ReplacementProblems>,
+    /// Hashes this node's replicas for consistency checks.
     digests: Arc<DigestReader>,
+    /// The reasons why moves wait.
     waits: Arc<Waits>,
+    /// Runs the control loops.
     pub(crate) driver: Driver,
     pub(crate) context: Arc<Context>,
 }
@@ -206,6 +217,7 @@ impl SystemHandler for Arc<System> {
     fn refusal(&self, node: NodeId) -> Option<String> {
         let refusal = self.admission.refusal_of(node);
         if refusal.is_some() {
+            // Records that a simulation has reached this state.
             holdfast_env::sometimes!(REMOVED_NODE_REFUSED);
         }
         refusal

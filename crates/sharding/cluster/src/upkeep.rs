@@ -6,6 +6,10 @@
 //! matter which node did the previous round.
 //!
 //! While its disk hangs, a node only rejects writes that add data, and transfers its leaderships.
+//!
+//! A *round* is one pass of this loop, and `Hosted` is a replica on this node. A range's *apply
+//! version* selects how its state machine executes commands. The *child* of a split is its new
+//! range.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +46,9 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct RangeUpkeep {
     context: Arc<Context>,
     quotas: Arc<Quotas>,
+    /// Transfers leaderships away if this node has a fault.
     evacuation: Evacuation,
+    /// Isolates replicas whose data differs from that of their range.
     quarantine: Quarantine,
     balancer: Balancer,
     /// The last logged leader of each range.
@@ -80,7 +86,8 @@ impl RangeUpkeep {
     }
 
     async fn round(&mut self) {
-        // These come first: the later steps may write to ranges that refuse writes now.
+        // These come first: the later steps may write to ranges that refuse writes now. A range
+        // refuses writes that add data if its quota or its disk space is used up.
         self.quotas.refuse_growth_without_room();
         self.evacuation.evacuate().await;
         let records = self.context.system_range.load();
@@ -93,6 +100,7 @@ impl RangeUpkeep {
         let hosted = self.context.registry.hosted();
         let leading = hosted.values().filter(|h| h.leads());
         join_all(leading.clone().map(|hosted| self.configure(hosted, &records))).await;
+        // Where disk space is short, drop the history that is retained for backups.
         join_all(leading.map(|hosted| self.quotas.release_marks_without_room(hosted))).await;
         if let Err(error) = self.publish_copies(&records).await {
             tracing::debug!(%error, "copies are not published now");
@@ -112,7 +120,8 @@ impl RangeUpkeep {
         let apply_version = self.context.versions.apply_version().max(given);
         let may_split = apply_version >= APPLY_SPLITS && self.may_split(hosted, records);
         let settings = (wanted, apply_version, may_split);
-        // After a split in the meantime, the range refuses the command: its epoch is an older one.
+        // The epoch increases with each split. If the range splits meanwhile, it refuses this
+        // command for its old epoch.
         let (span, epoch) = match config {
             Some(now) if (now.history, now.apply_version, now.may_split) == settings => return,
             Some(config) => (config.span, config.epoch),

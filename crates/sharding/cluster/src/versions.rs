@@ -61,11 +61,12 @@ pub(crate) const AGREEMENTS: u32 = 5;
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
 /// The first version whose nodes require authentication during a bootstrap that enables it.
 pub(crate) const INITIAL_AUTH: u32 = 6;
-/// The first version in which schedules have a condition, and keep marks for more than a day.
+/// The first version in which backup schedules have a detailed status (*condition*), and make
+/// ranges retain their data for more than a day.
 pub(crate) const SCHEDULE_CONDITIONS: u32 = 6;
-/// The first version in which a replacement or a recovery makes leases stale.
+/// The first version in which a restore or a recovery keeps existing leases from being renewed.
 pub(crate) const STALE_LEASES: u32 = 6;
-/// The first version in which range 0 records recoveries and restores.
+/// The first version in which range 0 records recoveries and restores, the cluster's *lineage*.
 pub(crate) const LINEAGE: u32 = 6;
 /// The first version in which placement spreads each keyspace and follows requests. All nodes must
 /// want the same leaders, or they would transfer them back and forth.
@@ -77,7 +78,8 @@ pub(crate) const ZONE_TOLERANCE: u32 = 7;
 pub(crate) const LEADER_PREFERENCES: u32 = 7;
 /// The first version in which keyspaces record their owners, and users the previous CAs of tenants.
 pub(crate) const OWNERS: u32 = 7;
-/// The first version in which range 0 records the backups that it must not have forgotten.
+/// The first version in which range 0 records when backups began, so that a cluster can tell that
+/// it was rolled back to before one.
 pub(crate) const BEGUN_BACKUPS: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
@@ -87,13 +89,13 @@ const SPLIT_LIMITS: u32 = 6;
 const STALE_LOCKS: u32 = 7;
 /// The first apply version with which a range can split.
 pub(crate) const APPLY_SPLITS: u32 = 3;
-/// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
-/// nodes must have reached it.
+/// The first version in which LSM tables have summaries of their contents. Snapshots are copies of
+/// tables, so all nodes must have reached it.
 pub const SUMMARIES: u32 = 5;
 /// The first version in which forwarded reads share a stream.
 pub const READ_STREAMS: u32 = 6;
 
-/// The remedy for a cluster whose version does not know of moves.
+/// The remedy for a cluster whose version is too old for a request.
 pub(crate) const OLD_VERSION: &str =
     "finish the upgrade first (`holdfast cluster upgrade --finalize`)";
 

@@ -36,8 +36,8 @@ const LOW: f64 = 0.95;
 /// cluster, one empty node does not put any other far above its share.
 const VERY_LOW: f64 = 0.85;
 
-/// The same for the nodes that bootstrapped the cluster, which must also lack [`SHORTAGE_MIN`]
-/// average replicas. The hash ring leaves some of them with less than others.
+/// The same for the nodes that bootstrapped the cluster (founders), which must also lack
+/// [`SHORTAGE_MIN`] average replicas. The hash ring leaves some of them with less than others.
 const VERY_LOW_FOUNDER: f64 = 0.5;
 const SHORTAGE_MIN: f64 = 2.0;
 
@@ -104,8 +104,8 @@ impl<'a> Movable<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans moves between nodes until none helps or all snapshot slots are in use. `stable` are
-    /// the ranges that need no other move.
+    /// Plans moves between nodes until none helps, or the nodes are at their limit of concurrent
+    /// snapshots (their *slots*). `stable` are the ranges that need no other move.
     ///
     /// Nothing moves while the size of any range is unknown: a node would seem underloaded, and
     /// would later have to return what it received. The exception is a range that may never have a

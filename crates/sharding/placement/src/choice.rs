@@ -2,6 +2,9 @@
 //!
 //! Failure zones come first: only nodes in the zones with the fewest replicas of the range are
 //! candidates. Among those, the node whose load suffers least is chosen.
+//!
+//! A `Load` describes one node. It `syncs` if it responds and its logs advance, and `is_ready` if
+//! it can also receive a snapshot now. A range's `copy` is its last published membership.
 
 use holdfast_model::{NodeId, RangeId};
 

@@ -76,6 +76,7 @@ pub fn may_create(
     present: Option<ReplicaId>,
     removed: Option<ReplicaId>,
 ) -> Result<(), Refusal> {
+    // `is_enforced` is true unless a test disables the rule.
     if removed.is_some_and(|removed| replica <= removed) && is_enforced(Rule::NotedIds) {
         return Err(Refusal::Removed);
     }

@@ -29,7 +29,7 @@ pub struct Comparison<'a> {
     pub members: &'a BTreeSet<ReplicaId>,
     /// The contents of those that responded.
     pub contents: &'a BTreeMap<ReplicaId, Content>,
-    /// The lineages when all members were last seen to agree; empty if that is not known.
+    /// The lineage of each member when all were last seen to agree; empty if that is not known.
     pub agreed: &'a BTreeMap<ReplicaId, u64>,
     /// Whether the range gets or loses replicas.
     pub is_moving: bool,
@@ -101,7 +101,7 @@ pub fn judge(comparison: &Comparison<'_>) -> Judgement {
     let versions: BTreeSet<&str> = contents.values().map(|c| c.version.as_str()).collect();
     let agreeing = groups.into_values().max_by_key(BTreeSet::len).unwrap_or_default();
     let is_majority = agreeing.len() >= 2 && agreeing.len() * 2 > comparison.members.len();
-    // Digests of one version that differ are proof enough, whatever others have computed.
+    // A difference is proven only between digests that the same binary version computed.
     let is_proven = versions.iter().any(|version| {
         let mut of_version = contents.values().filter(|content| content.version == **version);
         let first = of_version.next();

@@ -106,6 +106,7 @@ fn find_target(
         least_loaded(&planner.loads, id, range, found)
             .ok_or_else(|| planner.margin_obstacle(range, &staying))
     };
+    // Prefer nodes that have not just taken over another member's address with an empty disk.
     match target(Load::is_settled).or_else(|_| target(any_node)) {
         Ok(to) => planner.loads.add(to, range),
         Err(Reason::CleaningUp) => {}
@@ -114,11 +115,12 @@ fn find_target(
     Ok(())
 }
 
-/// Whether `node`, which is being drained, can be removed permanently: no active replica record and
-/// no published membership lists it. The memberships alone would not do, since a published copy may
-/// lack a replica that votes.
+/// Whether `node`, which is being drained, can be removed permanently. In the cluster's metadata,
+/// neither an active replica record nor a range's copy of its membership may list it. The copies
+/// alone would not do, since one may be outdated and lack a replica that votes.
 pub fn can_remove(view: &ClusterView, node: NodeId) -> bool {
     let is_draining = view.nodes.get(&node).is_some_and(|node| node.state == NodeState::Draining);
+    // `defect!` is a seeded bug that only tests enable: the records are ignored.
     let holds_something = view.ranges.values().any(|range| {
         let mut records = range.records.replicas.values();
         range.copy.members.values().any(|host| *host == node)

@@ -1,4 +1,8 @@
-//! Chooses the initial nodes of new ranges (shards), such that no balancing is needed afterwards.
+//! Chooses the initial nodes (*homes*) of new ranges (shards), such that no balancing is needed
+//! afterwards.
+//!
+//! `Loads` has the load of every node, and `Spread` counts the new replicas on each. A node `stays`
+//! if it is active and not leaving, and `syncs` if it responds and its logs advance.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +28,7 @@ use crate::{ClusterView, Node, Range};
 ///
 /// A range without any node is left out.
 pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
+    // Three sets of candidates: `preferred` nodes, `all` that stay, and the `reachable` ones.
     let mut preferred = Loads::new(view);
     preferred.nodes.iter_mut().for_each(|load| load.takes_replicas &= load.is_settled());
     let only = |takes: fn(&Node) -> bool| {

@@ -29,6 +29,7 @@ pub(crate) struct Load {
     pub id: NodeId,
     /// Its index in [`Loads::nodes`].
     pub index: usize,
+    /// The index of its zone's name among the sorted names.
     pub zone: usize,
     /// Whether it may hold more replicas, now or soon.
     pub takes_replicas: bool,
@@ -38,12 +39,15 @@ pub(crate) struct Load {
     pub syncs: bool,
     /// The member whose address it took over with an empty disk, until that member is removed.
     pub predecessor: Option<NodeId>,
+    /// Whether it joined after the bootstrap of the cluster.
     pub has_joined: bool,
     pub weight_was_changed: bool,
     /// The fraction of the total load that it should have; 0 if it accepts no replicas.
     pub share: f64,
-    /// The multiple of its share that it has to hold because its zone is small; at least 1.
+    /// The multiple of its share that it has to hold because its zone is small, and ranges are
+    /// spread evenly over the zones; at least 1.
     pub zone_burden: f64,
+    /// Its current load.
     held: Amounts,
     /// Free disk space that no planned move has reserved, bytes.
     pub free_bytes: u64,
@@ -106,6 +110,7 @@ impl Loads {
         let mut loads = Self { nodes, zones, total: [0.0; 3], average_replica, keyspaces };
         view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = Range::default();
+        // Count the replicas of new ranges that have no leader yet.
         for node in view.unfounded.iter().flatten() {
             loads.total = sum(loads.total, amounts(&empty));
             loads.account(*node, &empty, 1.0);

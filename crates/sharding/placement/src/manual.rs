@@ -1,5 +1,9 @@
 //! Validates and plans a replica move that an operator requests: a range (shard), the source node,
 //! and optionally the target node.
+//!
+//! A range's `copy` is its membership as published in the cluster's metadata, and its *margin* is
+//! the voters and zones that it can lose without losing its quorum. A node `syncs` if it responds
+//! and its logs advance.
 
 use std::fmt;
 
@@ -139,6 +143,7 @@ fn check(
         return Err(CannotMove::FewerZones(id, to));
     }
     if !planner.keeps_margin(id, range, &[replica], &[to]) {
+        // A node that took over a member's address with an empty disk adds no margin yet.
         let succeeds = |predecessor| Reason::Succeeds { node: to, predecessor };
         return Err(CannotMove::Range(
             id,

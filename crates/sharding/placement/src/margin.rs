@@ -58,6 +58,7 @@ impl Planner<'_> {
     pub fn counts_on(&self, range: &Range, replica: ReplicaId) -> bool {
         let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
         load.is_some_and(|load| load.syncs && load.is_settled())
+            // Retired replicas are damaged ones.
             && !range.retired.contains(&replica)
     }
 
@@ -106,6 +107,7 @@ impl Loads {
     pub fn neighbours(&self, node: NodeId, others: &[NodeId]) -> usize {
         let zone = self.zone(node);
         let count = others.iter().filter(|other| self.zone(**other) == zone).count();
+        // `defect!` is a seeded bug that only tests enable: a zone counts only once.
         if defect!(ZONE_HOLDS_MAJORITY) { count.min(1) } else { count }
     }
 

@@ -55,13 +55,15 @@ impl Planner<'_> {
         };
         let counts = (1..=surplus(voters, wanted)).rev().filter(|count| voters - count != 2);
         let shrinking: Vec<Need> = counts.map(shrink).collect();
+        // The largest removal that keeps the range's fault tolerance.
         let safe = shrinking.iter().find(|need| {
             self.keeps_margin(id, range, &need.remove, &[]) && !self.vacates_zone(range, need)
         });
         let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
         let add = missing(voters, wanted);
         let hosts = if add > 0 { self.possible_hosts(range) } else { 0 };
-        // Four voters may have no move that keeps their zones, while five do.
+        // With four voters, no drain may be possible that keeps their zone tolerance. With five it
+        // is, so add the fifth first.
         let grows_first = add == 1 && voters > 3 && hosts >= wanted;
         let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
         let growth = (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add });

@@ -20,7 +20,8 @@ use crate::shortage::explained;
 use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, silence};
 
 /// A change of the records of range 0. It is written only if the records that it changes or deletes
-/// are still as in the view. A planned move also requires that of `sys/cluster`.
+/// are still as in the view. A planned move also requires that the record `sys/cluster`, which
+/// allocates ids, is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Write the planned move, replacing the current one if there is one, and the records. All this
@@ -65,8 +66,10 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
         } else if let Some(reason) = planner.waits_for_a_node(range) {
             planner.plan.waiting.insert(*id, reason);
         } else if range.is_splitting || !range.foreign.is_empty() {
-            // Do not balance it: a snapshot would include the other half of the split as well.
+            // It is splitting, or still shares files with the other half of a split. Do not balance
+            // it: a snapshot would include that half as well.
         } else if range.is_clean() && !range.is_doubtful {
+            // No leftovers of an earlier move, and no unresolved difference between replicas.
             stable.push(*id);
         }
     }

@@ -27,6 +27,7 @@ const BEGUN_AFTER: Duration = Duration::from_secs(10);
 /// The verdict on a planned move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Review {
+    /// Keep the move, with the reason why it waits if that is to be reported.
     Keep(Option<Reason>),
     Withdraw(Reason),
     Replace(PlannedMove),
@@ -36,6 +37,7 @@ pub(crate) enum Review {
 
 impl Planner<'_> {
     pub fn review(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> Review {
+        // `range.copy` is the membership as published in the cluster's metadata.
         let is_arriving = |id: &ReplicaId| !range.copy.is_voter(*id);
         let mut arriving = planned_move.add.iter().filter(|(newcomer, _)| is_arriving(newcomer));
         if let Some(reason) = arriving
@@ -51,6 +53,7 @@ impl Planner<'_> {
             return Review::Withdraw(Reason::LowersMargin);
         }
         let has_reason = self.has_reason(id, range, planned_move);
+        // The voter that most urgently needs replacing, unless this move removes it already.
         let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
         // A range that is growing finishes that first, which costs it nothing. But it cannot while
         // too few of its voters respond for the larger set.
@@ -58,7 +61,7 @@ impl Planner<'_> {
         let can_grow = self.view.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)
             || (voters == 1 && planned_move.add.len() > 1);
-        // A newcomer whose node is down replaces no member.
+        // A move whose newcomer is on a dead node is not redirected to replace another voter.
         let is_down = planned_move.add.values().any(|host| self.view.is_dead(*host));
         let is_free = !grows && !is_down;
         if let Some((cause, replica)) =

@@ -17,7 +17,7 @@ pub(crate) enum Rule {
     Position,
     /// Positions are ordered: a leader that is older than a plan leaves it alone.
     Order,
-    /// A node refuses ids up to the highest that was removed.
+    /// A node refuses to create a replica whose id is at most the highest one removed from it.
     NotedIds,
     /// An outgoing leader transfers its leadership instead of finishing the joint membership.
     HandOver,
@@ -25,6 +25,7 @@ pub(crate) enum Rule {
     SilentVoters,
 }
 
+/// Whether `rule` applies. `defect!` is true only if a test enables that seeded bug.
 #[cfg(not(test))]
 pub(crate) fn is_enforced(rule: Rule) -> bool {
     match rule {

@@ -41,13 +41,14 @@ pub(crate) fn replaced(
     let mut groups: Vec<BTreeSet<NodeId>> = groups.into_values().collect();
     groups.sort_by_key(|nodes| Reverse(silence(nodes)));
     // A group that cannot be replaced does not block the others.
+    // Prefer a group with a replica that can move. Otherwise take one that has any replica.
     let helped = groups.iter().find(|nodes| holds_ranges(view, loads, nodes, true));
     let stuck = || groups.iter().find(|nodes| holds_ranges(view, loads, nodes, false));
     helped.or_else(stuck).cloned().unwrap_or_default()
 }
 
-/// Whether some range has a voter on `nodes`; with `replaceable`, one that another node could
-/// replace, or that is being replaced. None can be in a range that has lost its majority.
+/// Whether some range (shard) has a voter on `nodes`. With `replaceable`, only voters count that
+/// another node could replace, or that are being replaced. That excludes ranges without a majority.
 fn holds_ranges(
     view: &ClusterView,
     loads: &Loads,

@@ -66,7 +66,7 @@ pub struct Leading<'a> {
     pub present: Option<&'a RangeRecords>,
     /// The other replicas, those to add included.
     pub peers: &'a BTreeMap<ReplicaId, Peer>,
-    /// The last entry that was committed a second ago.
+    /// The commit index of a second ago. A replica that has applied it counts as caught up.
     pub committed_before: LogIndex,
     /// Whether this node may send one more snapshot.
     pub has_slot: bool,
@@ -112,8 +112,9 @@ pub fn step(leading: &Leading<'_>) -> MoveStep {
     step
 }
 
-/// Whether a step keeps the invariants of this crate. A disabled rule is not checked, so that the
-/// model checker and the simulation have to notice its consequences.
+/// Whether a step keeps the invariants of this crate. `is_enforced` is false, and `defect!` true,
+/// only if a test disables a rule or enables a seeded bug. That rule is then not checked, so that
+/// the model checker and the simulation have to notice its consequences.
 fn is_safe(leading: &Leading<'_>, step: &MoveStep) -> bool {
     let membership = leading.membership;
     match step {

@@ -43,7 +43,7 @@ pub struct Node {
     pub silent_for: Duration,
     /// Whether another node has reached it recently.
     pub is_heard_by_others: bool,
-    /// The time for which its logs have not advanced because its journal is full.
+    /// The time for which its Raft logs have not advanced because its write-ahead log is full.
     pub stalled_for: Duration,
     /// Its free disk space for more ranges, bytes.
     pub room_bytes: u64,
@@ -100,9 +100,9 @@ pub struct Range {
     pub is_pinned: bool,
     /// The number of replicas wanted; ignored for range 0, which follows the number of nodes.
     pub replicas_wanted: usize,
-    /// The published copy of its membership.
+    /// Its membership, as its leader has last published it in range 0.
     pub copy: Membership,
-    /// Its records.
+    /// Its planned move, and the records of its replicas.
     pub records: RangeRecords,
     /// The node that leads it, if known.
     pub leader: Option<NodeId>,
@@ -115,12 +115,12 @@ pub struct Range {
     pub wrong: BTreeSet<ReplicaId>,
     /// Members with a bad sector. They are removed next.
     pub unreadable: BTreeSet<ReplicaId>,
-    /// Whether members differ without proof of which are wrong. Then none is removed without need,
-    /// until all of those in `wrong` are lost.
+    /// Whether members differ without proof of which are wrong. Then no member is removed without
+    /// need, until all of those in `wrong` are lost.
     pub is_doubtful: bool,
     /// Learners that have caught up, according to the leader. The others use a snapshot slot.
     pub caught_up: BTreeSet<ReplicaId>,
-    /// Whether a split is planned. A change of members would make it void.
+    /// Whether a split is planned. A change of members would cancel it.
     pub is_splitting: bool,
     /// Whether it is a half of an earlier split.
     pub has_split: bool,
@@ -290,6 +290,7 @@ pub fn margin_wanted<'a>(
     voters: usize,
     zones: impl Iterator<Item = &'a str> + Clone,
 ) -> Margin<&'a str> {
+    // `defect!` is a seeded bug that only tests enable: zones are ignored.
     let has_zones = !zones.clone().any(str::is_empty) && !defect!(ZONE_HOLDS_MAJORITY);
     Margin::wanted(voters, zones.map(|zone| if has_zones { zone } else { "" }))
 }

@@ -3,6 +3,8 @@
 //! The *newcomers*, the replicas that the move adds, must have caught up as learners. Enough of the
 //! remaining voters must respond to form a majority of the new set. A leader that is itself being
 //! removed transfers its leadership first.
+//!
+//! `Leading` is the leader's view of its range: its membership, and the state of its peers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,6 +42,7 @@ pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveS
     MoveStep::ChangeVoters(new)
 }
 
+/// Returns why the voters cannot change from `old` to `new` now. `staying` are in both sets.
 fn obstacle(
     leading: &Leading<'_>,
     planned_move: &PlannedMove,
@@ -53,7 +56,9 @@ fn obstacle(
     }
     let answering = staying.iter().filter(|id| lag(leading, **id).is_none()).count();
     let needed = majority(new.len());
-    // Without a newcomer, two voters are left that both have to respond.
+    // The staying voters that respond must be a majority of the new set. Replacing one of two
+    // voters is exempt, because only one stays. A move that only removes voters is not: if it
+    // leaves two, both must respond. `is_enforced` is true unless a test disables the rule.
     let needs_majority = new.len() > 2 || planned_move.add.is_empty();
     let needs_majority = needs_majority && old.len() > 1 && is_enforced(Rule::SilentVoters);
     if needs_majority && answering < needed {
@@ -63,6 +68,7 @@ fn obstacle(
         return None;
     }
     if new.len() == 2 {
+        // A single voter never becomes two: the loss of either would stop the range.
         return Some(Reason::ThirdNodeIsMissing);
     }
     let connected_for = |id| leading.peers.get(&id).and_then(|peer| peer.connected_for);
@@ -76,6 +82,7 @@ fn lag(leading: &Leading<'_>, replica: ReplicaId) -> Option<Reason> {
         return None;
     }
     match leading.peers.get(&replica) {
+        // `defect!` is a seeded bug that only tests enable: the connection is not checked.
         Some(peer) if peer.connected_for.is_some() || defect!(SILENT_NEWCOMER_VOTES) => {
             (peer.applied < leading.committed_before).then_some(Reason::CatchingUp(replica))
         }

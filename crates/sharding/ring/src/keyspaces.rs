@@ -6,6 +6,9 @@
 //! if two keyspaces each have 2 leaders on node a and 1 on node b, one trade turns the totals 4 and
 //! 2 into 3 and 3. Chains of trades balance the totals. Each chain lowers the sum of their squares,
 //! so the search terminates.
+//!
+//! A `Placement` lists the nodes of each range, and a `Layout` assigns the leaders of one keyspace.
+//! Nodes and keyspaces are given by their indexes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

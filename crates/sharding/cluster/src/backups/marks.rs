@@ -1,7 +1,9 @@
 //! Releases the marks of a holder, such as a backup schedule.
 //!
-//! A mark is a revision whose data a range retains for a backup. A consistent cut sets one in each
-//! range. The release is tracked by span (arc of the hash ring), since ranges may split meanwhile.
+//! A mark is a revision whose data a range (shard) retains for a backup. Each backup sets one in
+//! every range, at its *cut*: the consistent state that it copies. The release is tracked by span
+//! (arc of the hash ring), since ranges may split meanwhile. The ranges are listed in `Records`, a
+//! copy of the cluster's metadata in range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +26,9 @@ type Unreleased = BTreeMap<(u64, u64), u64>;
 
 impl BackupSchedules {
     /// Releases marks in every range of the keyspaces. Without names, that includes suspended
-    /// keyspaces, which may have been marked before they were replaced. A child that has inherited
-    /// the marks is waited for until it is published.
+    /// keyspaces (those that reject all clients), which may have been marked before a restore
+    /// replaced them. The new range of a split inherits the marks, so this waits until range 0
+    /// lists (*publishes*) it.
     ///
     /// # Errors
     /// The first error of a range. The other ranges have released their marks nevertheless.
@@ -54,6 +57,7 @@ impl BackupSchedules {
             for (keyspace, wanted, outcome) in released {
                 match outcome {
                     Ok(Outcome::Marked { span, .. }) if !span.covers(wanted) => {
+                        // The range has split, so the rest of the span belongs to a new range.
                         left.insert((keyspace, span.end), wanted.end);
                     }
                     outcome => failure = failure.or(outcome.err()),

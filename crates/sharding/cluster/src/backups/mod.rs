@@ -5,6 +5,9 @@
 //! A process becomes the runner by *claiming* the schedule, and must keep renewing that claim. A
 //! *mark* is a revision whose data a range retains for a backup.
 //!
+//! A schedule's *condition* is its detailed status: the last failure, known damage of its backups,
+//! and the requests for further backups. A backup's *cut* is the consistent state that it copies.
+//!
 //! Invariants:
 //! * A schedule has at most one runner. Its record is attached to a lease in range 0, so it expires
 //!   by range time (the range's replicated clock), regardless of wall clocks.
@@ -40,13 +43,15 @@ use crate::versions::{BEGUN_BACKUPS, SCHEDULE_CONDITIONS};
 
 pub(crate) use schedule::{describe_all, marks_kept_ms};
 
-/// Time limit for releasing the marks of retired schedules. Those that remain expire.
+/// Time limit for releasing the marks of idle schedules that were deleted to admit a new one. The
+/// marks that remain expire.
 const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Serves the requests about backup schedules.
 pub struct BackupSchedules {
     context: Arc<Context>,
-    /// The node's own gateway. Weak for the same reason as in [`SystemRange`].
+    /// The node's own gateway (request router), which serves leases. Weak, to avoid a reference
+    /// cycle: see [`SystemRange`].
     leases: OnceLock<Weak<dyn Lease>>,
 }
 
@@ -109,7 +114,8 @@ impl BackupSchedules {
     }
 
     /// Changes the condition of a schedule, and returns the schedule. Returns `None` if there is no
-    /// such schedule, or if not all nodes would preserve a condition yet.
+    /// such schedule, or if some node may still be at a cluster version that would drop the
+    /// condition.
     pub(crate) async fn update(
         &self,
         request: &v1::UpdateScheduleRequest,
@@ -121,6 +127,7 @@ impl BackupSchedules {
         }
         let mut request = request.clone();
         if self.context.versions.current() < BEGUN_BACKUPS {
+            // Older cluster versions cannot store these two fields.
             (request.begun_cut_wall_ms, request.forgotten_cut_wall_ms) = (0, None);
         }
         let name = &request.name;

@@ -2,6 +2,9 @@
 //!
 //! A job that backs up into a new directory on each run leaves one schedule behind per run. Without
 //! this cleanup, such a job would reach the limit of schedules.
+//!
+//! A schedule is *idle* if no process has claimed it as its runner. With an `interval_ms` of 0, it
+//! expects no further backup.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::BackupScheduleRecord;
@@ -37,7 +40,8 @@ pub(super) fn retired<'a>(
     if others.count() - expired.len() < SCHEDULES_MAX {
         return Ok(expired);
     }
-    // A schedule with another interval is no earlier run of the same job, and must remain late.
+    // A schedule with a different interval belongs to another job. It is kept, so that its missing
+    // backup is still reported as late.
     let displaced = idle
         .filter(|(_, old)| new.owner.is_empty() || old.owner == new.owner)
         .filter(|(_, old)| old.interval_ms == 0 || old.interval_ms == new.interval_ms)
@@ -50,10 +54,12 @@ pub(super) fn retired<'a>(
     })
 }
 
+/// Returns the wall time of the last backup, or without one, the time since which one is expected.
 fn used_ms(record: &BackupScheduleRecord) -> u64 {
     record.last.as_ref().map_or(record.expected_since_ms, |last| last.cut_wall_ms)
 }
 
+/// Whether the schedule's backups were reported as damaged.
 fn is_damaged(record: &BackupScheduleRecord) -> bool {
     record.condition.as_ref().is_some_and(|condition| !condition.damage.is_empty())
 }

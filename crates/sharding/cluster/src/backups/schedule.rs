@@ -3,6 +3,9 @@
 //!
 //! The *runner* is the process that has claimed the schedule. The time of a backup is that of its
 //! *cut*, the consistent state that it copies. Ranges retain that state through *marks*.
+//!
+//! The schedule's *condition* is its detailed status: the last failure, known damage, and the
+//! numbered requests for an extra backup.
 
 use std::time::Duration;
 
@@ -59,13 +62,16 @@ pub(super) fn updated(
     new
 }
 
-/// Returns the record after a report, or a request for a backup.
+/// Returns the record with its condition updated, after a runner's status report or a request for
+/// an extra backup.
 pub(super) fn reported(
     old: &BackupScheduleRecord,
     request: v1::UpdateScheduleRequest,
 ) -> BackupScheduleRecord {
     let was = old.condition.clone().unwrap_or_default();
     let requested = was.requested + u64::from(request.request || request.request_full);
+    // The number of the last accepted, served or failed request only rises, and never exceeds that
+    // of the last request.
     let raised = |old: u64, new: u64| old.max(new.min(was.requested));
     let condition = v1::ScheduleCondition {
         store: request.store.unwrap_or(was.store),

@@ -1,7 +1,9 @@
 //! Automatic bootstrap from `cluster.founders`, without `holdfast cluster init`.
 //!
 //! The founders are the initial nodes of the cluster. The seeds are the configured peers that an
-//! empty node probes for an existing cluster. The parent module describes the bootstrap plan.
+//! empty node probes for an existing cluster. The bootstrap *plan* fixes the cluster id, the node
+//! ids and the first ranges (shards). *Range 0* stores the cluster's metadata, and a node's cluster
+//! map has revision 0 until the node has read that range.
 //!
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its
@@ -83,7 +85,7 @@ impl Bootstrap {
         stuck_deadline: &mut Option<Deadline>,
     ) -> Result<(), Awaited> {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
-        // Probed without the lock, which a node needs to join, and `cluster init` too.
+        // Probe without the `in_progress` lock, which would block a join and `cluster init`.
         if self.load_plan().await.map_err(failed)?.is_none() {
             if self.context.own.membership().is_some() && self.context.map.peek().revision.0 > 0 {
                 return Ok(());

@@ -38,6 +38,7 @@ impl Joiner {
     /// # Errors
     /// [`Refusal`]: the node is still empty, or a retry makes it a member.
     pub(super) async fn join_through(&self, seed: &Seed) -> Result<(), Refusal> {
+        // A stored plan means that this node has begun to bootstrap a cluster itself.
         if let Some(plan) = self.bootstrap.load_plan().await.map_err(|error| error.to_string())? {
             return Err(begun(&plan, seed.cluster));
         }
@@ -46,6 +47,8 @@ impl Joiner {
         // this cluster version allows.
         let files = self.context.files.clone();
         let version = seed.version;
+        // The newcomer flag makes the readiness check stricter, until the node has first been
+        // ready.
         let raised = self
             .context
             .pool

@@ -6,9 +6,10 @@
 //!
 //! Invariants:
 //! * A lost founder never gets its id again, and the stored plan never changes.
-//! * All remaining replicas initialize a range that a lost founder was to lead. One is not enough,
-//!   because a replica refuses if it has already voted for the lost founder. Several are safe: they
-//!   begin with the same members, and nothing is committed before a majority has elected one.
+//! * If a range's first leader is lost, all its remaining replicas initialize the range. One would
+//!   not be enough, because a replica refuses if it has already voted for the lost founder. Several
+//!   are safe: they begin with the same members, and nothing is committed before a majority has
+//!   elected one.
 //! * A bootstrap in which a range has lost its majority is not finished, so no client can have
 //!   written to its cluster.
 

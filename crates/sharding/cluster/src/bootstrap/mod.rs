@@ -32,8 +32,8 @@
 //! node therefore serves only administrators until it has read range 0, where authentication is
 //! enabled.
 
+mod checks;
 mod founders;
-mod guards;
 mod join;
 mod losses;
 mod seeds;
@@ -336,6 +336,7 @@ impl Bootstrap {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), PlanError> {
+        // `defect!` is a seeded bug that only tests enable: a finished bootstrap is repeated.
         if !self.is_bootstrapped(plan, deadline).await? || defect!(FOUNDING_RESUMED_LATE) {
             self.take_steps(plan, deadline).await?;
         }

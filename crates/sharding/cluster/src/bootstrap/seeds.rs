@@ -6,7 +6,7 @@
 //! seeds.
 //!
 //! An unreachable seed may or may not have data. `cluster init` continues without it unless it is a
-//! founder, an initial node in `cluster.founders` (`guards.rs`). An automatic bootstrap waits for
+//! founder, an initial node in `cluster.founders` (`checks.rs`). An automatic bootstrap waits for
 //! it (`founders.rs`).
 
 use std::future::ready;
@@ -26,7 +26,7 @@ use crate::shared::Context;
 /// Maximum number of concurrent probes.
 const CONCURRENT_PROBES: usize = 64;
 /// Pause between two rounds. During a bootstrap, the other nodes may become members a moment before
-/// this one. Requiring two rounds that both find a cluster rules that out.
+/// this one does. Waiting for two rounds keeps it from asking to join in that moment.
 const ROUND: Duration = Duration::from_secs(2);
 /// Pause after a rejection that persists until an operator acts.
 const ROUND_IF_REFUSED: Duration = Duration::from_secs(20);
@@ -231,6 +231,7 @@ impl Bootstrap {
     ) -> Result<(), ApiError> {
         let mut found = self.probe_seeds().filter_map(|response| ready(response.ok().flatten()));
         match found.next().await {
+            // `defect!` is a seeded bug that only tests enable: the seed's cluster is ignored.
             Some(seed) if Some(seed.cluster) != wanted && !defect!(WIPED_FOUNDER_FOUNDS_AGAIN) => {
                 let Seed { address, cluster, .. } = seed;
                 Err(ApiError::FailedPrecondition(format!(

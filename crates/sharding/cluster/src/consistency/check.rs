@@ -49,12 +49,14 @@ const REACH_MAX: Duration = Duration::from_secs(10);
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay between two attempts to reserve the nodes doubles until it is at least this long.
 const PAUSE_MAX_MS: u64 = 32_000;
-/// Maximum number of entries to try, if members apply them before all have accepted the request.
+/// Maximum number of log entries to choose. A new one is needed if a replica applies the chosen
+/// entry before it gets the request.
 const ENTRIES_MAX: usize = 16;
 /// Maximum distance of the chosen entry from the end of the log. The distance grows whenever writes
 /// pass the entry too soon.
 const AHEAD_MAX: u64 = 4_096;
-/// Maximum number of comparisons in one check, if other verdicts are recorded during each.
+/// Maximum number of comparisons in one check. One is repeated if another verdict on the range was
+/// recorded while it ran.
 const COMPARISONS_MAX: usize = 3;
 /// Interval between two progress reports to the caller of a check.
 const PROGRESS: Duration = Duration::from_millis(500);
@@ -114,14 +116,15 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A state that a replica holds until this is dropped.
-struct Hold {
+/// A captured state that a replica keeps, for the search for differing records, until this is
+/// dropped.
+struct HeldState {
     /// The last entry that the state includes.
     index: LogIndex,
     _release: oneshot::Sender<()>,
 }
 
-impl Hold {
+impl HeldState {
     /// Keeps polling `responses`, because a local replica checks its limits only when polled.
     fn new(index: LogIndex, mut responses: Digests) -> Self {
         let (release, released) = oneshot::channel::<()>();
@@ -135,15 +138,16 @@ impl Hold {
     }
 }
 
-/// The content of a member and the hold on its state, or why there is no content.
-type Read = Result<(Content, Option<Hold>), Failure>;
+/// The digests of a member and its kept state, or the reason why it returned no digests.
+type Read = Result<(Content, Option<HeldState>), Failure>;
 /// The contents of members.
 type Contents = Vec<(ReplicaId, Read)>;
 /// The states that members hold.
-type Holds = BTreeMap<ReplicaId, Hold>;
+type HeldStates = BTreeMap<ReplicaId, HeldState>;
 
 /// A range with its members at the beginning of a comparison.
 struct Compared<'a> {
+    /// The leading replica, on this node.
     hosted: &'a Hosted,
     members: BTreeMap<ReplicaId, NodeId>,
     contents: BTreeMap<ReplicaId, Content>,
@@ -270,6 +274,7 @@ impl Checker {
         let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
         match judgement {
             Judgement::Equal => {
+                // Records that a simulation has reached this state.
                 holdfast_env::sometimes!(REPLICAS_COMPARED);
                 let lineages = compared.contents.iter().map(|(id, found)| (*id, found.lineage));
                 self.agreed.lock().insert(range, lineages.collect());
@@ -307,7 +312,7 @@ impl Checker {
     async fn search(
         &self,
         compared: &Compared<'_>,
-        holds: Holds,
+        holds: HeldStates,
         baseline: &mut Baseline,
         progress: &Progress,
     ) -> BTreeMap<ReplicaId, Listing> {
@@ -408,7 +413,7 @@ impl Checker {
         members: BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
         progress: &Progress,
-    ) -> Result<(Compared<'a>, Holds), ApiError> {
+    ) -> Result<(Compared<'a>, HeldStates), ApiError> {
         let range = hosted.group.range;
         let mut reservations = self.reserve_nodes(range, &members, is_manual).await?;
         let mut ahead = 1;
@@ -416,7 +421,7 @@ impl Checker {
             let absent = obstacles(&members, &reservations);
             if !is_manual && !absent.is_empty() {
                 let contents = BTreeMap::new();
-                return Ok((Compared { hosted, members, contents, absent }, Holds::new()));
+                return Ok((Compared { hosted, members, contents, absent }, HeldStates::new()));
             }
             progress.0.lock().clear();
             let found = self.compare_at(hosted, &members, ahead, is_manual, progress).await?;
@@ -431,7 +436,7 @@ impl Checker {
                 continue;
             }
             let (mut contents, mut absent) = (BTreeMap::new(), Vec::new());
-            let mut holds = Holds::new();
+            let mut holds = HeldStates::new();
             for (replica, content) in found {
                 let node = members.get(&replica).copied().unwrap_or_default();
                 match content {
@@ -634,7 +639,7 @@ async fn content(
 ) -> Read {
     let DigestResponse { digests, version, lineage, held, .. } =
         follow(replica, &mut responses, progress).await?;
-    Ok((Content { digests, version, lineage }, held.then(|| Hold::new(index, responses))))
+    Ok((Content { digests, version, lineage }, held.then(|| HeldState::new(index, responses))))
 }
 
 /// Records a replica's progress until it has read everything, and returns its final response.
@@ -721,7 +726,7 @@ mod tests {
             drop(state);
             Err("it has too little free disk space for a check".to_owned())
         });
-        let _hold = Hold::new(LogIndex(1), holding.boxed());
+        let _hold = HeldState::new(LogIndex(1), holding.boxed());
         assert!(holdfast_runtime::timeout(Duration::from_secs(2), released).await.is_ok());
     }
 

@@ -32,8 +32,8 @@ pub(super) type ReadLevel<'a> =
 /// The records in which a replica differs, or the reason why they are not known.
 pub(super) struct Listing(Result<(ReplicaId, Differences), String>);
 
-/// Searches the records of the `differing` replicas. Each is compared with one of the majority or,
-/// if there is none, with the first replica from which it differs.
+/// Searches the records of the `differing` replicas. Each is compared with a *reference*: a replica
+/// of the agreeing majority or, without a majority, the first replica from which it differs.
 pub(super) async fn list_records(
     holders: &Holders<'_>,
     differing: &BTreeSet<ReplicaId>,
@@ -62,7 +62,7 @@ pub(super) async fn list_records(
     differing.iter().map(|replica| (*replica, Listing(list(replica)))).collect()
 }
 
-/// Returns the finished descent, and the leaves of each party.
+/// Returns the finished descent, and the leaves of each of the replicas (`parties`) being compared.
 async fn descend(
     parties: &Holders<'_>,
     read: &ReadLevel<'_>,

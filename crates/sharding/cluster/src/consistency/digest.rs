@@ -83,11 +83,14 @@ enum Stage {
 /// A replica that is being read.
 struct Reading {
     reader: Arc<DigestReader>,
+    /// The replica on this node.
     hosted: Arc<Hosted>,
     reservation: Arc<Reservation>,
     /// Whether the state is held after its digests are sent.
     holds: bool,
+    /// A number that changes whenever the replica's data may have been copied from another one.
     lineage: u64,
+    /// The monotonic time at which the request began.
     since: Duration,
     read_bytes: u64,
     /// Limits the rate of reading.
@@ -149,6 +152,7 @@ async fn expire(_reservation: Arc<Reservation>) -> Next {
 /// Checks that there is disk space for the files that a held state keeps from being deleted.
 fn check_disk_space(reader: &DigestReader) -> Result<(), String> {
     match reader.context.registry.room() {
+        // `Room` is the level of free disk space, and `Unspecified` means enough.
         Room::Unspecified => Ok(()),
         Room::Scarce | Room::None => Err("it has too little free disk space for a check".into()),
     }

@@ -56,12 +56,13 @@ impl Baseline {
         Self { range, record: records.divergences.get(&range).cloned(), as_of: records.revision }
     }
 
-    /// Returns the comparisons that hold while no other verdict was recorded.
+    /// Returns the transaction conditions that hold while no other verdict was recorded.
     fn compares(&self) -> Vec<Compare> {
         let key = layout::divergence_key(self.range);
         let mut compares = vec![at_revision(key, revision_of(self.record.as_ref()))];
         if self.record.is_none() {
-            // A record that was written and deleted meanwhile is absent, too.
+            // A verdict may have been written and deleted meanwhile. Each such deletion rewrites
+            // the key `AGREEMENT`, so check that it is unchanged.
             compares.push(not_after(Bytes::from_static(layout::AGREEMENT), self.as_of));
         }
         compares
@@ -79,7 +80,8 @@ pub(crate) struct Divergence {
     pub(crate) differences: Vec<v1::Difference>,
     /// The replica to replace, or the reason why none is.
     pub(crate) remedy: Result<ReplicaId, String>,
-    /// Revision of the record of the last replacement on which the remedy depends.
+    /// The revision of the cluster-wide record of the last replacement, as read when the remedy was
+    /// chosen. That record limits the rate of replacements.
     pub(crate) last_replacement: u64,
 }
 
@@ -105,8 +107,8 @@ impl Divergence {
         format!("the replica on node {node} is being replaced")
     }
 
-    /// Returns the writes of the range's record with their comparisons, and what happens because of
-    /// them.
+    /// Returns the conditions and the writes of the transaction that records this verdict, and its
+    /// consequence as a text for operators.
     fn writes(&self, baseline: &Baseline, now_ms: u64) -> (Vec<Compare>, Vec<TxnStep>, String) {
         let known = &baseline.record.clone().map(|record| record.value).unwrap_or_default();
         let distrusted = self.distrusted(known);

@@ -32,6 +32,7 @@ impl Quarantine {
             if !is_distrusted || !hosted.leads() {
                 continue;
             }
+            // Have the control loop call this again, until the leadership has moved.
             self.context.rounds.request_more();
             // A replica that is blocked on a hanging disk cannot transfer its leadership.
             if hosted.replica.waits_for_disk() {

@@ -3,6 +3,10 @@
 //! Each range is checked once per interval, at its own offset. The child of a split (the new range)
 //! is also checked as soon as the replicas of its parent are found to differ. It may have inherited
 //! the difference, which no later check of the parent would see.
+//!
+//! A check compares the data of a range's replicas. If they differ, it records a *verdict* in the
+//! cluster's metadata (`system_range`). A child is *published*, and can be checked, once that
+//! metadata lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,6 +93,7 @@ impl ControlLoop for CheckScheduler {
                 Ok(result) => result.obstacle,
                 Err(error) => error.to_string(),
             };
+            // Retry only if the check failed before any replica began to read its data.
             if is_repeated(&obstacle, &progress) {
                 tracing::debug!(%range, obstacle, "replicas are compared later");
                 self.schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));

@@ -11,6 +11,10 @@
 //!
 //! Steps log their own errors, because operators filter the log by the module that wrote a line.
 //!
+//! A *round* is a signal that all loops share. Rounds are frequent after the node's state has
+//! changed, and rare while it is idle. The *cluster map* lists the nodes, the ranges (shards) and
+//! their replicas.
+//!
 //! Invariants:
 //! * The steps of one loop never overlap.
 //! * No wake-up is lost: a round or a change of the map during a step satisfies the next trigger
@@ -28,7 +32,7 @@ use holdfast_model::ClusterMap;
 use holdfast_runtime::{Stop, sleep, timeout};
 use tokio::sync::watch;
 
-use self::rounds::Following;
+use self::rounds::RoundSubscription;
 pub(crate) use self::rounds::{Rounds, TICK};
 pub(crate) use self::task_pool::TaskPool;
 
@@ -109,7 +113,7 @@ impl Driver {
     }
 
     /// Waits for `trigger`. Cancel safe.
-    async fn wait(&mut self, trigger: Trigger, rounds: &mut Following) {
+    async fn wait(&mut self, trigger: Trigger, rounds: &mut RoundSubscription) {
         let map_change = async {
             if self.map_changes.changed().await.is_err() {
                 // The map has been dropped, so it cannot change any more.

@@ -1,6 +1,8 @@
 //! Rounds: the shared signal on which most control loops take a step.
 //!
-//! `shared/rounds.rs` polls the node's state for changes, and decides when a round begins.
+//! A control loop is a background task that repeatedly brings the cluster closer to its desired
+//! state. A timer (`shared/rounds.rs`) *polls* the node's state for changes. It begins a round
+//! after every poll while there are changes or unfinished work, and only rarely on an idle node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,8 +29,8 @@ impl Rounds {
     }
 
     /// Subscribes one loop to the rounds.
-    pub(crate) fn follow(&self) -> Following {
-        Following(self.due.subscribe())
+    pub(crate) fn follow(&self) -> RoundSubscription {
+        RoundSubscription(self.due.subscribe())
     }
 
     /// Requests further rounds, because unfinished work may become possible without any change that
@@ -55,9 +57,9 @@ impl Rounds {
 
 /// One loop's subscription to the rounds.
 #[derive(Debug)]
-pub(crate) struct Following(watch::Receiver<()>);
+pub(crate) struct RoundSubscription(watch::Receiver<()>);
 
-impl Following {
+impl RoundSubscription {
     /// Waits until a round is due; returns at once if one has become due since the last call.
     /// Cancel safe.
     pub(crate) async fn due(&mut self) {

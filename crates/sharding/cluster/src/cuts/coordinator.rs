@@ -1,8 +1,12 @@
 //! The coordinator of consistent cuts, which runs on the leader of the system range (range 0).
 //!
-//! It runs one attempt at a time, until one is valid. An attempt closes a *gate* in every range,
-//! which holds back writes. It then has each range commit a *mark*, whose revision is that range's
-//! share of the cut. The parent module has an example.
+//! A *cut* is one revision of each range (shard), which together are the state at one instant.
+//! Backups and snapshot scans read at a cut.
+//!
+//! The coordinator runs one attempt at a time, until one is valid. An attempt closes a *gate* in
+//! every range, which holds back writes. Once all gates are closed, it opens them, and each range
+//! first commits a *mark* command, whose revision is that range's share of the cut. The parent
+//! module has an example.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,14 +37,16 @@ const CUTS_WAITING_MAX: usize = 64;
 /// Time that a client is asked to wait if there are more.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Longest wait for a keyspace before a cut of all available ones leaves it out. It outlasts an
-/// election with slow disks.
+/// Longest wait for an unavailable keyspace, if the request allows leaving such keyspaces out. It
+/// outlasts an election with slow disks.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes cuts while this node leads range 0.
 pub(super) struct Coordinator {
     context: Arc<Context>,
+    /// Sends the steps of an attempt to the leaders of the ranges.
     steps: Arc<Steps>,
+    /// Limits the cuts in progress to [`CUTS_WAITING_MAX`].
     permits: Semaphore,
     /// Held during an attempt, on purpose. It is released between attempts, so that a cut of an
     /// unavailable keyspace does not delay the cuts of others.
@@ -50,7 +56,8 @@ pub(super) struct Coordinator {
 /// The use of a cut.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The cut contains the causes of each of its writes, and has the current range times.
+    /// For each of its writes, the cut contains all writes that caused it. It also has the current
+    /// value of each range's replicated clock, by which keys and leases expire.
     Backup,
     /// The cut is the state that reads saw at one instant. Writers pause for longer, since all
     /// ranges apply their earlier commands before a gate opens.
@@ -60,6 +67,7 @@ pub(super) enum Purpose {
 /// The state that carries over from one attempt to the next.
 #[derive(Debug, Default)]
 struct SharedState {
+    /// The adaptive timeout after which closed gates open by themselves.
     hold: Hold,
     /// The time of the last valid cut.
     wall_ms: u64,
@@ -76,6 +84,7 @@ struct Job<'a> {
     /// The number of attempts that found a split in progress, and whether the last one did.
     split_waits: u32,
     waits_for_split: bool,
+    /// The time for which writes were held back, in microseconds.
     paused_us: u64,
     /// The time from which unavailable keyspaces are left out, if the request allows that.
     leaves_out_from: Option<Deadline>,

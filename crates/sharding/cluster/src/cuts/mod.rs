@@ -68,6 +68,7 @@ pub(crate) struct Cuts {
     participant: Arc<Participant>,
     steps: Arc<Steps>,
     coordinator: Coordinator,
+    /// Lets concurrent snapshot scans share one cut.
     shared: SharedCuts,
 }
 
@@ -107,7 +108,7 @@ impl Cuts {
         request: Step,
         deadline: Deadline,
     ) -> Result<v1::CutResponse, ApiError> {
-        // The reason for a failure must reach the client before its own deadline passes.
+        // Shorten the deadline, so that the reason for a failure reaches the client in time.
         let deadline = before(deadline);
         loop {
             let cut = match self.system_leader() {

@@ -1,8 +1,10 @@
 //! The timers of a consistent cut, which adapt so that cuts also succeed in a slow cluster.
 //!
-//! During a cut, each range holds back writes at a *gate*. The *hold* is the time after which a
-//! gate opens by itself, which fails the attempt. The *drain* is the time for which the commit
-//! decisions of cross-range transactions are held back. Both double if they prove too short.
+//! A *cut* is one revision of each range (shard), which together are the state at one instant. To
+//! take one, each range holds back writes at a *gate*. The *hold* is the time after which a gate
+//! opens by itself, which fails the attempt. The *drain* is the time for which the commit decisions
+//! of cross-range transactions are held back, so that the cut has each completely or not at all.
+//! Both double if they prove too short.
 
 use std::time::Duration;
 
@@ -18,7 +20,8 @@ pub(super) const HOLD_MAX: Duration = Duration::from_secs(8);
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// A gate holds for at least this many round trips.
 const HOLD_ROUND_TRIPS: u32 = 3;
-/// After a valid cut, a hold above [`FIRST_HOLD_MAX`] is at most this many times its pause.
+/// After a valid cut, a hold above [`FIRST_HOLD_MAX`] is capped at this many times the time for
+/// which that cut paused writes.
 const HOLD_PAUSES: u32 = 4;
 /// The time limit of each step, which doubles with each failed attempt.
 pub(super) const STEP_TIMEOUTS: Backoff =
@@ -26,8 +29,8 @@ pub(super) const STEP_TIMEOUTS: Backoff =
 /// The delays after failed attempts.
 pub(super) const RETRY_DELAYS: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-/// Number of attempts that follow each other without a growing pause while ranges split. They keep
-/// further splits from beginning, so those in progress can finish.
+/// Number of attempts that may fail on a split in progress without increasing the retry delay.
+/// Frequent attempts keep further splits from beginning, so those in progress can finish.
 pub(super) const SPLIT_WAITS_MAX: u32 = 100;
 /// Longest time that is reserved for a response to travel back.
 const RESPONSE_MAX: Duration = Duration::from_millis(250);

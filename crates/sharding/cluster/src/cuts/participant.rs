@@ -1,5 +1,8 @@
 //! One node's side of a consistent cut: executes the coordinator's steps on the ranges it leads.
 //!
+//! A *cut* is one revision of each range (shard), which together are the state at one instant. The
+//! coordinator is the leader of range 0, which stores the cluster's metadata. Its steps are:
+//!
 //! * *Prepare* drains each range: it holds back new commit decisions of cross-range transactions,
 //!   and waits for the decided transactions to finish.
 //! * *Close* queues a *mark* command behind a closed *gate*, so that all later commands wait.
@@ -35,7 +38,7 @@ pub(super) struct Participant {
     context: Arc<Context>,
     /// The latest cuts by ID, each with its gate while that is closed. Every cut has its own gate,
     /// so a late step of one cannot open or close another. A lock, because steps arrive on any
-    /// reactor.
+    /// thread.
     cuts: Mutex<VecDeque<(u64, Option<Closed>)>>,
     /// The holds on decisions of the latest cuts, until their gates open.
     drains: Mutex<VecDeque<(u64, Vec<DecisionHold>)>>,
@@ -46,6 +49,7 @@ struct Closed {
     gate: Gate,
     /// The time of the close, on the monotonic clock.
     since: Duration,
+    /// The time after which the gate opens by itself.
     hold: Duration,
     marks: Vec<(RangeId, PendingMark)>,
 }
@@ -72,6 +76,8 @@ impl Participant {
         let began = self.context.clock.monotonic();
         let hosted = self.context.registry.hosted();
         let wanted = || prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
+        // A leadership transfer would fail the cut: pause balancing, and wait for running
+        // transfers.
         if wanted().any(|hosted| hosted.leads()) {
             self.context.cut_pause.begin();
         }
@@ -80,6 +86,7 @@ impl Participant {
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
         // After the reads, so that a new leader knows the decisions of earlier terms.
+        // `defect!` is a seeded bug that only tests enable: the drain is skipped.
         if !led.is_empty() && !defect!(NO_DRAIN) {
             self.drain(prepare, &led, deadline).await;
         }
@@ -116,6 +123,7 @@ impl Participant {
         for hosted in led {
             hosted.replica.drain_decisions(until.min(deadline)).await;
         }
+        // A simulation may pause the task here.
         stall_point("node has drained for a cut").await;
     }
 
@@ -128,6 +136,7 @@ impl Participant {
         let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
         let since = self.context.clock.monotonic();
         let mut closed = Closed { gate: Gate::new(hold), since, hold, marks: Vec::new() };
+        // The range retains the data at this mark for `keep_ms`, on behalf of the `holder`.
         let kept = Mark {
             holder: close.holder.into(),
             cut: close.cut_id,
@@ -136,7 +145,7 @@ impl Participant {
         };
         let hosted = self.context.registry.hosted();
         for range in close.range_ids.into_iter().map(RangeId) {
-            // No backup reads range 0 at its mark later.
+            // Range 0 need not retain data: no backup reads it at its mark later.
             let mark = if range == RangeId(0) { Mark::default() } else { kept.clone() };
             let pending = match hosted.get(&range) {
                 Some(hosted) => deadline.limit(hosted.replica.close_gate(&closed.gate, mark)).await,

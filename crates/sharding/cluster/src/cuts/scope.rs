@@ -1,4 +1,9 @@
-//! The keyspaces and ranges that a consistent cut must cover, and the checks that it does.
+//! The *scope* of a consistent cut: the keyspaces and ranges (shards) that it must cover, and the
+//! checks that it does.
+//!
+//! A *cut* is the state of all these ranges at one instant, for a backup or a snapshot scan. Range
+//! 0 stores the cluster's metadata, and always takes part. A range is *published* once range 0
+//! lists it. The *child* of a split, its new range, may already serve before that.
 //!
 //! Each range contributes a *mark*: a revision, with the *span* (arc of the hash ring) that the
 //! range owned at that revision. The marked spans must cover the ring of each keyspace exactly
@@ -32,7 +37,7 @@ pub(super) struct Scope {
     ranges: BTreeMap<u64, usize>,
     /// The children of planned splits among them. They take part once their parents have split.
     children: BTreeSet<u64>,
-    /// The ranges that only an export can have suspended, which leaves their data complete.
+    /// The ranges that only an export to etcd can have suspended, which leaves their data complete.
     exportable: BTreeSet<u64>,
 }
 
@@ -51,7 +56,8 @@ impl Scope {
         let existing = records.keyspaces.values().map(|record| &record.value);
         let existing = existing.filter(|record| !record.creating && !record.dropping);
         let is_selected = |keyspace: &v1::Keyspace| match names.is_empty() {
-            // Other suspended keyspaces have never served clients, and may be partial copies.
+            // A suspended keyspace can count only if a replacement has renamed it
+            // (`original_name`). The others have never served clients, and may be partial copies.
             true => {
                 !keyspace.suspended || request.all_available && !keyspace.original_name.is_empty()
             }
@@ -87,8 +93,8 @@ impl Scope {
         self.leaderless(&state).is_empty() && self.check_splits(state).is_ok()
     }
 
-    /// Checks that the reported spans cover each keyspace, which they do not from a split until
-    /// the child has a leader. Nodes that report no spans are too old to split ranges.
+    /// Checks that the reported spans cover each keyspace. After a split, there is a gap until the
+    /// child has a leader. Nodes that report no spans are too old to split ranges.
     pub(super) fn check_splits<'a>(
         &self,
         state: impl Fn(u64) -> Option<&'a CutRange>,
@@ -174,6 +180,7 @@ impl Scope {
     pub(super) fn check_transactions(&self, marked: &[CutRange]) -> Result<(), ApiError> {
         let decided: BTreeSet<_> = marked.iter().flat_map(|range| &range.decisions).collect();
         match marked.iter().find(|range| range.parts.iter().any(|id| decided.contains(id))) {
+            // `defect!` is a seeded bug that only tests enable: half a transaction is accepted.
             Some(range) if !defect!(MARKS_NOT_COMPARED) => {
                 let reason = "a transaction across ranges did not finish in time";
                 Err(ApiError::NotReady(self.sentence(range.range_id, reason, 0)))

@@ -1,7 +1,9 @@
 //! Shares consistent cuts among snapshot scans, and limits their rate.
 //!
-//! A snapshot scan reads all ranges of a keyspace at one cut. Each cut briefly pauses writers, so
-//! the scans that wait at the same time use the same cut.
+//! A *cut* is one revision of each range (shard), which together are the state at one instant. The
+//! leader of range 0, the metadata range, takes all cuts. A snapshot scan reads all ranges of a
+//! keyspace at one cut. Each cut briefly pauses writers, so the scans that wait at the same time
+//! use the same cut.
 //!
 //! Invariants:
 //! * A scan gets only a cut that began after its request arrived. An earlier one could lack an
@@ -29,7 +31,8 @@ type CutOutcome = Option<v1::CutResponse>;
 /// The scans that wait for a cut at the leader of range 0.
 pub(super) struct SharedCuts {
     permits: Semaphore,
-    /// The cut of each keyspace that has not begun. A lock, because requests arrive on any reactor.
+    /// The next cut of each keyspace, until it begins. A lock, because requests arrive on any
+    /// thread.
     next: Mutex<BTreeMap<String, Weak<OnceCell<CutOutcome>>>>,
     /// The earliest start of a cut. Held while waiting for it, so that keyspaces are served in
     /// order.
@@ -64,6 +67,7 @@ impl SharedCuts {
         deadline.limit(taken).await.map_err(late)?.cloned()
     }
 
+    /// Returns the cell for the result of the keyspace's next cut, which all waiting scans share.
     fn join(&self, keyspace: &str) -> Arc<OnceCell<CutOutcome>> {
         let mut next = self.next.lock();
         if let Some(cut) = next.get(keyspace).and_then(Weak::upgrade) {

@@ -1,7 +1,9 @@
 //! Sends the steps of one attempt at a consistent cut to the nodes, and collects their responses.
 //!
-//! *Prepare* finds the leaders. *Close* has them hold back writes at their gates. *Open* has them
-//! commit their marks, whose revisions form the cut, and resume the writes.
+//! A *cut* is one revision of each range (shard), which together are the state at one instant. Its
+//! *scope* is the set of ranges that it must cover. *Prepare* finds their leaders. *Close* has the
+//! leaders hold back writes at a barrier, the *gate*. *Open* has each commit a *mark* command,
+//! whose revision is the range's share of the cut, and resume the writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use crate::shared::Context;
 /// Delivers steps to this node and to others.
 pub(super) struct Steps {
     context: Arc<Context>,
+    /// Executes the steps on this node.
     participant: Arc<Participant>,
 }
 

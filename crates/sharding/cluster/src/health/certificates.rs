@@ -6,10 +6,11 @@ use holdfast_health::count;
 
 use crate::deps::CertificateExpiry;
 
-/// The section of the certificate that clients see. A node is not ready without it.
+/// The configuration section of the certificate that clients see. A node is not ready once that has
+/// expired.
 pub(super) const CLIENTS: &str = "tls";
-/// The section of the certificate for other nodes only. Their open connections outlast it, so its
-/// expiry must not take every node out of a load balancer at once.
+/// The section of the certificate that only other nodes see. Its expiry does not make a node
+/// unready: open connections outlast it, and all nodes would leave a load balancer at once.
 pub(super) const PEERS: &str = "peer_tls";
 /// Time before the expiry of a certificate from which the status warns of it.
 const WARNING_S: u64 = 7 * DAY_S;

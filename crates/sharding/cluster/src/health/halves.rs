@@ -41,6 +41,7 @@ impl Health {
         self.stalled_seed().or_else(|| self.missing_election())
     }
 
+    /// Describes the first parent on this node that cannot seed its child.
     fn stalled_seed(&self) -> Option<String> {
         self.context.registry.hosted().iter().find_map(|(RangeId(range), hosted)| {
             let reason = hosted.replica.stalled_seed()?;
@@ -51,6 +52,7 @@ impl Health {
         })
     }
 
+    /// Describes the first parent on this node whose child is overdue for a leader.
     fn missing_election(&self) -> Option<String> {
         let hosted = self.context.registry.hosted();
         let found =

@@ -1,4 +1,5 @@
-//! The margins that ranges could have, and those of the ranges that this node leads.
+//! Computes the fault tolerance of the ranges (shards) that this node leads, and the tolerance that
+//! the cluster's machines would allow.
 //!
 //! The *margin* of a range is how many voters, and which zones, it can still lose without losing
 //! its quorum.
@@ -31,6 +32,7 @@ pub(super) struct Goals {
 }
 
 impl Goals {
+    /// Derives the goals from `records`, a copy of the cluster's metadata.
     pub(super) fn of(records: &Records) -> Self {
         let nodes = records.nodes.values().map(|record| &record.value).filter(|record| {
             matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
@@ -50,6 +52,7 @@ impl Goals {
         let removed = records.nodes.keys().copied().filter(is_removed).collect();
         let mut goals =
             Self { zones: zones.collect(), removed, factors: factors.collect(), are_zones_kept };
+        // Keyspace 0 is the metadata range. It gets five voters if the machines and zones allow.
         let has_five = goals.zones.len() >= 5 && goals.may_grow(3, 5);
         goals.factors.insert(0, if has_five { 5 } else { 3 });
         goals
@@ -60,8 +63,9 @@ impl Goals {
         self.factors.get(&keyspace.0).map_or(0, |factor| self.zones.len().min(*factor))
     }
 
-    /// Returns the same for a range with `present` voters, which does not gain a last one that
-    /// would lower its margin: a second, or one that gives a zone half of the voters.
+    /// Returns the same for a range with `present` voters. If it lacks exactly one voter, it stays
+    /// as it is whenever that voter would lower its margin: a second voter, or one that gives a
+    /// zone half of the voters.
     fn voters_after(&self, keyspace: KeyspaceId, present: usize) -> usize {
         let wanted = self.voters(keyspace);
         let lacks_node = self.factors.get(&keyspace.0).is_some_and(|factor| *factor > wanted);
@@ -69,6 +73,7 @@ impl Goals {
         if wanted == present + 1 && is_worse { present } else { wanted }
     }
 
+    /// Whether the best margin of `to` voters is at least that of `from` voters.
     fn may_grow(&self, from: usize, to: usize) -> bool {
         self.margin(to).covers(&self.margin(from))
     }
@@ -117,6 +122,7 @@ impl Health {
         {
             let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
             let report = goals.report(hosted, &connected);
+            // `Room::None` is a full disk. The metadata range 0 accepts writes even then.
             let has_room = |node| range.0 == 0 || self.context.fitness.room(node) != Room::None;
             let margin = RangeMargin::of(&map, &view, (view.own, &report), has_room);
             margins.entry(keyspace.name.clone()).or_default().push(margin);

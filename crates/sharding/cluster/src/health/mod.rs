@@ -44,9 +44,9 @@ use crate::versions::VERSION;
 
 pub use ranges::RangeView;
 
-/// The name of the check that waits for ranges to gain voters.
+/// The name of the readiness check that waits for ranges (shards) to gain voters.
 const GROWTH: &str = "growth";
-/// The problem of a node whose logs cannot advance.
+/// The problem of a node whose Raft logs cannot advance, because its write-ahead log is full.
 const LOGS_STAND_STILL: &str = "replication is stalled: the journal is full";
 /// Longest wait for the status of another node.
 const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
@@ -56,9 +56,12 @@ pub struct Health {
     context: Arc<Context>,
     moves: Arc<MoveStatus>,
     splits: Arc<SplitStatus>,
+    /// The replacements of keyspaces, as in a restore, that are stalled.
     replacements: Arc<ReplacementProblems>,
+    /// The results of consistency checks.
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
+    /// The cross-range transactions that this node has failed to resolve.
     blocked: OnceLock<BlockedParts>,
     /// The time at which the node started.
     started: Duration,
@@ -98,7 +101,7 @@ impl Health {
         let unready = match self.failed_check() {
             // Waiting for more voters is not a fault, but older clients treat any `unready` as one.
             Some((GROWTH, reason)) => {
-                // Those of version 0.3.0 recognize this warning by its first words.
+                // Clients of version 0.3.0 recognize this warning by its first words.
                 growth_warning = format!("not ready: {reason}");
                 warnings.push(growth_warning.clone());
                 String::new()

@@ -2,6 +2,10 @@
 //!
 //! A range with a voter on this node is judged by that replica. Any other range is judged by the
 //! cluster map and by what its nodes report about their connections and disks.
+//!
+//! A range is a shard, and range 0 stores the cluster's metadata. `Hosted` is a replica on this
+//! node. A `View` has the state of the connections and disks of all nodes. *Room* is free disk
+//! space.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +80,7 @@ impl Health {
             return Availability::NoQuorum;
         };
         if self.leaderless_half(hosted).is_some() {
+            // The range has split, and its new half has no leader.
             return Availability::NoQuorum;
         }
         match view.led_by(leader, &voter_nodes(hosted)) {
@@ -122,8 +127,8 @@ impl Health {
         }
     }
 
-    /// Returns the ranges that clients can use through this node, and the number of all that hold
-    /// their data.
+    /// Returns the ranges that clients can use through this node, and the total number of ranges.
+    /// Neither includes range 0.
     fn served(&self, view: &View) -> (Vec<RangeView>, usize) {
         let mut ranges = self.ranges_in(view);
         ranges.retain(|range| range.range != RangeId(0));

@@ -37,7 +37,8 @@ use crate::system_range::POLL;
 
 /// Time without a leader after which a range no longer keeps the node from being ready.
 const LEADERLESS_MAX: Duration = Duration::from_secs(60);
-/// Deadline of a read at first. It grows with the wait, because slow syncs delay every read.
+/// Initial timeout of the read that proves that a voter has caught up. It grows with the wait,
+/// because slow syncs delay every read.
 const READ_MIN: Duration = Duration::from_secs(2);
 /// Longest deadline of a read, and so the greatest lag of a replica that counts as caught up.
 const READ_MAX: Duration = Duration::from_secs(15);
@@ -66,10 +67,12 @@ pub(super) struct Waits {
 pub(super) struct Progress {
     /// The ranges in which a voter has lapsed; `None` after a start, when all ranges count.
     lapsed: Option<BTreeSet<RangeId>>,
-    /// Whether the map was confirmed by range 0 since the start, or since it was out of reach.
+    /// Whether the cluster map was confirmed by range 0, which stores it, since the start or since
+    /// that range was unreachable.
     is_map_current: bool,
     /// Whether the node has not been ready since it joined.
     is_newcomer: bool,
+    /// The voters on this node that have completed their read.
     caught_up: BTreeSet<ReplicaId>,
     /// The damaged replicas that all nodes report, if this one has any.
     damaged: BTreeSet<ReplicaId>,
@@ -211,6 +214,7 @@ impl Health {
             }
         }
         waits.replicas.splice(..0, unopened);
+        // `defect!` is a seeded bug that only tests enable: an empty or lagging node is ready.
         if !defect!(READY_WITHOUT_DATA) {
             self.note_vacancies(&map, awaited.into_values(), progress.is_newcomer, &mut waits);
         }

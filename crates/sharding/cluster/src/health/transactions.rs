@@ -15,7 +15,8 @@ use super::Health;
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
 impl Health {
-    /// Connects the gateway, which is created later.
+    /// Sets the source of the blocked parts. It belongs to the gateway (the node's request router),
+    /// which is created later.
     pub fn attach(&self, blocked: BlockedParts) {
         self.blocked.get_or_init(|| blocked);
     }

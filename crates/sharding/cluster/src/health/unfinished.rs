@@ -1,8 +1,10 @@
 //! Reports operations that an operator has begun and that only another command finishes, such as an
 //! interrupted recovery or restore.
 //!
-//! They leave ranges *suspended*, that is, rejecting all clients. A recovery *fills* the ranges
-//! that it has recreated from a backup.
+//! They leave ranges (shards) *suspended*, that is, rejecting all clients. A *recovery* rebuilds
+//! ranges that have lost their majority, and *fills* those that it has recreated with data from a
+//! backup. In a *replacement*, a restored keyspace takes the name of another. Range 0 stores the
+//! cluster's metadata.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
@@ -35,8 +37,8 @@ impl Suspension {
         }
     }
 
-    /// Describes the cause for operators, with the remedy. Programs of version 0.3.0 know no code,
-    /// and look for the words "it was exported" and "cluster recover".
+    /// Describes the cause for operators, with the remedy. Clients of version 0.3.0 ignore
+    /// [`Self::code`], and look for the words "it was exported" and "cluster recover".
     pub(super) fn describe(self) -> String {
         match self {
             Self::Recovery => FILL_REMEDY.into(),
@@ -77,7 +79,8 @@ impl Health {
         let keyspace = map.keyspace_of_range(hosted.group.range).filter(|one| !one.suspended)?;
         let records = self.context.system_range.load();
         let record = &records.keyspaces.get(&keyspace.name)?.value;
-        // A keyspace that a recovered one replaces is suspended until that has been filled.
+        // If a recovered keyspace replaces this one, this one is suspended until the other is
+        // filled.
         Some(if self.awaits_fill() {
             Suspension::Recovery
         } else if record.replacement.is_some() || record.successor_id != 0 {
@@ -96,6 +99,7 @@ impl Health {
         (leads && self.awaits_fill()).then(|| FILL_REMEDY.into())
     }
 
+    /// Whether a keyspace in service has a recreated range whose data is not restored yet.
     fn awaits_fill(&self) -> bool {
         let map = self.context.map.load();
         let is_needed = |id: &RangeId| map.keyspace_of_range(*id).is_some_and(|one| !one.suspended);

@@ -52,12 +52,14 @@ impl ReplicaCreator {
         let children = replicas.iter().filter(|replica| replica.parent_range_id != 0);
         try_join_all(children.map(|child| self.check_planned(child)).collect::<Vec<_>>()).await?;
         check_not_removed(&self.context.system_range.peek(), &replicas)?;
+        // A simulation may pause the task here.
         holdfast_runtime::stall_point("node creates replicas").await;
         self.context.registry.create(replicas).await
     }
 
-    /// Waits while this node takes part in a consistent cut. A cut needs an instant at which every
-    /// child has a leader, and a long series of splits would never leave such an instant.
+    /// Waits while this node takes part in a consistent cut, which captures all ranges at one
+    /// instant for a backup or a scan. A cut needs every child to have a leader, and during a long
+    /// series of splits that would never be the case.
     async fn yield_to_cuts(&self) {
         let deadline = Deadline::after(CUT_WAIT_MAX);
         while self.context.cut_pause.is_active() && !deadline.has_passed() {
@@ -113,9 +115,11 @@ fn find(records: &Records, id: u64) -> Option<(&str, &KeyspaceRecord)> {
     all.find(|(_, record)| id_of(record) == id)
 }
 
-/// Checks that this node's copy of range 0 marks none of the replicas as removed. On a full disk,
-/// such a replica is destroyed although its id cannot be stored. A missing record proves nothing:
-/// the copy may be older than the replica, and the record stays until the id is stored.
+/// Checks that this node's copy of range 0 marks none of the replicas as removed.
+///
+/// A node normally refuses a removed replica because it has stored its id on disk. On a full disk
+/// it cannot store the id, and the record in range 0 stays until it can. A missing record is no
+/// reason to refuse, because the copy may be older than the replica.
 fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Result<(), String> {
     if records.cluster.is_none() {
         return Err("the node has not read the system range (range 0) yet".into());

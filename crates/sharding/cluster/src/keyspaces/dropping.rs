@@ -52,9 +52,9 @@ struct Remainder {
     is_closed: bool,
 }
 
-/// Refuses to take a keyspace from its tenant, whose credentials would be valid for the next one of
-/// this name. `flags` complete the command in the remedy. Returns the comparison that fails if
-/// `records` lack a tenant that was added.
+/// Fails if the keyspace belongs to a tenant, because the tenant's credentials would be valid for
+/// the next keyspace of this name. `flags` complete the command in the error message. Returns a
+/// transaction condition that fails if the users have changed since `records`, as by a new tenant.
 pub(super) fn no_tenant(records: &Records, name: &str, flags: &str) -> Result<Compare, ApiError> {
     if records.has_tenant(name) {
         return Err(ApiError::FailedPrecondition(format!(
@@ -118,6 +118,7 @@ impl Keyspaces {
             if known.dropping {
                 return Ok(id);
             }
+            // Refuse a keyspace that is swapping names with another one, as in a restore.
             check_settled(&known)?;
             let compares = vec![at_revision(key.clone(), entry.revision.0), has_no_tenant];
             let next = KeyspaceRecord { dropping: true, ..known };
@@ -176,6 +177,7 @@ impl KeyspaceReconciler {
             "only a keyspace that is marked as dropped loses its ranges"
         );
         // A keyspace that was never in the map has served no request.
+        // `defect!` is a seeded bug that only tests enable: open ranges are not waited for.
         if record.value.creating || defect!(NAME_FREED_BEFORE_CLOSE) {
             return free_name(&self.context.system_range, records, record).await;
         }

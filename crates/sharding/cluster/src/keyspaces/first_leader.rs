@@ -55,8 +55,9 @@ impl Leaderless {
     }
 }
 
-/// Whether a planned range has no leader although it is written. A replica that is created before
-/// its record would outlive a drop of the keyspace, which removes replicas by their records.
+/// Whether a planned range has its record in the cluster's metadata, but no leader yet. A replica
+/// must not be created before its record: a drop of the keyspace removes replicas by their records,
+/// and would miss it.
 fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
     records.ranges.contains_key(&RangeId(planned.id)) && !has_published_leader(records, planned)
 }

@@ -10,6 +10,9 @@
 //! 4. Once every range has a leader, the record's `creating` flag is cleared, and the cluster map
 //!    shows the keyspace. If the keyspace is to start *suspended* (rejecting all clients), its
 //!    ranges are suspended before that.
+//!
+//! A keyspace is a named collection of keys, divided into ranges (shards). To *replace* one is to
+//! give its name to another, as in a restore.
 
 mod creation;
 mod dropping;
@@ -99,6 +102,7 @@ impl Keyspaces {
         }
     }
 
+    /// Step 1 of a creation: plans the ranges, and writes the keyspace's record.
     async fn decide_keyspace(
         &self,
         request: &v1::CreateKeyspaceRequest,
@@ -127,7 +131,8 @@ impl Keyspaces {
                     false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
                 });
             }
-            // A copy with the last decision can still lack the end of an upgrade.
+            // This node's copy may not show a finished upgrade yet. If the request needs a newer
+            // cluster version than the copy has, read all of range 0.
             let version = self.context.system_range.peek().cluster_version();
             let may_be_old = Splits::from(request.splits()).may_split() && version < SPLITS
                 || !request.owner.is_empty() && version < OWNERS;

@@ -21,7 +21,8 @@ use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore};
 
 /// Maximum number of concurrent requests to ranges.
 pub(super) const AT_ONCE: usize = 64;
-/// An order below that of all real commands, which follow the records of the bootstrap.
+/// The order of a probe, a command that changes nothing. Real commands have higher orders, because
+/// the bootstrap uses the first revisions of range 0.
 const PROBE_ORDER: u64 = 2;
 
 /// The state of all ranges of a keyspace after a command.
@@ -35,8 +36,8 @@ pub(super) struct Summary {
     parts: u64,
 }
 
-/// Sends commands of one order. Each fails unless all ranges have carried it out, and can be
-/// repeated.
+/// Sends commands that all have the same order. Each fails unless all ranges have carried it out,
+/// and can be repeated.
 pub(super) struct Commands<'a> {
     pub(super) store: &'a SystemStore,
     pub(super) records: &'a Records,
@@ -52,6 +53,7 @@ impl Commands<'_> {
         loop {
             let suspend = Suspend { order: self.order }.into();
             let summary = self.send(keyspace, suspend, Some(true)).await?;
+            // `defect!` is a seeded bug that only tests enable: transactions are not waited for.
             if summary.parts == 0 || defect!(SWAP_WITH_PARTS) {
                 return Ok(summary);
             }
@@ -62,12 +64,13 @@ impl Commands<'_> {
         }
     }
 
-    /// Resumes the ranges of a keyspace, except those that a recovery still has to fill.
+    /// Resumes the ranges of a keyspace, except those whose data a recovery has yet to restore.
     pub(super) async fn resume(&self, keyspace: &KeyspaceRecord) -> Result<(), ApiError> {
         self.send(keyspace, Resume { order: self.order }.into(), Some(false)).await.map(drop)
     }
 
-    /// Raises the revisions of a keyspace to `floor`, if they are lower.
+    /// Raises the revisions of a keyspace to `floor`, if they are lower. With `outdates_leases`,
+    /// its existing leases can no longer be renewed.
     pub(super) async fn advance(
         &self,
         keyspace: &KeyspaceRecord,
@@ -113,6 +116,7 @@ impl Commands<'_> {
         let outcome = self.store.command_range(range, operation, deadline).await;
         let failed = |why: String| ApiError::NoQuorum(format!("range {} {why}", range.0));
         match outcome.map_err(|error| failed(format!("is unavailable ({error})")))? {
+            // All three commands respond with `Filled`, the state of the range.
             Outcome::Filled { suspended, revision, is_empty, parts, .. }
                 if expected.is_none_or(|expected| expected == suspended) =>
             {

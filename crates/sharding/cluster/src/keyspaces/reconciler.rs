@@ -109,6 +109,7 @@ pub(crate) struct KeyspaceReconciler {
     creator: Arc<ReplicaCreator>,
     /// The last logged reason why a node has not created its replicas of a keyspace.
     uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
+    /// The new keyspaces whose ranges still wait for their first leaders.
     pub(super) leaderless: Leaderless,
     pub(super) problems: Arc<ReplacementProblems>,
 }

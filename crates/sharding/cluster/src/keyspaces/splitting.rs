@@ -1,4 +1,8 @@
 //! Validates and applies the split settings of a keyspace, when it is created or altered.
+//!
+//! A split divides a range (shard) in two. The setting `splits` allows that never, on request
+//! (`manual`) or automatically (`auto`), for example above the size `range_bytes`. An operator can
+//! also request a number of `ranges`, which the keyspace then reaches by splitting.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
@@ -9,12 +13,13 @@ use crate::shared::splits::was_replaced;
 use crate::system_range::layout::Records;
 use crate::versions::{OLD_VERSION, SPLITS};
 
-/// Returns the value of `splits` in a record. `never` is absent, as in those of earlier releases.
+/// Returns the stored value of `splits`. `never` is stored as 0, as in records of earlier releases.
 pub(super) fn stored_splits(splits: Splits) -> i32 {
     if splits.may_split() { v1::Splits::from(splits).into() } else { 0 }
 }
 
-/// Returns the number of published ranges of a keyspace, or that of its plan.
+/// Returns the number of ranges of a keyspace in the cluster's metadata, or the planned number
+/// while it is being created.
 pub(super) fn range_count(records: &Records, keyspace: &v1::Keyspace) -> u32 {
     if records.keyspaces.get(&keyspace.name).is_some_and(|known| known.value.creating) {
         return keyspace.ranges;

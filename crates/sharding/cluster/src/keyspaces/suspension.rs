@@ -16,8 +16,9 @@ use crate::system_range::store::{at_revision, put_step};
 use crate::system_range::{ATTEMPTS_MAX, BUSY};
 
 impl Keyspaces {
-    /// Sets or clears the flag of keyspace `id`, and waits until the nodes show that. A replacement
-    /// manages the flags of its keyspaces itself, so they stay unchanged.
+    /// Sets or clears the flag of keyspace `id`, and waits until the nodes show that. The flag
+    /// stays unchanged while the keyspace takes part in a replacement (a swap of names, as in a
+    /// restore), which manages the flag itself.
     pub(crate) async fn mark_suspended(
         &self,
         id: KeyspaceId,
@@ -33,6 +34,7 @@ impl Keyspaces {
             let Versioned { value: mut record, revision } =
                 read_keyspace(&store, &name, deadline).await?;
             if id_of(&record) != id.0 {
+                // Another keyspace has taken the name meanwhile.
                 continue;
             }
             let mark = &mut record.keyspace.get_or_insert_default().suspended;

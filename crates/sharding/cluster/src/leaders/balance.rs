@@ -3,6 +3,11 @@
 //! All nodes compute the same *targets*, the desired leader of each range. A target counts only
 //! after the nodes and the range's members have been stable for [`SETTLED`], so that all nodes have
 //! had time to reach the same result. A *pin* protects an operator's manual transfer.
+//!
+//! An `Obstacle` is a reason why a node should rather not lead, such as a slow disk or an
+//! operator's preference. A node's *strain* is the set of its obstacles, by which the `Ranking`
+//! orders the nodes. A *round* is one call of [`Balancer::balance`]. `Hosted` is a replica on this
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +54,8 @@ impl Balancer {
     /// Transfers leaderships of this node to their targets, a few at a time.
     pub(crate) async fn balance(&mut self, records: &Records) {
         let ranking = self.context.fitness.ranking();
-        // The rule that the other nodes follow is not known before range 0 has been read.
+        // The rule depends on the cluster version, which is unknown until the metadata has been
+        // read.
         if records.cluster.is_none()
             || !self.context.balance_leaders && !ranking.may_be_strained(self.context.own.id())
         {
@@ -74,7 +80,7 @@ impl Balancer {
             h.is_fully_replicated(&connected)
                 || is_preferred && !h.status(&connected).behind_node_ids.contains(&target.0)
         };
-        // A new leader would have to confirm the children of a split again.
+        // Skip ranges that are splitting: a new leader would have to repeat steps of the split.
         let movable = misplaced
             .into_iter()
             .filter(|(h, _)| self.tenures[&h.group.range].1 + TENURE_MIN <= now)
@@ -92,6 +98,7 @@ impl Balancer {
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
         });
+        // The transfers are skipped while a backup or a snapshot scan is capturing the ranges.
         self.context.cut_pause.transfer(ranges, join_all(attempts)).await;
     }
 
@@ -119,7 +126,8 @@ impl Balancer {
     }
 }
 
-/// Returns the number of leaders that one round moves. After splits, one node leads all halves.
+/// Returns the number of leaders that one round moves. It grows with the backlog, because after
+/// splits one node leads both halves of each range.
 fn transfers_per_round(misplaced: usize) -> usize {
     (misplaced / MISPLACED_PER_TRANSFER).clamp(1, TRANSFERS_PER_ROUND_MAX)
 }

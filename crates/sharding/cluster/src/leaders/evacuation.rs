@@ -2,6 +2,9 @@
 //!
 //! A leader that is slow, cannot write or cannot be reached stalls its range, whereas a follower
 //! with the same fault does not.
+//!
+//! A fault is an `Obstacle`, such as a full disk. A node with any obstacle is *strained*. `Hosted`
+//! is a replica on this node, and a range is the shard that it replicates.
 
 use std::sync::Arc;
 
@@ -47,6 +50,7 @@ impl Evacuation {
         if leaving.is_empty() {
             return;
         }
+        // Have the control loop call this again, until the leaderships have moved.
         self.context.rounds.request_more();
         // A replica that is blocked on a hanging disk processes no request. Usually it is saving
         // its vote for the next leader, and does not know yet that it was deposed.

@@ -23,8 +23,8 @@
 
 mod balance;
 mod evacuation;
+mod preferences;
 mod transfer;
-mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,8 +46,8 @@ pub(crate) use evacuation::Evacuation;
 /// Transfers the leadership of ranges.
 pub struct Transfers {
     context: Arc<Context>,
-    // Locked because requests arrive on any reactor.
-    pins: Mutex<BTreeMap<RangeId, wishes::Pin>>,
+    // Locked because requests arrive on any thread.
+    pins: Mutex<BTreeMap<RangeId, preferences::Pin>>,
 }
 
 /// The failure of a leadership transfer.

@@ -7,7 +7,8 @@
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the request. A
 //!   node's cached leader only determines where the request is sent.
-//! * A leader's reason to reject a named node counts only if a quorum confirms that leader.
+//! * A leader's refusal to transfer to the requested node is returned only if a quorum confirms
+//!   that it still leads.
 //!
 //! A leader of the first release does not consult a quorum, and is trusted in both cases.
 
@@ -47,7 +48,8 @@ enum TransferOutcome {
 }
 
 impl Transfers {
-    /// Transfers the leadership of a range, and has the new leader pin it if `to` names it.
+    /// Transfers the leadership of a range to node `to` (0: any other). A node that was named
+    /// explicitly also pins the leadership.
     pub(crate) async fn transfer_and_pin(
         &self,
         range: RangeId,

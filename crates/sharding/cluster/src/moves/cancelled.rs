@@ -1,8 +1,11 @@
 //! The moves that this node's planner has recently cancelled, for the operator.
 //!
+//! A *move* adds and removes replicas of one range (shard). The *planner* writes moves to the
+//! cluster's metadata (`Records`), and cancels one with `Decision::Withdraw`.
+//!
 //! Most cancelled moves are planned again, or leave a reason why the range waits. A move that an
-//! operator requested would disappear without a trace. It cannot be distinguished from a balancing
-//! move, so both kinds are kept.
+//! operator requested would disappear without a trace. It has the same cause as a balancing move,
+//! `Cause::Balance`, so both kinds are kept.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -8,8 +8,8 @@
 //!   copy of range 0 only selects the candidates.
 //! * The evidence is deleted only once the replica is gone and its id is stored as removed, so that
 //!   no delayed request creates the replica again.
-//! * Evidence from before or during a recovery is invalid, because the recovery may have rebuilt
-//!   the range from this very replica.
+//! * Evidence from before or during a recovery from a lost majority is invalid, because the
+//!   recovery may have rebuilt the range from this very replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,6 +56,7 @@ impl ReplicaCleanup {
     /// Destroys the replicas of this node that range 0 marks as removed. Those that are
     /// nevertheless members of their range are kept, and collected in `contradictions`.
     async fn destroy_removed(&self, records: &Records, contradictions: &mut BTreeSet<GroupId>) {
+        // `defect!` is a seeded bug that only tests enable: a missing record counts as evidence.
         if defect!(REPLICA_DELETED_ON_NEGATIVE_EVIDENCE) {
             let groups = self.context.registry.logged();
             for group in groups.iter().filter(|g| !records.replicas.contains_key(&g.replica)) {
@@ -63,6 +64,7 @@ impl ReplicaCleanup {
                 let _ = self.context.registry.destroy(*group).await;
             }
         }
+        // A number that changes with each recovery, and is `None` during one.
         let Some(recoveries) = self.context.own.recoveries() else { return };
         // Selected by the records alone: a partly destroyed replica may be neither running nor
         // registered.
@@ -84,6 +86,7 @@ impl ReplicaCleanup {
             }
         }
         if !condemned.is_empty() {
+            // A simulation may pause the task here.
             holdfast_runtime::stall_point("node destroys replicas").await;
         }
         if self.context.own.recoveries() == Some(recoveries) {

@@ -59,6 +59,8 @@ impl MoveCommands {
                 }
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
+            // The new replica is *pinned*: the planner will not move it to spread keyspaces or
+            // requests.
             Ok((pinning_transaction_for(records, &decision), response))
         })
         .await
@@ -147,6 +149,7 @@ impl MoveCommands {
                 "the cluster's nodes cannot be changed yet: {OLD_VERSION}"
             )));
         }
+        // The nodes' reports on their disks, connections and ranges complete the view.
         let mut reports = NodeReports::default();
         self.context.reporter.gather(&known, &mut reports).await;
         for _ in 0..ATTEMPTS_MAX {

@@ -26,7 +26,7 @@ use crate::system_range::layout;
 /// Pause of a range whose last step has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A led range at one moment, with everything that its next step depends on.
+/// The state of a range that this node leads, with everything that its next step depends on.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderView {
     /// The replica that leads.
@@ -41,14 +41,16 @@ pub(super) struct LeaderView {
     pub(super) copy: RangeRecords,
     /// The other replicas, those to add included.
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
-    /// The index that a new replica must have to count as caught up: the commit index of a second
-    /// ago, or the lower index of a slow replica that keeps pace.
+    /// The log index that a new replica must have reached to count as caught up. It is the commit
+    /// index of a second ago, or a lower one for a slow replica that keeps pace with the log.
     pub(super) committed_before: LogIndex,
     /// Whether this node may send one more snapshot.
     pub(super) has_slot: bool,
 }
 
 impl LeaderView {
+    /// Chooses the next step. `present` has the range's current records, read from range 0 itself,
+    /// once a first call has asked for them with [`MoveStep::Read`].
     fn next(&self, present: Option<&RangeRecords>) -> MoveStep {
         step(&Leading {
             replica: self.replica,
@@ -70,8 +72,10 @@ impl LeaderView {
 async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
     let Some(view) = range.view() else { return Ok(None) };
     let next = match view.next(None) {
-        // Every change compares the position, so the view may be older than the records.
+        // The view may be older than these records. That is safe, because every change is
+        // conditional on the membership's log position.
         MoveStep::Read => {
+            // A simulation may pause the task at a stall point.
             holdfast_runtime::stall_point("mover reads the records").await;
             view.next(Some(&range.read().await?))
         }
@@ -81,12 +85,13 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         holdfast_runtime::stall_point("mover takes a step").await;
     }
     let replica = &range.hosted.replica;
-    // Raft refuses each change unless the last members are still those that this entry set.
+    // Raft refuses each change unless the latest membership is still the one at this position.
     let at = view.position;
     let refused = |error: holdfast_replica::Error| ApiError::FailedPrecondition(error.to_string());
     match next.clone() {
         MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => Ok(()),
         MoveStep::Finish(_) => replica.finish_joint(at).await.map_err(refused),
+        // A fence proposes the same voters again, which invalidates older plans.
         MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => {
             replica.change_voters(voters, at).await.map_err(refused)
         }
@@ -98,9 +103,11 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         }
         MoveStep::HandOver(to) => range.transfer_leadership(to).await,
         MoveStep::Create(replicas) => range.create(replicas).await,
+        // Records in range 0 that the replica was removed, so that its node destroys it.
         MoveStep::Condemn(replica) => range.condemn(replica, at.index).await,
         MoveStep::EndMove => range.end_move().await,
     }?;
+    // `sometimes!` records that a simulation has reached a rare state.
     match next {
         MoveStep::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
         MoveStep::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),
@@ -113,6 +120,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
 /// The loop that takes the steps of moves for the ranges that this node leads.
 pub(crate) struct MoveExecutor {
     context: Arc<Context>,
+    /// The reasons why ranges wait, for `cluster status`.
     waits: Arc<Waits>,
     /// The steps in progress. Each returns whether its range has nothing more to do.
     tasks: TaskPool<RangeId, bool>,
@@ -120,6 +128,7 @@ pub(crate) struct MoveExecutor {
     had_tasks: bool,
     /// Whether all tasks that have finished since then left nothing to do.
     are_all_idle: bool,
+    /// The in-memory state of each range's move.
     memories: BTreeMap<RangeId, Arc<MoveMemory>>,
     /// This node's copy of range 0 at the previous pass, and the same records grouped by range.
     known: Arc<layout::Records>,

@@ -2,6 +2,10 @@
 //!
 //! A *joint* membership has both the old and the new voters, and needs a majority of each. It
 //! should last only a moment, so its age is monitored.
+//!
+//! A *move* adds and removes replicas of one range (shard). The leader of range 0, which stores the
+//! cluster's metadata, plans the moves, and each range's leader executes them. `Waits` collects the
+//! reasons why moves cannot proceed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +31,8 @@ const JOINT_MAX: Duration = Duration::from_secs(10);
 pub struct MoveFigures {
     /// Ranges led here that get or lose replicas.
     pub moving: u64,
-    /// Ranges led here whose move has to wait, except those whose second replica waits for a third
-    /// node. The leader of range 0 adds all ranges whose move cannot even begin.
+    /// Ranges led here whose move has to wait, except those that only lack a third node. The leader
+    /// of range 0 adds all ranges whose move cannot even begin.
     pub waiting: u64,
     /// Age of the oldest joint membership of a range led here; 0 = there is none.
     pub joint_for: Duration,
@@ -41,7 +45,7 @@ pub struct MoveFigures {
 pub(super) struct Joint(BTreeMap<RangeId, (LogIndex, Duration)>);
 
 impl Joint {
-    /// Replaces the memberships by those of `now`. One that was there before keeps its age.
+    /// Replaces the memberships by the `present` ones. One that was there before keeps its age.
     fn update(&mut self, present: BTreeMap<RangeId, LogIndex>, now: Duration) {
         let since = |range, index| match self.0.get(&range) {
             Some((known, since)) if *known == index => *since,

@@ -4,6 +4,9 @@
 //! A write to range 0 is conditional on every record that it was derived from. What a leader
 //! remembers about its range ([`MoveMemory`]) is only a cache: the next leader asks the nodes
 //! again.
+//!
+//! A *move* adds and removes replicas of the range, in steps such as adding a learner. The range's
+//! `ReplicaProgress` is its leader and its last applied log index.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -35,7 +38,8 @@ use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
 
 /// Time a node has to create a replica, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Age of the entries that a replica must have to count as caught up, unless it keeps pace.
+/// A new replica has caught up once it has the entries that were committed this long ago, or keeps
+/// pace with the log.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Time for which steps must fail before that is reported. Many fail only during a leader change.
@@ -47,7 +51,7 @@ const REASON_TTL: Duration = Duration::from_secs(3);
 
 /// Pause of a range that had nothing to do, if entries are written to it.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Its pause if nothing changes: until the next round of an idle node.
+/// Its pause if nothing changes: until an idle node next runs its control loops.
 const PAUSE_MAX: Duration = IDLE_INTERVAL.saturating_sub(TICK);
 
 /// A transaction on range 0: the comparisons that must hold, and its writes.
@@ -62,6 +66,7 @@ pub(super) struct MoveMemory {
     problem: Mutex<Option<(String, Deadline)>>,
     /// Replicas to add whose nodes have confirmed that they exist.
     created: Mutex<BTreeSet<ReplicaId>>,
+    /// The recent commit indexes, by which new replicas count as caught up.
     commits: Mutex<Commits>,
     /// The pause after a step that left nothing to do.
     pause: Mutex<Option<Pause>>,
@@ -125,7 +130,8 @@ impl MoveMemory {
         problem.filter(|(_, report_at)| report_at.has_passed()).map(|(problem, _)| problem)
     }
 
-    /// Forgets the replicas that `copy` does not add; returns the others that exist.
+    /// Returns the created replicas that the planned move in `copy` still adds, and forgets the
+    /// rest.
     fn created(&self, copy: &RangeRecords) -> BTreeSet<ReplicaId> {
         let mut created = self.created.lock();
         created.retain(|id| {

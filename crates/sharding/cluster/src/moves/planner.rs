@@ -46,8 +46,11 @@ const ARRIVALS_MAX: usize = 16;
 struct PlannerState {
     /// The time at which this node began to plan.
     since: Option<Duration>,
+    /// The latest reports of the nodes, and for how long each unreachable node has been so.
     heard: NodeReports,
+    /// The last known size of each range.
     sizes: Sizes,
+    /// Decides when the request rates in range 0 are outdated.
     drift: Drift,
     /// The input of the last plan, if nothing was left to do or to wait for.
     settled: Option<(Arc<Records>, NodeReports)>,
@@ -55,9 +58,8 @@ struct PlannerState {
 
 impl PlannerState {
     /// Returns for how long this node has been the planner, including the pause before its first
-    /// plan, and caps the time for which nodes count as unreachable at that. Earlier time does not
-    /// count, because the fault may have been in the connections of the previous planner, or of
-    /// this node.
+    /// plan. It also caps each node's unreachable time at that, because an earlier fault may have
+    /// been in the connections of the previous planner, or of this node.
     fn plans_for(&mut self, now: Duration) -> Duration {
         let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
         let silences = self.heard.silences.values_mut();
@@ -66,7 +68,7 @@ impl PlannerState {
     }
 
     /// Whether a plan on `records` would equal the last one. It never does while a node is
-    /// unreachable, because the time for which it is keeps growing.
+    /// unreachable, because that node's unreachable time keeps growing.
     fn is_settled(&self, records: &Records) -> bool {
         self.settled.as_ref().is_some_and(|(known, heard)| {
             known.revision == records.revision
@@ -88,6 +90,7 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
 /// The loop that plans the moves of all ranges.
 pub(crate) struct MovePlanner {
     context: Arc<Context>,
+    /// The reasons why ranges wait, for `cluster status`.
     waits: Arc<Waits>,
     planner_state: PlannerState,
 }
@@ -101,7 +104,7 @@ impl MovePlanner {
         }
     }
 
-    /// Whether this node leads range 0, as far as it knows.
+    /// Whether this node leads range 0, as far as it knows, and no recovery is in progress.
     fn is_planner(&self) -> bool {
         let hosted = self.context.registry.hosted();
         self.context.own.phase() == Phase::Serving

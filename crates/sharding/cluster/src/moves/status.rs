@@ -1,5 +1,8 @@
 //! Lists replica moves and the states of nodes, from this node's copy of the system range
 //! (range 0).
+//!
+//! A *move* adds and removes replicas of one range (shard). The *published* replicas of a range are
+//! those that its leader has written to range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +38,7 @@ impl MoveStatus {
         let hosted = self.context.registry.hosted();
         for moved in &mut response.moves {
             if let Some(hosted) = hosted.get(&RangeId(moved.range_id)) {
-                moved.snapshot = filling(&moved.add, &hosted.replica.snapshots_sent());
+                moved.snapshot = snapshot_progress(&moved.add, &hosted.replica.snapshots_sent());
             }
         }
         response
@@ -47,8 +50,9 @@ impl MoveStatus {
     }
 }
 
-/// Adds up the snapshots that are being sent to `newcomers`; `None` if there are none.
-fn filling(
+/// Adds up the snapshots that are being sent to `newcomers`, the replicas that a move adds; `None`
+/// if there are none.
+fn snapshot_progress(
     newcomers: &[v1::Replica],
     sent: &BTreeMap<ReplicaId, SnapshotProgress>,
 ) -> Option<v1::SnapshotProgress> {
@@ -196,8 +200,8 @@ mod tests {
         let newcomer = |id| v1::Replica { id, ..v1::Replica::default() };
         let progress = SnapshotProgress { sent_bytes: 10, total_bytes: 100, bytes_per_second: 5 };
         let sent = BTreeMap::from([7, 8, 9].map(|id| (ReplicaId(id), progress)));
-        assert_eq!(filling(&[newcomer(6)], &sent), None);
-        let both = filling(&[newcomer(7), newcomer(8)], &sent).unwrap();
+        assert_eq!(snapshot_progress(&[newcomer(6)], &sent), None);
+        let both = snapshot_progress(&[newcomer(7), newcomer(8)], &sent).unwrap();
         assert_eq!((both.sent_bytes, both.total_bytes, both.bytes_per_second), (20, 200, 10));
     }
 

@@ -16,7 +16,8 @@ use super::commands::{is_named, last_record};
 use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::system_range::layout::Records;
 
-/// Returns a superseded node that can be removed now, with its last record.
+/// Returns a superseded node that can be removed now, with the record that marks it as removed.
+/// `records` is a copy of range 0, and `heard` has the reports and the reachability of the nodes.
 pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(NodeId, NodeRecord)> {
     heard.superseded.iter().find_map(|id| {
         let known = &records.nodes.get(&id.0)?.value;
@@ -25,7 +26,8 @@ pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(No
             return None;
         }
         let mut view = cluster_view(records, heard)?;
-        // It needs no drain: a lost node gets no new replicas either.
+        // `can_remove` accepts only draining nodes. A lost node gets no new replicas either, so it
+        // can be treated as one.
         view.nodes.get_mut(id)?.state = NodeState::Draining;
         let peer_address = known.node.as_ref()?.peer_address.clone();
         let node = v1::Node { id: id.0, peer_address, ..v1::Node::default() };
@@ -33,7 +35,7 @@ pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(No
     })
 }
 
-/// Whether the node was removed by [`next_removal`], which alone keeps the peer address.
+/// Whether the node was removed by [`next_removal`]. No other removal keeps the peer address.
 pub(super) fn was_removed(record: &NodeRecord) -> bool {
     let has_address = record.node.as_ref().is_some_and(|node| !node.peer_address.is_empty());
     record.state() == node_record::State::Removed && has_address

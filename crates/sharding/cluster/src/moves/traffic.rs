@@ -13,8 +13,11 @@ use crate::system_range::convert;
 use crate::system_range::layout::{Records, TRAFFIC};
 use crate::system_range::transaction::{Transaction, revision_of};
 
-/// Returns the write that replaces the recorded rates, if that is due. It is not while the
-/// measurement of a reachable node is missing: its ranges would seem idle.
+/// Returns the write that replaces the recorded rates, if that is due. It is not due while a
+/// reachable node has reported no measurement, because its ranges would seem idle.
+///
+/// `records` is a copy of range 0. `heard` has the nodes' reports, and lists the unreachable nodes
+/// in `silences`.
 pub(super) fn next_record(
     records: &Records,
     heard: &NodeReports,
@@ -23,6 +26,7 @@ pub(super) fn next_record(
 ) -> Option<Transaction> {
     let reachable = heard.reports.iter().filter(|(node, _)| !heard.silences.contains_key(node));
     let parts: Option<Vec<_>> = reachable.map(|(_, report)| report.traffic.as_ref()).collect();
+    // Older cluster versions do not balance by request rates.
     let measured = convert::traffic(&parts.filter(|_| records.allows_spreading())?);
     let leaders = heard.leaders().into_iter().map(|(range, (node, _))| (range, node)).collect();
     drift.observe(&records.traffic(), &measured, &leaders, now).then(|| {

@@ -1,4 +1,7 @@
 //! The reasons why ranges that should get or lose replicas have to wait, for `cluster status`.
+//!
+//! Such a change of a range (shard) is a *move*. The *planner* decides on moves, on the leader of
+//! range 0, which stores the cluster's metadata. Each range's own leader executes its move.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use holdfast_wire::v1::RangeWait;
 use super::cancelled::Cancelled;
 use super::figures::Joint;
 
-/// The reasons that this node knows. Each loop replaces its own.
+/// The reasons that this node knows. The planner and the executor each replace their own.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     /// Reasons of the planner; empty on other nodes.

@@ -104,8 +104,11 @@ impl NodeAdmission {
                     let mut transaction = Transaction::new(&records);
                     transaction.cluster.next_node_id = id + 1;
                     transaction.put_node(&records, id, &record);
+                    // Record that the new node succeeds any member with the same peer address.
                     succession::record(&mut transaction, &records, id, &record);
-                    // Releases up to cluster version 4 finalize an upgrade without a decision.
+                    // Fail if the cluster version has changed. Releases up to cluster version 4
+                    // raise it without rewriting the cluster's record, so the commit would not
+                    // notice that.
                     let version = revision_of(records.version.as_ref());
                     transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.

@@ -43,6 +43,7 @@ impl RecordUpdater {
         let known: NodeRecord = decode(&entry.value)?;
         let recorded = known.node.clone().unwrap_or_default();
         let peer_address = self.peer_address(&recorded.peer_address).await;
+        // False while it is unknown which peer address works: the loop then tries again.
         let is_settled = peer_address.is_some();
         let node = v1::Node {
             id: self.context.own.id().0,
@@ -74,7 +75,8 @@ impl RecordUpdater {
         Ok(is_written && is_settled)
     }
 
-    /// Returns the client address for the record.
+    /// Returns the client address for the record. A recorded address that was advertised explicitly
+    /// is not replaced by a mere listen address.
     fn client_address<'a>(&'a self, recorded: &'a v1::Node) -> &'a str {
         let given = &self.context.description.client_address;
         if self.context.is_client_address_set || was_listener(recorded, given) {
@@ -95,7 +97,8 @@ impl RecordUpdater {
         let (is_known_right, is_given_right) =
             join(self.reaches_this_node(known), self.reaches_this_node(given)).await;
         let is_reached = self.context.transport.is_reached();
-        proven((known, is_known_right), (given, is_given_right), is_reached).map(str::to_owned)
+        working_address((known, is_known_right), (given, is_given_right), is_reached)
+            .map(str::to_owned)
     }
 
     async fn reaches_this_node(&self, address: &str) -> bool {
@@ -124,8 +127,8 @@ impl ControlLoop for RecordUpdater {
     }
 }
 
-/// Returns the record of a node that `node` describes from `now` on. The other fields are not this
-/// node's to change. Neither is the record of a node that was removed while it started.
+/// Returns the `known` record updated with the description `node` and the supported version, at
+/// wall time `now`. The record of a node that was removed while it started stays unchanged.
 fn next_record(
     known: &NodeRecord,
     node: v1::Node,
@@ -144,9 +147,14 @@ fn next_record(
     NodeRecord { node: Some(node), newest_version, weight_changed_at_ms, ..known.clone() }
 }
 
-/// Chooses the `known` or the `given` peer address, each passed with whether it reaches this node.
-/// A new address also needs proof that other nodes reach this one.
-fn proven<'a>(known: (&'a str, bool), given: (&'a str, bool), is_reached: bool) -> Option<&'a str> {
+/// Chooses the recorded (`known`) or the configured (`given`) peer address, each passed with
+/// whether it reaches this node. The configured one also needs `is_reached`: another node has
+/// reached this one since its start.
+fn working_address<'a>(
+    known: (&'a str, bool),
+    given: (&'a str, bool),
+    is_reached: bool,
+) -> Option<&'a str> {
     match (known, given) {
         ((known, true), _) => Some(known),
         (_, (given, true)) if is_reached => Some(given),
@@ -170,10 +178,14 @@ mod tests {
 
     #[test]
     fn a_new_peer_address_is_told_only_if_it_leads_here() {
-        assert_eq!(proven(("old", false), ("new", true), true), Some("new"));
-        assert_eq!(proven(("old", false), ("mistyped", false), true), None);
-        assert_eq!(proven(("old", false), ("new", true), false), None, "nobody has used it");
-        assert_eq!(proven(("old", true), ("new", true), true), Some("old"));
+        assert_eq!(working_address(("old", false), ("new", true), true), Some("new"));
+        assert_eq!(working_address(("old", false), ("mistyped", false), true), None);
+        assert_eq!(
+            working_address(("old", false), ("new", true), false),
+            None,
+            "nobody has used it"
+        );
+        assert_eq!(working_address(("old", true), ("new", true), true), Some("old"));
     }
 
     #[test]

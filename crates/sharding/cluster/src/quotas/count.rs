@@ -6,6 +6,9 @@
 //!
 //! A count keeps the files that it reads from being deleted. So it runs without pauses while disk
 //! space is scarce, and is abandoned once the node rejects writes that add data anyway.
+//!
+//! `Hosted` is a replica on this node. `Room` is the level of free disk space: `Unspecified` means
+//! enough, and `None` a full disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +37,7 @@ impl LiveDataCounter {
     }
 
     /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
-    /// Those whose size is unknown come before those that only prepare for a split.
+    /// Those whose size is unknown come before those that are only counted to prepare for a split.
     fn miscounted(&self) -> Vec<(Arc<Hosted>, bool)> {
         let map = self.context.map.load();
         let if_wrong = |hosted: &Arc<Hosted>| {
@@ -43,7 +46,7 @@ impl LiveDataCounter {
             let reader = hosted.replica.reader();
             let is_wrong =
                 if has_quota { reader.lacks_count() } else { reader.counted().is_some() };
-            // The child of a split is empty until it is seeded.
+            // The new range of a split is empty until it gets the data of its parent.
             let is_empty =
                 hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none();
             (is_wrong && !is_empty).then(|| (hosted.clone(), has_quota))

@@ -1,6 +1,8 @@
 //! Releases the history that backups retain in a range whose disks are short of space.
 //!
 //! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
+//!
+//! A range is a shard, and `Hosted` is its replica on this node.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use holdfast_runtime::Deadline;
 
 use super::Quotas;
 
-/// A proposal takes at most this long; the next round tries again.
+/// Timeout of the proposal. The next round of the control loop tries again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Quotas {
@@ -23,8 +25,10 @@ impl Quotas {
             return;
         };
         let Some(node) = self.context.fitness.voter_short_of_space(hosted) else { return };
-        // History is compacted without any change that would start a round.
+        // The marks may begin to retain data later, when history is compacted. That would not wake
+        // the control loop, so ask it to call this again.
         self.context.rounds.request_more();
+        // Marks at or after the compacted revision retain nothing extra.
         if oldest >= reader.compacted().0 {
             return;
         }

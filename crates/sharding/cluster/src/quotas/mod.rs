@@ -6,6 +6,9 @@
 //! other ranges report their sizes whenever nodes compare their clocks, every few seconds. A
 //! replica that is not counted yet (`count.rs`) uses the size of its files. `sizes.rs` adds the
 //! sizes up.
+//!
+//! A range is one shard of a keyspace, and its *live data* is its current keys and values. To have
+//! *room* is to be below the quota, or to have free disk space.
 
 mod count;
 mod marks;

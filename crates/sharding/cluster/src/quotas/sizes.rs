@@ -49,7 +49,8 @@ impl Local {
 }
 
 impl Sizes {
-    /// Measures all `ranges` of the keyspace and their planned children, and returns the total.
+    /// Measures all `ranges` (shards) of the keyspace, and the new ranges (children) of their
+    /// planned splits. Returns the total.
     pub(super) fn measure(
         &mut self,
         ranges: &[&RangeDescriptor],
@@ -65,6 +66,7 @@ impl Sizes {
         self.sum(Span::ALL, &spans).0
     }
 
+    /// Records the size of `range`: that of a current local voter, or else its leader's report.
     fn note(&mut self, range: &RangeDescriptor, sources: &Sources<'_>) {
         let local = (sources.local)(range.id);
         let is_current = local.is_some_and(|local| local.is_whole && range.span.covers(local.span));

@@ -6,6 +6,11 @@
 //! consistent *cut*, which leaves a *mark* entry in the log of each range. The mark distinguishes
 //! these cases: a log with the mark has every write of the backup, and a log without it has no
 //! acknowledged write that the backup lacks.
+//!
+//! A recovery rebuilds the ranges (shards) that have lost their majority. It *forces* a range to
+//! continue from its survivor alone, or recreates it, for the caller to *fill* from a backup. Range
+//! 0 stores the cluster's metadata. `Surveys` has the nodes' reports on their replicas, and the
+//! offered backups. `Listed` is a keyspace with its ranges.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +54,7 @@ pub(super) fn compare(
     let mut sound = sound.filter_map(|one| surveys.replica(one.node, one.replica));
     let is_applied = sound.any(|one| one.revision >= saved.revision);
     let has_cut = match &replica.unapplied_cuts {
+        // `defect!` is a seeded bug that only tests enable: a newer backup is ignored.
         _ if is_applied || defect!(RECOVERY_IGNORES_BACKUP) => Some(true),
         _ if replica.applied_index >= survivor.last.index => Some(false),
         // A salvage, a backup taken without a quorum, leaves no mark.

@@ -15,7 +15,7 @@
 //! * No step is taken while the plan may lose more than the one that the operator confirmed.
 //! * Range 0 is read before the surveys and written only if no decision was made since. A
 //!   coordinator that has been superseded therefore cannot change it after the release.
-//! * Nodes are released only when each has a copy of the mended range 0.
+//! * Nodes are released (resume normal operation) only when each has a copy of the mended range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -68,7 +68,9 @@ const TERM_MARGIN: u64 = 1_000;
 /// Serves the requests of the service `Recovery`.
 pub(crate) struct Coordinator {
     context: Arc<Context>,
+    /// The time for which a lost node must have been unreachable.
     silence_min: Duration,
+    /// Executes the steps on this node, and sends them to the others.
     participant: Arc<Participant>,
     /// Held during a recovery, since nodes cannot tell two coordinators on one node apart.
     recovery_lock: tokio::sync::Mutex<()>,
@@ -77,10 +79,12 @@ pub(crate) struct Coordinator {
 /// One request for a recovery, while it runs.
 struct Run<'a> {
     coordinator: &'a Coordinator,
+    /// The plan that the operator has confirmed.
     confirmed: v1::RecoveryPlan,
+    /// The operator's choice for ranges of which no usable replica remains.
     without_survivor: v1::WithoutSurvivor,
     deadline: Deadline,
-    /// The attempt number of the last fence that it sent.
+    /// The attempt number of the last fence that it sent. Nodes reject steps of earlier attempts.
     attempt: Option<u64>,
     /// Whether range 0 is available.
     reads_system_range: bool,
@@ -100,6 +104,7 @@ struct Round {
     /// Range 0, or this node's copy while it is unavailable.
     records: Arc<Records>,
     surveys: Surveys,
+    /// The keyspaces and ranges that should exist, and their remaining replicas.
     inventory: Inventory,
 }
 

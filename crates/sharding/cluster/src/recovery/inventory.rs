@@ -6,6 +6,9 @@
 //! descriptors of the remaining replicas, and the caller's backups. Keyspaces are matched by ID,
 //! since names can change. The ranges of a keyspace that has split follow from all sources
 //! (`splits.rs`).
+//!
+//! `Surveys` has the remaining nodes' reports on their replicas and maps. In a split, a `Split` log
+//! entry gives half of a range's *span* (arc of the hash ring) to a new range, the *child*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +70,7 @@ pub(super) struct Inventory {
     pub(super) kept: BTreeMap<u64, Listed>,
     /// Those that were being dropped, and incomplete ones that never had data.
     pub(super) abandoned: BTreeMap<u64, Listed>,
-    /// The ranges of the keyspaces to keep.
+    /// The remaining replicas of each range of the keyspaces to keep.
     pub(super) remains: BTreeMap<RangeId, RangeRemains>,
 }
 
@@ -87,6 +90,7 @@ impl Inventory {
         inventory.add_forgotten(records, surveys);
         inventory.add_backed_up(records, surveys);
         let mut remains = surveys.remains();
+        // All that is known about splits, from which `settle` derives each keyspace's ranges.
         let mut evidence = Evidence::of(records, surveys, &remains);
         inventory.abandoned.values_mut().for_each(|listed| evidence.add_leftovers(listed));
         for (id, mut listed) in std::mem::take(&mut inventory.kept) {
@@ -134,7 +138,8 @@ impl Inventory {
     /// new keyspace, so the first one that is created fixes the IDs of the others.
     fn add_backed_up(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
-        // The IDs after the first margin are for the halves of splits that no node has heard of.
+        // Skip two margins of IDs. Those after the first margin are reserved for the children of
+        // splits that no remaining node knows.
         let mut next_id = surveys.highest_ids().range_id + 2 * MARGIN;
         for keyspace in surveys.later_keyspaces().filter(|one| Some(one.id) >= counter) {
             match self.kept.get_mut(&keyspace.id) {

@@ -7,18 +7,18 @@
 //! The writes do not fit one transaction. The coordinator commits a prefix of them, and computes
 //! them again from a new read of range 0 and new surveys, until none is left.
 //!
-//! * The count of recoveries rises above that of all maps and offered backups, once, however often
-//!   the recovery is repeated. New keyspaces start at the revision floor for the time of the
-//!   recovery.
+//! * The count of recoveries (the *lineage*) rises above that of all maps and offered backups,
+//!   once, however often the recovery is repeated. The revisions of new keyspaces start at a
+//!   minimum that follows from the time of the recovery.
 //! * A forced range 0 gets the users and the settings of a backup, unless its own are newer.
 //! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
 //! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
 //! * Drops are completed. A creation is abandoned if a range is missing and none has data.
-//! * A replacement whose successor has lost all replicas of a range is canceled before that range
-//!   is created again.
+//! * A keyspace that is taking another's name, as in a restore, may have lost all replicas of a
+//!   range. That replacement is canceled before the range is created again.
 //!
 //! Invariants:
-//! * After any prefix, the [`Inventory`] is the same.
+//! * After any prefix, the [`Inventory`] (the keyspaces and ranges that should exist) is the same.
 //! * The ranges of a keyspace are written before the keyspace, so no map shows a part of it.
 //! * The spans of existing keyspaces change after all else, in one transaction if they fit.
 //! * The keyspace counter is raised last: a lower ID without a record means a dropped keyspace.
@@ -48,12 +48,13 @@ use crate::system_range::store::{at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::versions::{BEGUN_BACKUPS, LINEAGE, RECOVERY};
 
-/// The number of recoveries for which the cluster can tell that a backup was not compared.
+/// The number of recent recoveries whose highest known revision of range 0 is kept. A later backup
+/// from before such a recovery was not compared with the remaining replicas.
 const RECOVERED_REVISIONS_MAX: usize = 16;
 /// Operations of a transaction, besides the two for the cluster's own record.
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
-/// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may
-/// have used some that only clients and backups know.
+/// The gap that is left in IDs, and in the revision of the users, after range 0 was forced. The
+/// lost nodes may have used values that only clients and backups know.
 pub(super) const MARGIN: u64 = 1_000;
 
 /// A change of one record.
@@ -63,7 +64,7 @@ struct Write {
     /// `None` deletes it.
     value: Option<Vec<u8>>,
     /// The revision that the record must still have. Records of ranges and replicas need none:
-    /// fenced nodes write only what the surveys show anyway.
+    /// during a recovery, nodes write only what the surveys show anyway.
     unchanged: Option<u64>,
 }
 
@@ -71,6 +72,7 @@ struct Write {
 pub(super) struct Mending<'a> {
     records: &'a Records,
     surveys: &'a Surveys,
+    /// The nodes that this recovery or an earlier one has lost.
     gone: BTreeSet<NodeId>,
     by_range: BTreeMap<RangeId, RangeRecords>,
     writes: Vec<Write>,
@@ -108,6 +110,7 @@ impl<'a> Mending<'a> {
             mending.splits(listed, &remains);
             mending.keyspace(listed, inventory);
         }
+        // Delete the markers of recreated ranges that no longer wait for data from a backup.
         let waiting = unfilled(records, surveys);
         let is_done = |id: &&RangeId| !waiting.contains(id) || !inventory.remains.contains_key(id);
         for id in records.unfilled.iter().filter(is_done) {

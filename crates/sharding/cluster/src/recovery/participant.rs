@@ -6,6 +6,9 @@
 //! Raft messages. To *force* a replica is to make it the only member of its range. The *release*
 //! removes the fence, but the lost nodes stay rejected.
 //!
+//! A *survey* is this node's report on its replicas. Each run of a coordinator is a numbered
+//! *attempt*.
+//!
 //! Owns: the rules by which a fence is accepted and released.
 //! Must never know: how the plan is made.
 //! Invariants:
@@ -40,9 +43,10 @@ const RANGES_AT_ONCE: usize = 64;
 /// Executes the steps of a recovery on this node, and sends them to others.
 pub struct Participant {
     context: Arc<Context>,
+    /// The highest revision of each range that this node has returned to its clients.
     shown: OnceLock<ShownRevisions>,
     /// Held during a step.
-    turn: tokio::sync::Mutex<()>,
+    step_lock: tokio::sync::Mutex<()>,
 }
 
 impl Participant {
@@ -50,7 +54,7 @@ impl Participant {
         Self {
             context: context.clone(),
             shown: OnceLock::new(),
-            turn: tokio::sync::Mutex::default(),
+            step_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -101,7 +105,7 @@ impl Participant {
         // A request that is cancelled while it waits here is not executed.
         let (begun, has_begun) = tokio::sync::oneshot::channel();
         let executed = holdfast_runtime::spawn(async move {
-            let _turn = self.turn.lock().await;
+            let _guard = self.step_lock.lock().await;
             begun.send(()).map_err(|()| "the coordinator has stopped waiting")?;
             self.take_step(step).await
         });
@@ -135,6 +139,7 @@ impl Participant {
         }
         let shown = self.shown.get().map(ShownRevisions::all).unwrap_or_default().into_iter();
         let shown = shown.map(|(range, at)| ShownRevision { range_id: range.0, revision: at.0 });
+        // The time for which each lost node has been unreachable.
         let silence = |node: &u64| NodeSilence {
             node_id: *node,
             connected: self.context.transport.is_connected(NodeId(*node)),
@@ -237,7 +242,7 @@ impl Participant {
     }
 
     async fn store(&self, record: RecoveryRecord) -> Result<(), String> {
-        assert!(self.turn.try_lock().is_err(), "the steps of a recovery run one at a time");
+        assert!(self.step_lock.try_lock().is_err(), "the steps of a recovery run one at a time");
         assert_only_grows(&self.context.files.recovery(), &record);
         let files = self.context.files.clone();
         let stored = self.context.pool.run(move || {

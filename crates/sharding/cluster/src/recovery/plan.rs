@@ -36,6 +36,7 @@ pub(super) fn plan(
                 (RecoveryAction::Recreate, Some(survivor), false)
             }
             Fate::Force { survivor, is_lossless } => {
+                // Undoing a split, or dropping one whose new range is corrupt, may lose writes.
                 let is_in_doubt = listed.rejoined.contains(&id) || listed.doubtful.contains(&id);
                 (RecoveryAction::Force, Some(survivor), is_lossless && !is_in_doubt)
             }
@@ -70,14 +71,16 @@ pub(super) fn plan(
         range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
         ranges,
         backups: Some(surveys.backups.clone()),
-        // The marker of a range that has been filled must go before it is suspended again.
+        // Also unfinished while a filled range still has its "unfilled" marker in the metadata.
+        // That marker must be deleted before the range is suspended again.
         unfinished: surveys.is_unfinished()
             || records.unfilled.iter().any(|id| !unfilled.contains(id)),
     }
 }
 
-/// Returns the ranges that were created to be filled, and that no replica has seen resume. Those
-/// of a keyspace that was replaced meanwhile must stay suspended, and are left out.
+/// Returns the recreated ranges that still wait to be filled: no replica has seen them begin to
+/// serve clients. Those of a keyspace that was replaced meanwhile must stay suspended (reject all
+/// clients), and are left out.
 pub(super) fn unfilled(records: &Records, surveys: &Surveys) -> Vec<RangeId> {
     let replicas = surveys.by_range();
     let is_waiting = |id: &RangeId| {
@@ -129,8 +132,8 @@ pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> 
         || now.ranges.iter().any(|range| loses_more(range) || is_newly_outdated(range))
 }
 
-/// Returns `range` for the final report. A child that was seeded by the forcing of its parent lacks
-/// the same writes as that parent, however many of its own replicas remain.
+/// Returns `range` for the final report. Forcing a range can apply a pending split. The new range
+/// then lacks the same writes as its parent, however many of its own replicas remain.
 pub(super) fn reported(
     range: &v1::RangeRecovery,
     confirmed: &v1::RecoveryPlan,

@@ -13,6 +13,10 @@
 //! replaying its log, or it has an empty child and this coordinator has not forced it. Otherwise a
 //! `Split` could seed a child that is about to be removed.
 //!
+//! A range's *epoch* increases with each split. A child is *published* once range 0 or a map lists
+//! it. The *remains* of a range are its replicas on the remaining nodes. To *hold* a range is to
+//! pause it, so that it will be forced. `Listed` is a keyspace with its ranges.
+//!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
 //! * A planned split is left to its leader only if neither the parent nor range 0 is rebuilt.

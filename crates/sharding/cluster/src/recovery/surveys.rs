@@ -3,6 +3,9 @@
 //!
 //! A *fence* is the record that a node stores during a recovery. It lists the lost nodes, and the
 //! ranges that are *held* (paused) in order to be *forced*, that is, rebuilt from one replica.
+//!
+//! A recovery rebuilds the ranges (shards) that have lost their majority. Range 0 stores the
+//! cluster's metadata, from which each node derives its *cluster map* of nodes and ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,9 +32,10 @@ pub(super) struct Surveys {
     /// The nodes that the operator has named, and those of an unfinished recovery.
     pub(super) lost: BTreeSet<NodeId>,
     pub(super) nodes: BTreeMap<NodeId, NodeSurvey>,
-    /// The backups from which the caller can fill ranges.
+    /// The backups from which the caller can restore the data of ranges.
     pub(super) backups: v1::RecoveryBackups,
-    /// The notes of all stored fences, merged.
+    /// The data that coordinators have saved in the fences, merged. It includes the cluster map
+    /// from before range 0 was forced.
     notes: RecoveryNotes,
 }
 
@@ -77,6 +81,7 @@ impl Surveys {
         self.fences().any(|fence| fence.held_range_ids.contains(&SYSTEM_RANGE.0))
     }
 
+    /// Returns the lost nodes that some remaining node already rejects.
     fn refused(&self) -> BTreeSet<NodeId> {
         let refused = self.nodes.values().flat_map(|survey| &survey.refused_node_ids);
         refused.copied().map(NodeId).collect()

@@ -56,8 +56,8 @@ impl NodeReports {
         });
     }
 
-    /// Drops the measurements of load and the facts for splits. They differ in each report, so
-    /// an idle cluster would never seem unchanged.
+    /// Drops the load measurements, and the statistics that only splits need. They differ in each
+    /// report, so an idle cluster would never seem unchanged.
     pub(crate) fn forget_measurements(&mut self) {
         for report in self.reports.values_mut() {
             report.idlest_busy_milli = None;
@@ -87,13 +87,14 @@ impl NodeReports {
         leaders
     }
 
-    /// Returns the age of each rewrite of shared tables after a split. Splits and moves wait for
-    /// it.
+    /// Returns for how long each replica has been rewriting the files that it shares with the other
+    /// half of a split. Splits and moves wait for that.
     fn rewrites(&self) -> BTreeMap<ReplicaId, Duration> {
         let all = self.reports.values().flat_map(|report| &report.rewrites);
         all.map(|one| (ReplicaId(one.replica_id), Duration::from_millis(one.age_ms))).collect()
     }
 
+    /// Describes a node. `predecessor` is the member whose address it took over with an empty disk.
     fn node(&self, id: NodeId, record: &NodeRecord, predecessor: Option<NodeId>) -> Node {
         let described = record.node.clone().unwrap_or_default();
         let report = self.reports.get(&id);

@@ -1,7 +1,8 @@
 //! Pauses leader balancing during a consistent cut.
 //!
-//! A cut takes one revision of each range from its leader, for a backup or a snapshot scan. A
-//! leadership transfer during the cut would make the attempt fail.
+//! A cut captures the state of all ranges (shards) at one instant, for a backup or a snapshot scan.
+//! Its coordinator sends a few steps to the leader of each range. A leadership transfer between
+//! these steps would make the cut fail and retry.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Keeps cuts and the balancer apart.
 #[derive(Debug, Default)]
 pub(crate) struct CutPause {
-    /// The end of the pause. A lock, because the steps of a cut arrive on any reactor.
+    /// The end of the pause. A lock, because the steps of a cut arrive on any thread.
     until: Mutex<Option<Deadline>>,
     /// The ranges whose leadership the balancer is transferring.
     leaving: watch::Sender<Vec<RangeId>>,

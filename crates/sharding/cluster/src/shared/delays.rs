@@ -34,6 +34,7 @@ const DELAY_MIN: Duration = Duration::from_millis(10);
 const HOLD_MIN: Duration = Duration::from_secs(30);
 /// The longest such time. It doubles whenever a delay returns within [`RELAPSE`].
 const HOLD_MAX: Duration = Duration::from_secs(240);
+/// A delay that rises again within this time after it fell counts as recurring.
 const RELAPSE: Duration = Duration::from_secs(60);
 
 /// A delay that rises at once, falls late, and ignores small changes.
@@ -42,6 +43,7 @@ struct DampedDelay {
     delay: Duration,
     /// The time since which all measurements were clearly lower, and the highest of them.
     low: Option<(Duration, Duration)>,
+    /// The time at which the delay last fell.
     fell_at: Option<Duration>,
     /// The time for which measurements must stay low.
     hold: Backoff,
@@ -123,6 +125,7 @@ impl Published {
         Duration::from_millis(ends.max().unwrap_or(0).into())
     }
 
+    /// Estimates the commit time under `leader`. `trip` selects the figure to use for each link.
     fn commit(
         &self,
         leader: NodeId,
@@ -136,6 +139,7 @@ impl Published {
         acknowledged.get(voters.len() / 2).copied().unwrap_or_default().max(sync(leader))
     }
 
+    /// With `ignores_distance`, only the jitter of the node's links counts against it.
     fn is_slow(&self, node: NodeId, voters: &BTreeSet<NodeId>, ignores_distance: bool) -> bool {
         let whole: fn(&Link) -> u32 = |link| link.round_trip_ms;
         let own = self.commit(node, voters, if ignores_distance { |l| l.jitter_ms } else { whole });

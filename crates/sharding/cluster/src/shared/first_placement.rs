@@ -1,6 +1,9 @@
 //! Plans the initial ranges of a new cluster or keyspace, and the nodes that they start on.
 //!
 //! The *founder* of a range is the replica that initializes its Raft group, and its first leader.
+//!
+//! A range is a shard, and range 0 stores the cluster's metadata. A `Placement` lists the nodes of
+//! each range, the preferred leader first. `Ring` computes one by consistent hashing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,6 +55,7 @@ fn ring(nodes: &[v1::Node]) -> Ring {
 
 /// Returns those of `nodes` that new ranges with `replicas` replicas are placed on. It includes
 /// dead nodes only if the others cannot hold all replicas, and then those that responded last.
+/// `silence` returns for how long a node has been unreachable.
 ///
 /// # Errors
 /// [`ApiError::FailedPrecondition`]: no node takes replicas.
@@ -100,7 +104,7 @@ pub(crate) fn next_ranges(keyspace: &v1::Keyspace, next: NextIds) -> Vec<RangeId
 }
 
 /// Plans the ranges of `keyspace` as [`ranges`] does, with their nodes given in `homes`.
-/// Leaders are also even within each of `keyspaces`.
+/// Leaders are also balanced within each keyspace; `keyspaces` maps each range to its keyspace.
 pub(crate) fn ranges_at(
     keyspace: &v1::Keyspace,
     homes: &Placement,
@@ -131,7 +135,8 @@ fn range(
     founder: NodeId,
     next: &mut NextIds,
 ) -> v1::Range {
-    // Replica ids follow preference, so that the order survives in sets sorted by id.
+    // `nodes` has the preferred leader first. Ascending replica ids preserve that order in sets
+    // that are sorted by id, where leader balancing reads it.
     let replicas = (next.replica..)
         .zip(nodes)
         .map(|(id, node)| v1::Replica { id, node_id: node.0, voter: true })

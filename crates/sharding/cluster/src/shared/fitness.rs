@@ -1,7 +1,8 @@
 //! The fitness of nodes to lead ranges and to store data: the state of their disks and connections.
 //!
-//! [`Room`] is a node's level of free disk space. A [`Strain`] is the set of reasons why a node
-//! should rather not lead.
+//! [`Room`] is a node's level of free disk space, where `None` is a full disk. An `Obstacle` is a
+//! reason why a node should rather not lead, and its [`Strain`] is the set of its obstacles. A
+//! node's *delays* are the times of its disk syncs and of its round trips to the other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub struct Fitness {
     pub(super) deps: Arc<SystemDeps>,
     system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
-    // These are locked because the transport reads them from any reactor.
+    // These are locked because the transport reads them from any thread.
     pub(super) links: Mutex<Links>,
     delays: Mutex<(OwnDelays, Delays)>,
 }
@@ -116,15 +117,17 @@ impl Fitness {
         let delays = Some(self.delays.lock().1.clone());
         Ranking {
             strains: reachable.iter().map(|node| (*node, strain(*node))).collect(),
+            // `defect!` is a seeded bug that only tests enable: slow nodes are not detected.
             delays: delays.filter(|delays| delays.exist() && !defect!(SLOW_NODE_LEADS)),
             nodes: map.nodes.keys().chain(&reachable).copied().collect(),
+            // Whether some node runs an older version, which publishes no delays.
             is_mixed: reachable.iter().any(|n| *n != self.own.id() && !published.contains_key(n)),
             wanted,
         }
     }
 
-    /// Whether this node has to refuse leaderships: it would transfer them away again, for a fault
-    /// that a node of an older version cannot see.
+    /// Whether this node has to refuse leadership transfers. Nodes of an older version cannot see
+    /// some of its faults, and would keep giving it leaderships that it transfers away again.
     pub(crate) fn repels_leaderships(&self) -> bool {
         let ranking = self.ranking();
         let strain = ranking.strain(self.own.id(), &ranking.nodes);

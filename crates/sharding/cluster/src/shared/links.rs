@@ -102,6 +102,7 @@ fn broken_links(own: NodeId, reach: &Reach) -> BTreeSet<Link> {
 impl Fitness {
     /// Whether `node` has lost more links than another node that could lead its ranges.
     pub(crate) fn is_poorly_connected(&self, node: NodeId) -> bool {
+        // `defect!` is a seeded bug that only tests enable: poor connections are ignored.
         self.links.lock().poor.contains(&node) && !defect!(UNREACHABLE_LEADER_STAYS)
     }
 

@@ -39,14 +39,23 @@ use crate::system_range::follow::Follower;
 /// files and replicas of a stopped node open. So the services hold only the dependencies and each
 /// other.
 pub(crate) struct Context {
+    /// The node's clock, files, replicas, connections and settings.
     pub(crate) deps: Arc<SystemDeps>,
+    /// This node's identity and phase.
     pub(crate) own: Arc<OwnNode>,
+    /// The range that stores the cluster's metadata, and this node's copy of it.
     pub(crate) system_range: Arc<SystemRange>,
+    /// This node's copy of the users and their permissions.
     pub(crate) roles: Arc<Roles>,
+    /// Keeps those copies and the cluster map current.
     pub(crate) follower: Arc<Follower>,
+    /// The shared signal that wakes the control loops.
     pub(crate) rounds: Arc<Rounds>,
+    /// Pauses leader balancing while a backup or a snapshot scan captures the ranges.
     pub(crate) cut_pause: Arc<CutPause>,
+    /// The state of the disks and connections of all nodes.
     pub(crate) fitness: Arc<Fitness>,
+    /// Makes and gathers the nodes' reports for the planners of moves and splits.
     pub(crate) reporter: Reporter,
 }
 

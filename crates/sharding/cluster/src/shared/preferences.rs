@@ -1,6 +1,9 @@
 //! Computes the desired leader of each range, from the order in which its voters are preferred.
 //!
 //! Every node computes the same result from the cluster map, so leader balancing needs no plan.
+//!
+//! A `Placement` lists the nodes of each range (shard), the preferred leader first. The `Ranking`
+//! orders nodes by their faults and by the operator's preferences.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +24,12 @@ pub(crate) const SETTLED: Duration = Duration::from_secs(5);
 /// The rule by which every node computes the same wanted leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LeaderRule {
-    /// Equal numbers over all ranges, which is all that nodes before cluster version 6 know.
+    /// Equal numbers of leaders per node over all ranges. Nodes before cluster version 6 know only
+    /// this rule.
     #[default]
     Totals,
-    /// Equal numbers in each keyspace, except where the requests are then very uneven.
+    /// Equal numbers of leaders per node in each keyspace, unless the request rates (`Traffic`)
+    /// would then be very uneven.
     Spread(Arc<Traffic>),
 }
 
@@ -63,8 +68,8 @@ pub(crate) fn keyspaces(map: &ClusterMap) -> Keyspaces {
 
 /// Returns each range's nodes with voters, most preferred first.
 ///
-/// The initial replicas of a range have their ids in this order. Once its members have changed, the
-/// placement ring decides, since the id of a new replica only says when it was added.
+/// The initial replicas of a range have ascending ids in this order. Once its members have changed,
+/// the consistent-hashing ring decides, since the id of a new replica only says when it was added.
 pub(crate) fn leader_preferences(map: &ClusterMap) -> Placement {
     let ring = LazyCell::new(|| Ring::new(&ring_nodes(map)));
     let of_range = |range: &RangeDescriptor| {
@@ -74,6 +79,7 @@ pub(crate) fn leader_preferences(map: &ClusterMap) -> Placement {
         let mut nodes: Vec<NodeId> = voters.into_iter().map(|(_, node)| node).collect();
         let (_, index) = range.membership_log;
         if index > 0 {
+            // The membership is no longer the initial one.
             let all = ring.place(&[(range.id, u32::MAX)]).remove(&range.id).unwrap_or_default();
             let place = |node: &NodeId| all.iter().position(|other| other == node);
             nodes.sort_by_key(|node| place(node).unwrap_or(usize::MAX));

@@ -11,9 +11,10 @@ use super::delays::Delays;
 
 /// A reason to prefer another leader, the mildest first.
 ///
-/// A disk that is almost full still writes everything. A node that cannot flush does so until its
-/// journal is full. A poorly connected node serves some clients. A full disk writes only deletions,
-/// and one that hangs writes nothing. The operator's preferences yield to all of these.
+/// The faults are ordered by what a node can still do. A disk that is almost full still writes
+/// everything. A node that cannot flush does so until its write-ahead log is full. A poorly
+/// connected node serves some clients. A full disk writes only deletions, and one that hangs writes
+/// nothing. The first three variants are the operator's choices, and yield to all faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Obstacle {
     OutsideZone,
@@ -75,14 +76,14 @@ impl Strain {
 pub(crate) struct Ranking {
     /// Without [`Obstacle::Slow`], which depends on the range.
     pub(super) strains: BTreeMap<NodeId, Strain>,
-    /// `None` if no node can be slow.
+    /// The sync and round-trip times that the nodes have published; `None` if no node can be slow.
     pub(super) delays: Option<Delays>,
     /// All nodes of the cluster.
     pub(super) nodes: BTreeSet<NodeId>,
     /// The nodes in the preferred zone.
     pub(super) wanted: BTreeSet<NodeId>,
-    /// Whether a node of an older version knows no delays. A slow node must then refuse all of
-    /// its transfers, so it is slow in all ranges or in none.
+    /// Whether some node runs an older version, which cannot detect slow nodes. A slow node must
+    /// then refuse all transfers to it, so it counts as slow in all ranges or in none.
     pub(super) is_mixed: bool,
 }
 
@@ -141,7 +142,8 @@ impl Ranking {
         self.best(&self.nodes)
     }
 
-    /// Returns the ranking that all nodes share. By any other, balancing would never finish.
+    /// Returns the ranking that all nodes share, even older ones. If nodes ranked differently, they
+    /// would transfer leaders back and forth.
     pub(crate) fn agreed(&self) -> Self {
         Self { delays: self.delays.clone().filter(|_| !self.is_mixed), ..self.clone() }
     }

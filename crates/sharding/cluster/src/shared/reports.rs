@@ -3,6 +3,10 @@
 //!
 //! The planners of moves and splits gather them from all nodes. A table is *foreign* if a replica
 //! shares it with the other half of a split, and has yet to rewrite it.
+//!
+//! A range is a shard, and its *epoch* increases with each split. `Hosted` is a replica on this
+//! node. *Room* is free disk space, a *slot* is the capacity for one more snapshot transfer, and a
+//! *reactor* is a thread that runs replicas. Fields in `_milli` are thousandths.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -54,7 +58,8 @@ impl Reporter {
         let leading = hosted.values().filter(|hosted| hosted.leads());
         let Slots { incoming, outgoing } = self.deps.transport.free_slots();
         let space = self.deps.registry.space();
-        // One that needed its bad sector to apply an entry has stopped, and no longer votes.
+        // A replica with a bad sector has stopped if it needed that sector, and then no longer
+        // votes.
         let (stopped, unreadable): (Vec<_>, Vec<_>) =
             self.deps.registry.unreadable().into_keys().partition(|group| {
                 hosted.get(&group.range).is_some_and(|hosted| hosted.replica.failure().is_some())
@@ -110,6 +115,7 @@ impl Reporter {
                 epoch: config.epoch.0,
                 stored_bytes: hosted.stored_bytes(),
                 behind_node_ids: status.behind_node_ids.clone(),
+                // *Loose*: uses keys that a split could put into different ranges.
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
                 upper_keys_milli: self.samples.smaller_half_milli(hosted.group.range, config.epoch),

@@ -1,8 +1,8 @@
 //! The ages of this node's table rewrites after splits, which bound how long moves wait for them.
 //!
-//! After a split, both halves share the same tables. Each rewrites these *foreign* tables to drop
-//! the other's keys. The ages are kept here and not by the planner, so that a change of leaders
-//! does not extend the wait.
+//! After a range (shard) splits, both halves share the same LSM tables. Each rewrites these
+//! *foreign* tables to drop the other's keys, and its replicas should not move until then. The ages
+//! are kept here and not by the planner of moves, so that a new planner does not restart the wait.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use holdfast_placement::split::FOREIGN_BYTES_IGNORED;
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Rewrite;
 
-/// The time at which each rewrite was first reported. Locked, because any reactor makes reports.
+/// The time at which each rewrite was first reported, by replica and epoch (a number that each
+/// split increases). Locked, because any thread makes reports.
 #[derive(Debug, Default)]
 pub(super) struct Rewrites(Mutex<BTreeMap<(ReplicaId, RangeEpoch), Duration>>);
 

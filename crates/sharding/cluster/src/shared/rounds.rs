@@ -9,7 +9,7 @@
 //! round every [`IDLE_INTERVAL`], in case a poll misses a change.
 //!
 //! Client writes are not such a change, unless their keyspace has a quota, because a round over a
-//! thousand ranges delays the reactor's requests by several milliseconds.
+//! thousand ranges delays the requests on its thread by several milliseconds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,10 +99,11 @@ impl ReplicaStates {
 #[derive(Debug, PartialEq, Eq)]
 struct Observation {
     state: Phase,
-    /// The revision of this node's copy of range 0.
+    /// The revision of this node's copy of range 0, which stores the cluster's metadata.
     revision: u64,
     /// The revision of its map, which may come from another node.
     map: Revision,
+    /// The version of the state machine's behavior that the cluster allows.
     apply_version: u32,
     /// The reachable nodes, this one included, with the state of their disks and links.
     nodes: Vec<(Strain, NodeId)>,
@@ -113,7 +114,9 @@ struct Observation {
 /// Decides after each poll whether a round is due.
 struct Pace {
     seen: Option<Observation>,
+    /// The time until which a round follows every poll.
     active_until: Deadline,
+    /// The time at which a round is due even without a change.
     calm_until: Deadline,
 }
 

@@ -3,6 +3,9 @@
 //!
 //! A sample reads from the disk, and a node's report must not wait for that. So samples are taken
 //! in the background, and reports include the latest one.
+//!
+//! A range is a shard, and its *epoch* increases with each split. A node's *report* describes its
+//! ranges to the planner of splits.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,8 @@ const CHANGE_DIVISOR: u64 = 16;
 pub(crate) struct Sample {
     pub(crate) epoch: RangeEpoch,
     pub(crate) stored_bytes: u64,
-    /// The [`holdfast_model::smaller_half_milli`] of the keys.
+    /// The evenness of a split, as the share of the keys in its smaller half, in thousandths. See
+    /// [`holdfast_model::smaller_half_milli`].
     pub(crate) smaller_half_milli: u32,
 }
 

@@ -1,6 +1,9 @@
 //! Cancels splits that can never happen, which are called *void*.
 //!
 //! The *parent* is the range that was to split, and the *child* the new range that was planned.
+//!
+//! These functions add writes to a transaction on the cluster's metadata, of which `Records` is a
+//! copy. A node destroys a replica whose record is marked as removed.
 
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaRecord, replica_record};
@@ -9,7 +12,8 @@ use holdfast_wire::v1;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::Transaction;
 
-/// Whether a keyspace has lost its name to another one. It stays suspended, so it cannot split.
+/// Whether a keyspace has lost its name to another one, as in a restore. It stays suspended
+/// (rejects all clients), so it cannot split.
 pub(crate) fn was_replaced(record: &KeyspaceRecord) -> bool {
     let is_set_aside =
         |keyspace: &v1::Keyspace| keyspace.suspended && !keyspace.original_name.is_empty();
@@ -35,7 +39,8 @@ pub(crate) fn condemn_child(records: &Records, parent: RangeId, transaction: &mu
         // A record that is gone belonged to a replica that is destroyed.
         let active = records.replicas.get(&id).filter(|known| !layout::is_removed(&known.value));
         if let Some(known) = active {
-            // Without a position, as for a dropped keyspace: no membership counts any more.
+            // No membership position is recorded as proof: as for a dropped keyspace, the removal
+            // holds whatever the range's members are.
             let state = replica_record::State::Removed.into();
             let removed = ReplicaRecord { state, ..known.value };
             transaction.put(layout::replica_key(id), known.revision, &removed);

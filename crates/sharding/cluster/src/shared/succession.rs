@@ -21,7 +21,8 @@ use super::cluster_view::NodeReports;
 use crate::system_range::layout::{Records, successor_key};
 use crate::system_range::transaction::{Transaction, revision_of};
 
-/// Maximum number of nodes that one new node succeeds; they must fit into its admission.
+/// Maximum number of nodes that one new node succeeds. Their records must fit into the transaction
+/// that admits it.
 const PREDECESSORS_MAX: usize = 16;
 
 /// Adds to the admission of node `id` that it succeeds the members that have its peer address.
@@ -41,7 +42,8 @@ pub(crate) fn next_deletion(records: &Records) -> Option<Transaction> {
     Some(transaction)
 }
 
-/// Returns the nodes that no node can reach, and whose successor responds.
+/// Returns the nodes that no node can reach, and whose successor responds. `heard` has the nodes'
+/// reports, and lists the unreachable nodes in `silences`.
 pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<NodeId> {
     let responds = |id| heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
     let has_successor = |old: &NodeId| {

@@ -2,6 +2,10 @@
 //!
 //! Replicas move, so the descriptor that a replica was created from is not a reliable list of the
 //! others.
+//!
+//! `Hosted` is a replica on this node. Its Raft membership has one set of voters, or the old and
+//! the new set during a joint change. The membership's `position` is its log index, and is `None`
+//! in a replica that is still empty.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +32,7 @@ pub(crate) fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
 pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
     let membership = hosted.replica.membership();
     if membership.position.is_none() && hosted.descriptor.parent_range_id != 0 {
-        // An empty child learns its members only with its data.
+        // The new range of a split learns its members only with its data.
         return vec![holdfast_health::voters(&hosted.range).collect()];
     }
     let nodes = |ids: &BTreeSet<_>| {
@@ -49,8 +53,8 @@ pub(crate) fn votes(hosted: &Hosted) -> bool {
 
 fn has_vote(membership: &MembershipInfo, own: ReplicaId, is_founder: bool) -> bool {
     match membership.position {
-        // A voter that leaves learns of the joint membership, whose last set stays, and of no later
-        // one.
+        // A voter that is being removed sees the joint membership, and no later one. So only the
+        // new set counts.
         Some(_) => membership.voters.last().is_some_and(|voters| voters.contains(&own)),
         None => is_founder,
     }

@@ -3,6 +3,10 @@
 //! Any node can record it, and the planner of splits takes it from there. The request names the
 //! range's *epoch*, a number that increases with each split, so a retry cannot split the range
 //! twice.
+//!
+//! The range that splits is the *parent*, and the new range its *child*. A range is *published*
+//! once range 0 lists it. A planned split is *void*, and is cancelled, if the parent's members
+//! change first.
 
 use std::sync::Arc;
 
@@ -127,8 +131,8 @@ pub(super) fn record_request(
     Ok((transaction, describe(records, id, &next)))
 }
 
-/// Returns why waiting would not let `range` split. `is_recorded` says whether its split is one of
-/// those that count towards the limit already.
+/// Returns a reason why `range` cannot split that waiting would not remove. `is_recorded` says
+/// whether its split is already recorded, and so already counts towards the limit of ranges.
 fn obstacle(
     records: &Records,
     keyspace: &v1::Keyspace,

@@ -36,7 +36,8 @@ use crate::system_range::transaction::Transaction;
 
 /// Pause of a split whose last step has failed.
 const RETRY: Duration = Duration::from_millis(500);
-/// Pause after a write to range 0, in which this node's copy usually gets its result.
+/// Pause after a write to range 0 (the cluster's metadata), in which this node's copy usually gets
+/// its result.
 const AFTER_WRITE: Duration = Duration::from_millis(100);
 /// Time a node has to create a child, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +65,7 @@ struct Memory {
 
 /// The input of one step of one side.
 struct StepInput {
+    /// This node's copy of range 0.
     records: Arc<Records>,
     parent: RangeId,
     /// The replica that leads this side.
@@ -101,6 +103,7 @@ impl SplitExecutor {
     /// Returns the sides of planned splits that are led here, each with the parent and its leader.
     fn led(&self, records: &Records) -> BTreeMap<Task, (RangeId, Arc<Hosted>)> {
         let mut led = BTreeMap::new();
+        // `recoveries` is `None` during a recovery from a lost majority.
         if self.context.own.phase() != Phase::Serving || self.context.own.recoveries().is_none() {
             return led;
         }
@@ -198,6 +201,7 @@ impl SplitExecutor {
         nodes: BTreeSet<NodeId>,
     ) -> Result<(), String> {
         store_counts(&input.hosted).await;
+        // A simulation may pause the task here.
         stall_point("parent creates its children").await;
         let members = input.hosted.replica.membership().members;
         let wanted = members.iter().filter(|(_, node)| nodes.contains(node));
@@ -219,6 +223,7 @@ impl SplitExecutor {
             None => {
                 memory.problem = None;
                 drop(memory);
+                // Records that a simulation has reached this state.
                 sometimes!(CHILDREN_CREATED);
                 Ok(())
             }

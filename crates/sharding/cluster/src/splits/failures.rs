@@ -14,7 +14,7 @@ use holdfast_runtime::Backoff;
 
 use crate::system_range::layout::Records;
 
-/// The pause after the first failure, which is usually a move that has overtaken the split.
+/// The pause after the first failure. Its usual cause is that the range's members changed first.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The longest pause. Failures are forgotten this long after their pause has ended.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -25,6 +25,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Attempt {
     epoch: u64,
+    /// The ID of the new range, which differs for each attempt.
     child: u64,
     first_seen: Duration,
 }
@@ -38,7 +39,7 @@ struct Series {
     paused_until: Duration,
 }
 
-/// The planned and the failed splits, by parent.
+/// The planned and the failed splits, by the range that splits.
 #[derive(Debug, Default)]
 pub(super) struct FailedSplits {
     planned: BTreeMap<RangeId, Attempt>,

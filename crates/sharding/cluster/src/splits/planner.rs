@@ -93,7 +93,8 @@ impl SplitPlanner {
         }
     }
 
-    /// Whether this node leads range 0, as far as it knows, and ranges can split.
+    /// Whether this node leads range 0, as far as it knows, the cluster version allows splits, and
+    /// no recovery is in progress.
     fn is_planner(&self) -> bool {
         self.context.own.phase() == Phase::Serving
             && self.context.own.recoveries().is_some()
@@ -113,8 +114,8 @@ impl SplitPlanner {
 
     /// Deletes stale records and plans as many splits as one transaction takes.
     async fn plan_once(&mut self) -> Result<(), ApiError> {
-        // The reports come second, so that they show the tables that each published half still
-        // shares with the other.
+        // Gather the reports after reading the records. For each finished split in the records,
+        // they then show whether its halves still share files.
         let records = self.context.system_range.load();
         self.failed.observe(&records, self.context.clock.monotonic());
         let mut reports = NodeReports::default();
@@ -141,6 +142,7 @@ impl SplitPlanner {
         if all.is_empty() {
             return Ok(());
         }
+        // A simulation may pause the task here.
         holdfast_runtime::stall_point("driver plans splits").await;
         if !self.context.system_range.commit(&records, all, Deadline::after(ACCESS_TIMEOUT)).await?
         {
@@ -151,6 +153,7 @@ impl SplitPlanner {
         self.automatic.note(&automatic(&records, begun), &automatic(&records, left), now);
         for (range, cause) in begun {
             tracing::info!(%range, ?cause, "splitting the range");
+            // Records that a simulation has reached this state.
             holdfast_env::sometimes!(SPLIT_PLANNED);
         }
         Ok(())

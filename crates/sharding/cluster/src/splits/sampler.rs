@@ -2,6 +2,9 @@
 //!
 //! A sample estimates how a split would divide the keys. The node includes it in its report, so
 //! that the planner can skip a split that would leave almost all keys in one half.
+//!
+//! A range is a shard, and `Hosted` is its replica on this node. The range's *epoch* increases with
+//! each split, which outdates a sample.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,5 +73,6 @@ fn large(hosted: &Hosted, map: &ClusterMap) -> Option<(RangeEpoch, u64)> {
     let has_other_nodes = map.nodes.len() > map.ranges.get(&hosted.group.range)?.replicas.len();
     let (epoch, stored_bytes) = (hosted.range_config()?.epoch, hosted.stored_bytes());
     let is_large = stored_bytes > size_to_sample(keyspace.range_bytes, has_other_nodes);
+    // Foreign bytes belong to the other half of an earlier split, and inflate the size.
     (is_large && hosted.foreign_bytes() == 0).then_some((epoch, stored_bytes))
 }

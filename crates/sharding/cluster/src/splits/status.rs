@@ -2,6 +2,9 @@
 //!
 //! A split is *requested* by an operator, *planned* once its new range (the child) has an ID, and
 //! *published* once the cluster map has both halves. It is *void* if it can never be applied.
+//!
+//! The range that splits is the *parent*, and its *epoch* increases when it does. The *planner* of
+//! splits runs on the leader of range 0, which stores the cluster's metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +118,8 @@ impl SplitStatus {
         Some((child, now.saturating_sub(since)))
     }
 
-    /// Records when the parents here have split, so that the time counts before a status request.
+    /// Records when the parents on this node have split, so that their age is measured from then
+    /// and not from the first status request.
     pub(super) fn note_applied(&self, records: &Records) {
         self.applied.lock().retain(|(parent, child), _| {
             self.planned_child(*parent).is_some_and(|(planned, _)| planned == *child)

@@ -1,5 +1,8 @@
 //! Builds the input of [`plan_splits`] from one copy of the system range (range 0), and from the
 //! node reports that were gathered after it.
+//!
+//! In `heard`, each node reports on its disk and on the ranges (shards) that it leads. A range's
+//! *span* is its arc of the hash ring, and its *epoch* increases with each split.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +16,8 @@ use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN, cluster_view};
 use crate::shared::splits::was_replaced;
 use crate::system_range::layout::Records;
 
-/// Returns the splits that begin now. `resting` are the IDs of the keyspaces that have had their
-/// round of automatic splits.
+/// Returns the splits that begin now. `resting` are the IDs of the keyspaces that pause because
+/// they have recently split automatically. `failures` are the recent failed splits of each range.
 pub(super) fn plan(
     records: &Records,
     heard: &NodeReports,
@@ -34,14 +37,17 @@ pub(super) fn plan(
         if reported.is_some_and(|report| report.epoch > range.epoch)
             && let Some(parent) = view.ranges.get_mut(&id)
         {
-            // It reports its own half, and the child that has the other one is not in the view.
+            // The range has split, but range 0 does not show that yet. It reports only its own
+            // half, so count the other half here too.
             parent.bytes = parent.bytes.map(|bytes| bytes.saturating_mul(2));
         }
         let current = reported.filter(|report| report.epoch == range.epoch);
         let candidate = Candidate {
             span,
             is_requested: records.splits.get(&id).is_some_and(|r| r.value.epoch == range.epoch),
+            // Recreated by a recovery, and not yet restored from a backup.
             is_unfilled: records.unfilled.contains(&id),
+            // Its replicas were found to differ.
             is_divergent: records.divergences.contains_key(&id),
             report: current.map(|current| report(current, range, heard)),
             failures: failures.get(&id).copied().unwrap_or_default(),
@@ -74,6 +80,7 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         heard.reports.get(node).is_none_or(|report| report.room_bytes == ROOM_UNKNOWN)
     };
     let unknown = range.replicas.iter().map(|replica| NodeId(replica.node_id)).filter(is_unknown);
+    // Whether the node has yet to count the range's data for the keyspace's quota.
     let is_counting = |node: &NodeId| {
         heard.reports.get(node).is_some_and(|report| report.counting_range_ids.contains(&range.id))
     };

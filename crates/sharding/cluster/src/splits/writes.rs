@@ -19,8 +19,9 @@ use crate::system_range::layout::{self, Records};
 use crate::system_range::store::put_step;
 use crate::system_range::transaction::{Transaction, revision_of};
 
-/// Adds as many of `splits` to a decision as fit, from the first on, and returns their number. The
-/// decision has to compare the cluster's record, which covers new moves and the states of nodes.
+/// Adds as many of `splits` to the transaction `all` as fit, from the first on, and returns their
+/// number. The caller must commit it conditionally on the cluster's record, so that it fails after
+/// a new replica move or a change of a node's state.
 pub(super) fn plan(
     records: &Records,
     splits: &[(RangeId, SplitCause)],
@@ -75,6 +76,7 @@ fn plan_one(
     };
     one.put(layout::split_key(parent), revision_of(records.splits.get(&parent)), &record);
     one.require(layout::range_key(parent), known.revision);
+    // The parent must neither have differing replicas nor wait for data from a backup.
     one.require(layout::divergence_key(parent), 0);
     one.require(layout::unfilled_key(parent), 0);
     Some(one)

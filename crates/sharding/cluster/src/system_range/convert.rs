@@ -2,6 +2,9 @@
 //!
 //! An absent field means what was true before the field existed: a node is active, a replica was
 //! there when its range began, and one that is marked as removed belonged to a dropped keyspace.
+//!
+//! A replica's `planned_on` and `removed_at` are log indexes of Raft memberships of its range: the
+//! one to which it may be added, and one that no longer has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +56,8 @@ pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
     }
 }
 
-/// Returns the sum of `parts`.
+/// Returns the request rates of the ranges, summed over `parts`, with the number of reactor threads
+/// of each node.
 pub(crate) fn traffic(parts: &[&system::TrafficRecord]) -> Traffic {
     let mut traffic = Traffic::default();
     for part in parts {
@@ -150,9 +154,9 @@ impl layout::Records {
 
     /// Returns the number of replicas that each range of a keyspace should have.
     ///
-    /// Records of earlier releases have the number that was possible at the creation. Such a
-    /// keyspace had as many replicas as there were nodes: its creator may have wanted the cluster's
-    /// default. If it had fewer, that was on purpose.
+    /// Earlier releases recorded only the number that was possible at the creation. If that was one
+    /// replica on every node, the creator may have wanted the cluster's default. If it was fewer,
+    /// that was on purpose.
     pub(crate) fn replicas_wanted(&self, record: &system::KeyspaceRecord) -> u32 {
         if record.replicas_wanted > 0 {
             return record.replicas_wanted;

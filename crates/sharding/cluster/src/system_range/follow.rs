@@ -1,7 +1,7 @@
 //! Keeps this node's copy of the system range (range 0) current: reads it once, then watches it.
 //!
-//! After each batch of changes, it publishes the records, and the cluster map and the users that
-//! are derived from them.
+//! Range 0 stores the cluster's metadata. After each batch of changes, this module *publishes* to
+//! the rest of the node: the records, and the cluster map and the users that are derived from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,16 +29,18 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of further changes applied before the map is published.
 const CHANGES_PER_MAP: usize = 4_096;
 /// Time per range for which changes of leaders are batched after a map was published. Building a
-/// map costs time for each range, so this keeps elections to a small share of a reactor's time.
+/// map costs time for each range, so this keeps elections to a small share of a thread's time.
 const BATCH_TIME_PER_RANGE: Duration = Duration::from_micros(200);
 /// Bound on that time, and so on the lag of the leaders in the map, which are only hints.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The only writer of this node's copies of range 0: the records, the map and the users.
+/// The only writer of this node's copies of range 0: the records, the map and the users. It is
+/// unrelated to a Raft follower.
 pub(crate) struct Follower {
     deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
+    /// The users and their permissions.
     roles: Arc<Roles>,
     /// Whether the watch of range 0 is open.
     is_following: AtomicBool,
@@ -100,7 +102,7 @@ impl Follower {
         self.reload_if(|map| map.keyspace(name).is_err(), deadline).await
     }
 
-    /// Like [`Self::look_for_keyspace`], for a range or the child of a planned split.
+    /// Like [`Self::look_for_keyspace`], for a range or the child (new range) of a planned split.
     ///
     /// # Errors
     /// As [`Self::look_for_keyspace`].

@@ -26,6 +26,10 @@
 //!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
 //! ```
 //! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
+//!
+//! The *head* has the authentication settings without the users and roles. A *published* copy is
+//! written by the range's leader. To *fill* a range is to restore its data from a backup, and a
+//! backup's *cut* is the consistent state that it copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -567,6 +571,7 @@ fn is_half_of(new: &v1::Range, old: &v1::Range) -> bool {
 
 /// Whether the leader of a range may replace the published copy `old` by `new`, and nothing else.
 pub(crate) fn may_publish(new: &v1::Range, old: &v1::Range) -> bool {
+    // `defect!` is a seeded bug that only tests enable: a parent publishes its half alone.
     !is_older(new, old) && (!is_half_of(new, old) || defect!(PARENT_PUBLISHED_ALONE))
 }
 

@@ -50,6 +50,7 @@ impl MapDiscovery {
     async fn fetch_newer_map(&self) -> Result<(), String> {
         let own = self.deps.map.peek().revision.0;
         let reported = self.deps.transport.maps().into_iter().max();
+        // No connected node has reported a map, or this node's watch of range 0 is not open.
         let is_cut_off = reported.is_none() || !self.follower.is_following();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
         let newest = match reported.filter(is_newer) {

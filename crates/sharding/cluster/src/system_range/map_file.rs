@@ -59,7 +59,8 @@ impl ControlLoop for MapSaver {
         }
     }
 
-    /// Delays the next write, unless authentication is switched: a crash must not undo that.
+    /// Delays the next write, unless authentication is switched on or off: a crash must not undo
+    /// that. The write itself is in `persist`, which runs before each step.
     async fn step(&mut self) -> Trigger {
         let mut maps = self.deps.map.watch();
         let switched = async { maps.wait_for(|map| map.has_users != self.has_users).await.is_ok() };

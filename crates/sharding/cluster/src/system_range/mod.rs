@@ -5,8 +5,9 @@
 //! compares and rewrites the record `sys/cluster`, so of two concurrent decisions only one
 //! succeeds.
 //!
-//! Range 0 is reached through the node's own gateway, which in turn depends on this crate.
-//! [`SystemRange`] is the only holder of that back reference, and only `follow.rs` writes the copy.
+//! Range 0 is reached through the node's own gateway (request router), which in turn depends on
+//! this crate. [`SystemRange`] is the only holder of that back reference, and only `follow.rs`
+//! writes the copy.
 
 pub(crate) mod convert;
 pub(crate) mod follow;
@@ -152,7 +153,7 @@ impl SystemRange {
         };
         let mut ids = next_ids(&known.value).into_iter().zip(next_ids(&cluster));
         assert!(ids.all(|(old, new)| old <= new), "a decision would reuse ids: {cluster:?}");
-        let (compares, steps) = store::one_by_one((&cluster, known.revision), compares, steps);
+        let (compares, steps) = store::as_decision((&cluster, known.revision), compares, steps);
         self.store()?.transact_at(compares, steps, deadline).await
     }
 }

@@ -11,7 +11,8 @@ use super::layout::{Records, Versioned, keyspace_key};
 use super::transaction::Transaction;
 use crate::versions::OWNERS;
 
-/// Follows the name of a keyspace in that of the copy which a restore fills or sets aside.
+/// A restore names its temporary copy of a keyspace with this infix after the keyspace's name. The
+/// keyspace that it replaces then gets that name.
 const RESTORE_INFIX: &str = ".restore-";
 
 impl Records {
@@ -25,14 +26,15 @@ impl Records {
         if !keyspace.owner.is_empty() || keyspace.kind() != KeyspaceKind::Etcd {
             return None;
         }
+        // A suspended keyspace may be such a copy, so the name before the infix counts too.
         let earlier = [&keyspace.name, &keyspace.original_name];
         let earlier = earlier.into_iter().filter_map(|name| name.split(RESTORE_INFIX).next());
         let earlier = earlier.filter(|_| keyspace.suspended);
         [&*keyspace.name].into_iter().chain(earlier).find_map(|name| self.tenant(name))
     }
 
-    /// Returns `record` with the owner that it has under the name `name`: that of the tenant which
-    /// is called so, unless it `keeps` its own.
+    /// Returns `record` with the owner that it will have once it is called `name`. That is the
+    /// tenant of that name, if there is one. With `keeps`, an existing owner stays.
     pub(crate) fn with_owner(
         &self,
         record: &KeyspaceRecord,

@@ -3,6 +3,9 @@
 //! A split record without a *child* (the new range) is a *requested* split. With one, the split is
 //! *planned*. The record of a keyspace keeps the number of ranges that it was created with, so that
 //! splits that finish at the same time do not conflict on it.
+//!
+//! The *parent* is the range that splits, and gives the child the upper half of its span (arc of
+//! the hash ring). A range is *published* once it has its own record in range 0.
 
 use std::collections::BTreeMap;
 
@@ -58,8 +61,9 @@ impl Records {
         counts
     }
 
-    /// Returns the planned child of `parent` for the map. One that does not continue this copy of
-    /// the parent is left out, since no client would accept the map.
+    /// Returns the planned child of `parent` for the cluster map. A child whose span or epoch
+    /// (split counter) does not fit this copy of the parent is left out, since no client would
+    /// accept the map.
     pub(super) fn child_hint(&self, parent: &RangeDescriptor) -> Option<Box<RangeDescriptor>> {
         let child = RangeDescriptor::try_from(self.planned_child(parent.id)?.clone()).ok()?;
         let (_, upper) = parent.span.halves()?;

@@ -80,7 +80,7 @@ pub(crate) fn delete_step(key: Bytes) -> TxnStep {
 
 /// Makes a transaction a *decision*: it compares and rewrites the cluster's record, so that only
 /// one decision can follow from each value of that record.
-pub(super) fn one_by_one(
+pub(super) fn as_decision(
     (next, planned_on): (&Cluster, u64),
     mut compares: Vec<Compare>,
     mut steps: Vec<TxnStep>,
@@ -99,6 +99,7 @@ impl SystemStore {
     /// Returns the context of one access by the cluster itself.
     pub(crate) fn call(deadline: Deadline) -> Call {
         let deadline = deadline.min(Deadline::after(ACCESS_TIMEOUT));
+        // Not `direct`: the request may be forwarded to another node.
         Call { identity: Identity::system(), deadline, direct: false }
     }
 
@@ -197,7 +198,7 @@ impl SystemStore {
         steps: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let (compares, steps) = one_by_one(cluster, compares, steps);
+        let (compares, steps) = as_decision(cluster, compares, steps);
         self.transact(compares, steps, deadline).await
     }
 
@@ -283,7 +284,7 @@ mod tests {
     #[test]
     fn a_decision_is_void_once_another_one_was_made() {
         let next = Cluster { next_node_id: 5, ..Cluster::default() };
-        let (compares, steps) = one_by_one((&next, 7), Vec::new(), Vec::new());
+        let (compares, steps) = as_decision((&next, 7), Vec::new(), Vec::new());
         let key = Bytes::from_static(CLUSTER);
         assert_eq!(compares, [at_revision(key.clone(), 7)]);
         // Even if nothing in it changes, it gets another revision.

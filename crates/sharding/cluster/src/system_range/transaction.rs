@@ -65,6 +65,8 @@ impl Transaction {
         self.put(layout::node_key(id), revision_of(records.nodes.get(&id)), record);
     }
 
+    /// Writes a planned move of replicas, and the records of `replicas`. With `pins`, the added
+    /// replicas are pinned: the planner does not move them to spread keyspaces or requests.
     fn put_move(
         &mut self,
         records: &Records,

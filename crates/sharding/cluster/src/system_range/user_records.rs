@@ -113,7 +113,8 @@ impl Records {
         let users = std::mem::take(&mut next.users);
         let roles = std::mem::take(&mut next.roles);
         let tenants = std::mem::take(&mut next.tenants);
-        // A change that invalidates all tokens raises this bound instead of rewriting every user.
+        // Tokens from before the revision `tokens_from` are invalid. A change that invalidates all
+        // tokens raises this bound in the head instead of rewriting every user.
         let tokens_from = users.iter().map(|user| user.tokens_from).min().unwrap_or_default();
         let users = users.iter().map(|user| (user.name.as_str(), user)).collect();
         let roles = roles.iter().map(|role| (role.name.as_str(), role)).collect();

@@ -53,6 +53,7 @@ impl ControlLoop for UserConfirmation {
         let interval = staleness_max / CONFIRMATIONS;
         let confirmed = self.confirm_users_once(Deadline::after(interval)).await;
         if self.context.roles.is_stale(self.context.clock.monotonic()) {
+            // Makes open streams check their permissions again.
             self.context.roles.judge_again();
         }
         if let Err(error) = confirmed {

@@ -1,7 +1,7 @@
 //! Migrates the users from a single record of the system range (range 0) to one record each.
 //!
-//! It also records the owners of keyspaces that were only implied by the users so far. Both steps
-//! become due after an upgrade.
+//! It also records the owners of etcd keyspaces. Older versions only implied them: a keyspace
+//! belonged to the tenant of the same name. Both steps become due after an upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,7 @@ impl UserMigration {
         }
         let owners = records.writes_of_implied_owners();
         if !owners.is_empty() {
+            // Run again soon: one transaction may not fit all owners.
             self.context.rounds.request_more();
             self.users.write_with_users(&records, owners, deadline).await?;
         }

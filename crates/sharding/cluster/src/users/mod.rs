@@ -6,8 +6,9 @@
 //! # Terms
 //!
 //! * Older cluster versions store all users in a *single record*.
-//! * Newer ones store *separate records* for users, roles and tenants, and a *head* under the key
-//!   of the single record. `system_range/user_records.rs` describes both formats.
+//! * Newer ones store *separate records* for users, roles and tenants. The key of the single record
+//!   then holds only the settings, and is called the *head*. `system_range/user_records.rs`
+//!   describes both formats.
 //!
 //! # Example
 //!

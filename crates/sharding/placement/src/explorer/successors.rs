@@ -1,5 +1,9 @@
 //! The transitions of the model checker: everything that can happen next to one range (shard), its
 //! nodes, and its records in the metadata range 0.
+//!
+//! A `World` is one state, and the `Scenario` limits its faults. The world's `tail` is the
+//! uncommitted membership, and its `copy` the one in range 0. *Evidence* is a record that a replica
+//! was removed.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;

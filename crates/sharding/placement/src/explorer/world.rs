@@ -20,6 +20,7 @@ pub(super) struct World {
     /// A proposed membership that is not committed.
     pub tail: Option<Membership>,
     pub leader: Option<ReplicaId>,
+    /// The learners that have caught up.
     pub caught_up: BTreeSet<ReplicaId>,
     /// The replicas that exist on disks.
     pub disks: BTreeMap<ReplicaId, NodeId>,
@@ -27,16 +28,22 @@ pub(super) struct World {
     pub noted: BTreeMap<NodeId, ReplicaId>,
     /// Requests to create a replica that are in flight.
     pub in_flight: BTreeMap<ReplicaId, NodeId>,
+    /// The range's planned move and replica records in range 0.
     pub records: RangeRecords,
+    /// The membership that the leader has published in range 0.
     pub copy: Membership,
     /// The planned move as seen by the nodes whose copy of range 0 is outdated.
     pub old_copies: BTreeMap<NodeId, Option<PlannedMove>>,
+    /// The index of the scenario's current phase: the configuration that operators want.
     pub phase: usize,
     pub dead: BTreeSet<NodeId>,
     pub removed: BTreeSet<NodeId>,
     pub elections: u8,
+    /// Whether a node has died during the current joint membership.
     pub died_in_joint: bool,
+    /// Whether a dead node has come back.
     pub has_returned: bool,
+    /// The damaged replicas.
     pub retired: BTreeSet<ReplicaId>,
     /// A leader that was replaced and does not know it, with the membership it knows.
     pub deposed: Option<(ReplicaId, Membership)>,

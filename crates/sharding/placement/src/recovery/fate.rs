@@ -140,6 +140,8 @@ impl RangeRemains {
     fn newest(&self, eligible: impl Fn(&Remnant) -> bool) -> Option<&Remnant> {
         let rank = |remnant: &&Remnant| {
             let mut last = remnant.last.unwrap_or_default();
+            // `defect!` is a seeded bug that only tests enable: the longest log wins, whatever its
+            // term.
             if defect!(SURVIVOR_BY_INDEX) {
                 last = EntryId { index: last.index, ..EntryId::default() };
             }

@@ -32,7 +32,8 @@ pub fn mended_records(
         let removed_at = forced.map(|remnant| remnant.membership.position);
         mended.planned_move = None;
         mended.replicas.retain(|_, record| !lost.contains(&record.node));
-        // The evidence makes their nodes reject late requests to create them.
+        // Mark all other replicas as removed, so that their nodes reject late requests to create
+        // them.
         mended.replicas.values_mut().for_each(|record| record.removed_at = removed_at);
         mended.replicas.insert(survivor.replica, active(survivor.node));
         return mended;
@@ -54,5 +55,6 @@ pub fn mended_records(
 /// Returns the next ID that range 0 may allocate, given its `counter` and the `highest` ID that any
 /// remaining node has stored.
 pub fn next_unused(counter: u64, highest: u64) -> u64 {
+    // `defect!` is a seeded bug that only tests enable: stored IDs are reused.
     if defect!(IDS_NOT_RAISED) { counter } else { counter.max(highest.saturating_add(1)) }
 }

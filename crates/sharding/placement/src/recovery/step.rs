@@ -107,6 +107,7 @@ fn fence(
     let held_before = situation.nodes.values().flat_map(|node| &node.held);
     let held: BTreeSet<RangeId> = in_need.chain(held_before).copied().collect();
     let mut nodes: BTreeSet<NodeId> = situation.nodes.keys().copied().collect();
+    // `defect!` is a seeded bug that only tests enable: only the survivors' nodes are fenced.
     if defect!(FORCE_BEFORE_FENCE) && !to_force(fates).is_empty() {
         nodes = to_force(fates).iter().map(|(_, survivor)| survivor.node).collect();
     }

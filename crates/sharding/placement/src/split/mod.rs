@@ -89,7 +89,7 @@ pub struct Candidate {
     pub span: Span,
     /// Whether an operator has requested its split.
     pub is_requested: bool,
-    /// Whether a recovery has created it again, and it has not been filled since.
+    /// Whether a recovery has created it again, and its data is not restored yet.
     pub is_unfilled: bool,
     /// Whether a check has found that its replicas differ.
     pub is_divergent: bool,

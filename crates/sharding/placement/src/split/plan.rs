@@ -116,7 +116,8 @@ fn rewriting(view: &ClusterView, keyspace: &Keyspace) -> BTreeSet<(u128, u128)> 
     ranges.map(|(_, candidate)| origin(candidate.span)).collect()
 }
 
-/// Returns the width and the number of the span of which `half` is a half.
+/// Identifies the span that was split to give `half`: its width, and its index among the spans of
+/// that width.
 fn origin(half: Span) -> (u128, u128) {
     let width = 2 * half.width();
     (width, u128::from(half.start) / width)
@@ -149,6 +150,7 @@ fn causes(
         }
         match stats.cause(keyspace.range_bytes, range, report) {
             Ok(Some(_)) if report.has_loose_transactions => {
+                // Transactions have used keys that a split could separate.
                 waiting.insert(*id, SplitWait::LooseTransactions);
             }
             Ok(Some(cause)) if !keyspace.is_resting => _ = causes.insert(*id, cause),

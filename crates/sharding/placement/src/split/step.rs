@@ -71,6 +71,7 @@ pub fn parent_step(parent: &Parent) -> ParentStep {
         return ParentStep::Rest;
     }
     let planned_on = Some(parent.planned_on);
+    // `defect!` is a seeded bug that only tests enable: an uncommitted membership voids the split.
     let evidence = if defect!(VOID_BY_UNCOMMITTED) {
         parent.last_membership
     } else {
@@ -86,6 +87,7 @@ pub fn parent_step(parent: &Parent) -> ParentStep {
         return ParentStep::Fence;
     }
     let mut awaited = parent.unconfirmed.clone();
+    // `defect!` is a seeded bug that only tests enable: the other nodes are not waited for.
     if defect!(SPLIT_BEFORE_CHILDREN) {
         awaited.retain(|node| *node == parent.node);
     }

@@ -1,5 +1,7 @@
 //! The reasons why a range (one shard) that should split has to wait, each with its message for
 //! operators.
+//!
+//! Keys with the same *hash tag*, the `{tag}` part of a key, always stay in one range.
 
 use std::fmt;
 
@@ -34,7 +36,8 @@ pub enum SplitWait {
     /// This many keys and locks could be separated from their leases.
     LooseAttachments(u64),
     /// Transactions have used keys that could be separated, so it splits only on request. Only
-    /// ranges below apply version 4 record this, and later ones keep it.
+    /// ranges whose state machine is before version 4 record this, and they keep the record
+    /// afterwards.
     LooseTransactions,
     /// It or the other half of its last split still has to rewrite the tables that they share.
     Rewriting,

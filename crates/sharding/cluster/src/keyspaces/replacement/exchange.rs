@@ -13,8 +13,9 @@ use crate::keyspaces::dropping::id_of;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::transaction::Transaction;
 
-/// Returns the transaction that gives the name to `successor`, which must be settled, and drops the
-/// keyspace that had it.
+/// Returns the transaction that gives the name to `successor`, and drops the keyspace that had it.
+/// `successor` must not take part in another replacement. In `request`, `name` is the name to take
+/// over, and `with` the successor's current name.
 pub(super) fn exchange(
     records: &Records,
     request: &v1::ReplaceKeyspaceRequest,
@@ -41,6 +42,7 @@ pub(super) fn exchange(
     Ok(transaction)
 }
 
+/// Returns the settings of a keyspace; fails unless it is a suspended etcd keyspace.
 fn suspended<'a>(name: &str, record: &'a KeyspaceRecord) -> Result<&'a v1::Keyspace, ApiError> {
     let is_fit = |one: &&v1::Keyspace| one.suspended && one.kind() == v1::KeyspaceKind::Etcd;
     record.keyspace.as_ref().filter(is_fit).ok_or_else(|| {

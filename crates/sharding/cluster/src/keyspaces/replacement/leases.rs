@@ -5,6 +5,10 @@
 //! This module confirms those that have the same keys in both keyspaces. A failure here can thus
 //! expire a lease early, but cannot leave two holders of a lock. Both keyspaces are suspended, so
 //! no lease gains a key after the comparison.
+//!
+//! *Suspended* means rejecting all clients. In a `LeaseDigest`, `attached` is a hash of the lease's
+//! keys and locks, or 0 if it has none. `Commands` sends commands to the ranges (shards) of a
+//! keyspace.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,8 +56,9 @@ async fn try_confirm(
     let mut previous: Vec<_> = list(commands, replaced).await?.into_values().flatten().collect();
     previous.sort_unstable_by_key(|lease| lease.id);
     let find = |id: LeaseId| previous.get(previous.binary_search_by_key(&id, |one| one.id).ok()?);
-    // A client that is still running may regain a position in a lock's queue that it had left. That
-    // would displace the current holder, whose own keys are unchanged.
+    // Confirm nothing if a restored lease has keys that differ from its current ones. Such a key
+    // may be a position in a lock's queue that a running client has since left. Regaining it would
+    // displace the lock's current holder, whose own keys are unchanged.
     let may_displace = |lease: &LeaseDigest| {
         lease.attached != 0 && find(lease.id).is_some_and(|old| old.attached != lease.attached)
     };

@@ -20,8 +20,9 @@
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
 //! * The revisions under the name only grow.
-//! * The commands of a step carry the revision of the successor's record as their order. Every step
-//!   rewrites that record, so a range ignores the late commands of an earlier step.
+//! * The commands of a step carry the revision of the successor's record as a sequence number,
+//!   their *order*. Every step rewrites that record, so a range ignores the late commands of an
+//!   earlier step.
 //! * Both records are marked until the end, and no other change of either keyspace is accepted.
 
 mod exchange;
@@ -75,7 +76,8 @@ enum Progress<'a> {
 }
 
 impl Keyspaces {
-    /// Records a replacement, and waits until it is complete and other nodes show it.
+    /// Records that the keyspace `request.with` takes the name `request.name`, and waits until that
+    /// is complete and other nodes show it.
     pub(crate) async fn replace(
         &self,
         request: &v1::ReplaceKeyspaceRequest,

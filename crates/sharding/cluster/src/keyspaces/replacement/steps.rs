@@ -66,6 +66,7 @@ impl KeyspaceReconciler {
     async fn take_replacement_step(&self, running: &Running<'_>) -> Result<(), ApiError> {
         let Running { records, plan, successor, .. } = *running;
         let store = self.context.system_range.store()?;
+        // Ranges ignore delayed commands with a lower `order`: those of an earlier step.
         let commands = Commands { store: &store, records, order: successor.revision };
         let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
         let transaction = match plan.step() {
@@ -92,14 +93,16 @@ impl KeyspaceReconciler {
                 running.cancellation()
             }
         };
+        // A simulation may pause the task here.
         holdfast_runtime::stall_point("node records a step of a replacement").await;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        // Other decisions may have been made meanwhile. Only the two records must be unchanged.
+        // Range 0 may have changed meanwhile. Only the two keyspace records must be unchanged.
         let newest = self.context.system_range.load();
         let transaction = Transaction { cluster: Transaction::new(&newest).cluster, ..transaction };
         let committed = self.context.system_range.commit(&newest, transaction, deadline).await?;
         if committed && swaps {
             tracing::info!(keyspace = plan.name, with = running.with, "replaced the keyspace");
+            // `defect!` is a seeded bug that only tests enable: suspending only after the swap.
             if let (true, Some(replaced)) = (defect!(SWAP_BEFORE_SUSPEND), running.replaced) {
                 self.suspend_late(&commands, &replaced.value).await?;
             }
@@ -133,8 +136,8 @@ impl<'a> Running<'a> {
         Some(Self { records, plan, with, successor, replaced })
     }
 
-    /// Whether the successor's leases become stale. They do not if a keyspace in service only gets
-    /// another name.
+    /// Whether the successor's leases become stale, so that they cannot be renewed. They do not if
+    /// a keyspace in service only gets another name.
     fn outdates_leases(&self) -> bool {
         self.records.cluster_version() >= STALE_LEASES
             && (self.replaced.is_some() || self.plan.was_suspended)
@@ -142,8 +145,8 @@ impl<'a> Running<'a> {
 
     /// Suspends both keyspaces and advances the successor. Returns the step that follows.
     async fn suspend(&self, commands: &Commands<'_>) -> Result<Step, ApiError> {
-        // An unpublished child would miss the commands. The marks keep further splits from being
-        // planned.
+        // The new range of an unfinished split would miss the commands. No further splits are
+        // planned, because both records are marked as part of a replacement.
         let mut both = self.replaced.into_iter().chain([self.successor]);
         if both.any(|known| self.records.has_planned_split(id_of(&known.value))) {
             return Err(ApiError::NotReady("waiting for a split of a range to finish".into()));

@@ -4,6 +4,9 @@
 //! The node that makes the bootstrap plan runs these checks for all nodes, before any node has
 //! stored anything. Every participating node checks its own settings again, so that it never
 //! becomes a member of a cluster that it would reject.
+//!
+//! The *founders* are the initial nodes, listed in `cluster.founders`. `cluster.id` restricts a
+//! node to one existing cluster, and `cluster.initial_auth` enables authentication from the start.
 
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
@@ -60,8 +63,9 @@ impl BootstrapSettings {
 }
 
 impl Bootstrap {
-    /// Checks that no founder can have data of another cluster than `planned`. Those among the
-    /// `listed` addresses are checked when the plan is made.
+    /// Probes the founders, and fails if one is unreachable or already belongs to a cluster other
+    /// than `planned`, the one being bootstrapped. It skips the `listed` addresses, which take part
+    /// in the bootstrap and are checked when the plan is made.
     pub(super) async fn check_founders(
         &self,
         listed: &[String],

@@ -58,6 +58,7 @@ impl Transfers {
     pub(super) fn pin(&self, hosted: &Hosted) -> Result<(), String> {
         let own = self.context.own.id();
         let obstacle = self.context.fitness.ranking().obstacle(own, &all_voters(hosted));
+        // An obstacle is a reason not to lead. A drain or a fault overrides a pin.
         if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle >= Obstacle::Draining) {
             return Err(format!("node {} {}", own.0, obstacle.text()));
         }
