@@ -21,7 +21,7 @@ pub struct Deps {
     /// it.
     pub journal: Arc<Journal>,
     /// Batches the journal appends, and their completions, of all replicas on this `reactor`.
-    pub landing: AppendBatcher,
+    pub append_batcher: AppendBatcher,
     /// The replica's storage engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,
     /// The connections to other nodes.

@@ -249,7 +249,7 @@ fn new_log(
         tail: tail.clone(),
         health: health.clone(),
         disk_wait: disk_wait.clone(),
-        batcher: deps.landing.clone(),
+        batcher: deps.append_batcher.clone(),
         reads: deps.apply_pools.reads.clone(),
         durable_vote: None,
     }

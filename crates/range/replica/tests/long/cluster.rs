@@ -525,7 +525,7 @@ pub async fn open_node(
     let family = Arc::new(Family::of(&journal, options.node));
     let deps = Deps {
         journal: journal.clone(),
-        landing: landings[0].clone(),
+        append_batcher: landings[0].clone(),
         engine: engine.clone(),
         peers,
         relatives: family.clone(),

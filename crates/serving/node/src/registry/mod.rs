@@ -357,8 +357,9 @@ impl Registry {
         let (fatal, sectors) = (inner.deps.fatal.clone(), inner.store.sectors.clone());
         Deps {
             journal: inner.store.journal.clone(),
-            landing: inner.append_batchers[reactor_of(group.range, inner.append_batchers.len())]
-                .clone(),
+            append_batcher: inner.append_batchers
+                [reactor_of(group.range, inner.append_batchers.len())]
+            .clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
             relatives: Arc::new(Family(Arc::downgrade(inner))),
