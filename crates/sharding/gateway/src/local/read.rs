@@ -235,7 +235,7 @@ impl Executor {
         if let Query::Get(key) = query {
             let cached =
                 pinned(reader, at, |at| reader.get_cached(key, at)).map_err(engine_error)?;
-            if let (point, kv::Cached::ApiResponse(entry)) = cached {
+            if let (point, kv::Cached::Hit(entry)) = cached {
                 return Ok((point, Reply::Get(entry)));
             }
         }
@@ -273,7 +273,7 @@ impl Executor {
             cached.ok_or_else(too_large)?.into_iter().zip(&mut found).zip(keys)
         {
             match cached {
-                kv::Cached::ApiResponse(entry) => *slot = entry,
+                kv::Cached::Hit(entry) => *slot = entry,
                 kv::Cached::NeedsIo => cold.push((key.clone(), slot)),
             }
         }

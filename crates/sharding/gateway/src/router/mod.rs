@@ -317,8 +317,8 @@ impl Router {
             Destination::Remote(node) => {
                 let work = Work::Command(command.to_bytes());
                 let response = self.send(call, target.range, node, work).await;
-                let answer = answer.map_err(|error| unsent(error, call))?;
-                let proposed = messages::proposed(answer)?;
+                let response = response.map_err(|error| unsent(error, call))?;
+                let proposed = messages::proposed(response)?;
                 self.note_outcomes(target, &proposed);
                 self.note_seen(&proposed.header);
                 Ok(proposed)
@@ -347,8 +347,8 @@ impl Router {
             Destination::Remote(node) => {
                 let work = Work::Read(messages::read_message(spec, query));
                 let response = self.send(call, target.range, node, work).await;
-                let answer = answer.map_err(|error| ApiError::NotHere(error.to_string()))?;
-                let served = messages::served(answer, query)?;
+                let response = response.map_err(|error| ApiError::NotHere(error.to_string()))?;
+                let served = messages::served(response, query)?;
                 self.note_epoch(target, served.header.epoch);
                 self.note_seen(&served.header);
                 charge_response(&spec.size_budget, &served.reply)?;
@@ -503,7 +503,7 @@ impl Router {
             _ => true,
         };
         let request = self.forward_request(call, range, work, left);
-        let answer = self.send_request(node, request, left).await;
+        let response = self.send_request(node, request, left).await;
         if let (true, Ok(response)) = (needs_leader, &response) {
             self.leaderless.note(range, node, response);
         }
