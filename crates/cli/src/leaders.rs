@@ -3,6 +3,9 @@
 //! Each range (shard) has a Raft leader, which the cluster may move to balance the load unless it
 //! is *pinned* by a transfer. *Preferences* name a zone that should lead, and nodes that should
 //! not. A node's *obstacle* is the reason why other nodes lead in its place.
+//!
+//! `changes` connects for requests that change the cluster. `say` prints a result as a sentence or
+//! as JSON, and `named` formats the first few of some IDs as a list.
 
 use anyhow::Result;
 use holdfast_admin as admin;
@@ -57,6 +60,7 @@ pub async fn run(cli: &Cli, args: &LeadersArgs) -> Result<Exit> {
 
 async fn show(cli: &Cli) -> Result<Exit> {
     let limit = cli.given_timeout.unwrap_or(STATUS_LIMIT);
+    // Collects the status of every node in `answers`. `permitted` fails on rejected credentials.
     let health = admin::health::health(&cli.endpoints, limit).await.permitted()?;
     let statuses = health.answers.values().flatten();
     let Some(newest) = statuses.max_by_key(|s| (s.leadership.is_some(), s.map_revision)) else {

@@ -50,6 +50,7 @@ fn layout(arguments: &LocalArgs) -> Result<Layout> {
     layout.read_addresses();
     layout.is_encrypted |= arguments.tls && !layout.is_cluster();
     layout.settings.clone_from(&arguments.settings);
+    // Whether the ranges (shards) of a new cluster split automatically.
     layout.splits = arguments.splits.map_or(Splits::Auto, Into::into);
     Ok(layout)
 }
@@ -66,6 +67,7 @@ fn existing(arguments: &LocalArgs) -> Result<Layout> {
 
 /// Refuses a command that starts or deletes nodes while one of them has a damaged file. The other
 /// commands warn of it, and work for the nodes that it does not affect.
+/// A damaged file is a settings file or pid file that cannot be read.
 fn check_damage(command: &Local) -> Result<()> {
     let (arguments, is_refused) = match command {
         Local::Start(arguments) | Local::Restart(arguments) | Local::Wipe(arguments) => {
@@ -94,6 +96,7 @@ fn check_start(layout: &Layout, arguments: &LocalArgs) -> Result<()> {
     if arguments.splits.is_some() && arguments.node.is_some() {
         return Err(refused("--splits applies to a new cluster; omit the node number"));
     }
+    // A node's directory is taken if it contains something other than a node.
     if let Some(i) = layout.numbers().find(|i| layout.is_taken(*i)) {
         let folder = layout.folder(i);
         let folder = folder.display();

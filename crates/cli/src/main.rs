@@ -70,6 +70,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(300);
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // With a statically linked glibc, limits host lookups to `/etc/hosts` and DNS.
     holdfast_terminal::resolver::restrict();
     // `holdfast lock` runs this binary again, as the supervisor of its command.
     if let Some(exit) = lock::other_role() {
@@ -82,6 +83,7 @@ fn main() -> ExitCode {
     let matches = args::grammar().try_get_matches().unwrap_or_else(|error| exit_with_usage(&error));
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with_usage(&error));
     args::settings::clean(&mut cli, &matches);
+    // `is_typed`: the option is on the command line, and not only in the environment.
     let mut files = ["certificate_file", "key_file"].into_iter();
     cli.has_certificate_flag = files.any(|id| args::is_typed(&matches, id));
     if matches!(cli.command, Command::Local(_)) && !args::is_typed(&matches, "output") {
@@ -116,6 +118,7 @@ fn main() -> ExitCode {
 
 /// Prints the help or the error of the argument parser, and exits.
 fn exit_with_usage(error: &clap::Error) -> ! {
+    // An argument such as `-hostname` is a mistake, although clap reads it as `-h`.
     let explained = holdfast_terminal::arguments::mistaken_help(error, std::env::args_os(), true);
     let explained = explained.or_else(|| args::errors::explained(error, std::env::args_os()));
     let explained = explained.or_else(|| args::settings::of_variable(error));

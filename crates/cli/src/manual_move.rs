@@ -34,6 +34,7 @@ const MISSING_MIN: u32 = 10;
 /// limit.
 pub async fn start(cli: &Cli, range: u64, from: u64, to: u64, waits: bool) -> Result<Exit> {
     let to = (to != 0).then_some(NodeId(to));
+    // A client for requests that change the cluster. `say` prints a result as text or as JSON.
     let cluster = changes(cli, cli.timeout()).await?;
     let planned = cluster.move_replica(RangeId(range), NodeId(from), to).await?;
     let to: Vec<u64> = planned.to.iter().map(|node| node.0).collect();

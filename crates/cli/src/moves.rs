@@ -3,6 +3,9 @@
 //! A *move* transfers a replica of a range (shard) to another node, which receives its data as a
 //! Raft snapshot. A *split* divides a range in two. The *standing* of a node is its membership
 //! state: joining, active, draining or removed.
+//!
+//! A range *waits* if its move or split cannot proceed yet, and the nodes report the *reason* as
+//! text in their statuses. The *endpoints* are the node addresses on the command line.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,6 +4,9 @@
 //! replicas of an unreachable node are not replaced. The *map* lists the cluster's nodes and
 //! shards; it is stored in range 0. The *occupant* is the node that now runs at a given node's
 //! address.
+//!
+//! `changes` returns a client for requests that change the cluster. `say` prints a result as a
+//! sentence or as JSON, depending on the output format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -121,6 +121,7 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
         output::line(&document.to_string())?;
     } else {
         output::line(&outcome_text(&plan, &outcome))?;
+        // The gaps are the data that the chosen backups lack, or have only in an outdated form.
         let gaps = plan.verdict.gaps.iter().map(|gap| format!("incomplete: {}", gap.text));
         crate::status::warn(&gaps.chain(plan.tenants.warnings()).collect::<Vec<_>>());
     }
@@ -130,6 +131,7 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
 /// Records damage in the store, if the credentials allow it. A restore needs only read access.
 async fn record_damage(cli: &Cli, catalog: &Catalog, error: &Error) {
     if error.is_damage() && catalog.record_damage(error).await.is_ok() {
+        // Reports the damage to the cluster too, if these are its backups.
         inform::cluster(cli, catalog).await;
     }
 }

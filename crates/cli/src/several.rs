@@ -1,4 +1,7 @@
 //! Commands on several keys: mget, mset, txn.
+//!
+//! `mget` and `mset` send *batches* of independent operations. `output::verdict` reports a missing
+//! key or a failure on standard error, as text or JSON.
 
 use std::collections::{HashMap, HashSet};
 
@@ -65,6 +68,7 @@ pub async fn get(
         batch.send().await?.into_iter().map(|answer| answer.map(|found| found.entry)).collect()
     };
     if cli.output == Output::Json {
+        // Converts expiry times from the replicated clock of each shard to wall time.
         to_wall_time(client, results.iter_mut().flatten().flatten()).await;
     }
     let mut exit = Exit::Done;

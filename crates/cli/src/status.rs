@@ -99,6 +99,7 @@ impl<'a> Row<'a> {
         };
         let node = json!({
             "verdict": health.assessment.verdict(), "margin": margin,
+            // Whether every range keeps a majority if this node fails.
             "may_fail": health.assessment.survives(&[self.node.id].into()),
             "node": self.node.id.0,
             "state": status.map_or("no answer", |status| status.state.as_str()),
@@ -107,6 +108,7 @@ impl<'a> Row<'a> {
             "leads": status.map(|_| self.leads),
             "replicas": status.map(|status| status.replicas.len()),
             "data_bytes": status.map(|status| data_bytes(status)),
+            // The size of the files that still hold data of the other half of a split.
             "foreign_bytes": status.map(|status| foreign_bytes(status)),
             "version": status.map(|status| &status.version),
             "uptime_ms": status.map(|status| status.uptime_ms),

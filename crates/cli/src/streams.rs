@@ -65,6 +65,8 @@ pub async fn scan(cli: &Cli, client: &Client, arguments: &ScanArgs) -> Result<Ex
     let mut scan = scan.start()?;
     while let Some(page) = scan.next_page().await? {
         for mut entry in page.entries {
+            // An expiry is in the clock of its range, which can lag behind wall time. Convert it,
+            // unless a node is too old to report that clock's current time.
             if scan.tells_present_time() {
                 entry.expires_at_ms = scan.expires_at_wall_ms(&entry);
             }

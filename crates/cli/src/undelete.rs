@@ -4,7 +4,9 @@
 //! The deletions are selected by options, or by the *note* that the last `del --prefix` left on
 //! this machine. A *survey* first finds them without changing anything. A *gap* is a series of
 //! revisions that no source covers. A deletion is *uncertain* if its time is not known precisely
-//! enough to tell whether it is selected.
+//! enough to tell whether it is selected. A survey's *obstacle* is a gap or an uncertainty that the
+//! options do not accept. A key is `kept` if it exists again, and `left_out` if its TTL or lease
+//! has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -144,6 +146,7 @@ async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
         Some(keyspace) => current_points(&client.keyspace(&keyspace.name), &note.prefix).await.ok(),
         None => None,
     };
+    // Adapts the note to ranges that have split since. `points` are their current revisions.
     note.follow_splits(map, &points.unwrap_or_default());
     // Use the exact revisions of the deletion if all are known, and otherwise every deletion since
     // it began.

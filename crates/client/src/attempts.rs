@@ -83,7 +83,8 @@ impl Verdict {
     /// Classifies a typed error. `is_known` is set if the cached map has a range for the request.
     pub(crate) fn of(info: &ErrorInfo, is_known: bool) -> Self {
         if info.outcome_unknown && info.bound > 0 {
-            // It ran at that revision, and no retry will return its results.
+            // It ran at the revision `bound`, but its results are lost, so no retry will return
+            // them.
             return Self::Refused { by_outcome: true };
         }
         if info.outcome_unknown {
@@ -136,7 +137,8 @@ pub(crate) struct Attempts {
     hinted: bool,
     /// The node that the next attempt avoids if there is another one.
     avoided: Option<Arc<Connection>>,
-    /// The connection of the last attempt; `None` if that was shared with other ranges.
+    /// The HTTP/2 connection of the last attempt; `None` if the attempt was a batch request for
+    /// several ranges.
     pub(crate) dial: Option<Dial>,
     /// Whether the last failure suggests that this client's map is out of date.
     wants_map: bool,

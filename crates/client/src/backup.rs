@@ -6,6 +6,12 @@
 //!
 //! A *schedule* is the name under which the cluster tracks a series of backups, and its *runner* is
 //! the process that takes them.
+//!
+//! A mark is kept under the name of a *holder*. A range's *cursor* is the position of its last
+//! import, and the next import applies only if it expects that cursor.
+//!
+//! A `Plan` has the routing and retry options of a request: its `Target`, which node to `Prefer`,
+//! and its `Kind`. `Kind::Read` may be retried even if the outcome of an attempt is unknown.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //! This module has the public API and executes batch reads. [`crate::chunks`] groups the keys by
 //! range (shard) into *chunks*, and [`crate::items`] executes batch writes. A *shared* request
 //! carries the chunks of several ranges that have the same leader.
+//!
+//! A `Limit` is the deadline of a request. A `Plan` has its routing and retry options, and
+//! `Attempts` tracks its retries. The *position* of a key is its hash, which selects its range.
 
 use std::sync::Arc;
 use std::time::Duration;

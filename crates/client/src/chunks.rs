@@ -6,6 +6,10 @@
 //!
 //! A shared request is sent only once. Items that have no final result afterwards are retried range
 //! by range, so the logic for retries, sessions and leaders only has to handle a single range.
+//!
+//! The *map* is the client's cached list of ranges and nodes. A connection is *suspect* if its node
+//! failed a moment ago, and *doubtful* if its address is not yet known to work. A `Limit` is the
+//! deadline of a call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! checks the cluster id. Until the probe succeeds, the address is *doubtful*. It is *suspect*
 //! shortly after a failure, and *foreign* if a node of another cluster has responded there.
 //!
+//! A *range* is a shard. `Attempts` is the retry state of a request, which `avoids` the node that
+//! failed last. `Urgency::WhenDue` probes only after the backoff of a failed probe. *Seeds* are the
+//! connections to the endpoints.
+//!
 //! Invariants:
 //! * No request is sent to an advertised address before a probe has confirmed it. A request is
 //!   therefore never lost in an address that does not respond, nor sent twice to find a route.
@@ -40,6 +44,7 @@ impl Inner {
         } else {
             chosen
         };
+        // Records which underlying connection this attempt uses, for `wait_for_redial`.
         attempts.dial = Some(routed.dial(traffic));
         routed
     }

@@ -7,6 +7,10 @@
 //!
 //! If a range has split since the batch was planned, items without a number are regrouped by range.
 //! Items with a number keep it, and the nodes route them.
+//!
+//! A *batch write* is a list of independent writes, its *items*. An item's outcome is *unknown* if
+//! an attempt may have been executed without a response. `Limit` is the time limit of the whole
+//! batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -141,6 +145,7 @@ impl Client {
         };
         done.extend(pending.into_iter().map(|mut item| {
             let error = item.last.take().unwrap_or_else(unanswered);
+            // `false`: the error does not settle the item's outcome, so it stays unknown if it was.
             item.end(error, false)
         }));
         (done, Vec::new())

@@ -105,10 +105,12 @@ impl GrantLease {
         };
         let limit = client.limit();
         let sent_at = client.inner.environment.clock.monotonic();
+        // `mutate` routes by the key's hash, `place`, and deduplicates retries.
         let response = client.mutate(&method::LEASE_GRANT, request, place, limit).await?;
         let id = LeaseId(response.lease_id);
         let ttl = Duration::from_millis(response.ttl_ms);
         let ends = KnownExpiry::default();
+        // Counted from the request, so the lease certainly lives until then.
         ends.move_to(sent_at + ttl);
         Ok(Lease { client, id, ttl, ends })
     }

@@ -64,7 +64,7 @@ pub(crate) struct RangeState {
     pub(crate) seen_epoch: AtomicU64,
     /// This client's sessions in the range, with which the range deduplicates its writes.
     pub(crate) session: RangeSessions,
-    /// Whether the range's items in the last batch request exceeded their deadline.
+    /// Whether the range's operations in the last batch request exceeded their deadline.
     pub(crate) is_late: AtomicBool,
     /// The latency of the last attempt of a mutation that succeeded, milliseconds.
     pub(crate) mutation_ms: AtomicU64,
@@ -85,7 +85,8 @@ pub(crate) struct Range {
     pub(crate) state: Arc<RangeState>,
     /// The revision of the map that it is from.
     pub(crate) map_revision: Revision,
-    /// [`Routes::departures`] of that map.
+    /// The number of maps up to that one which dropped a range where a write might still be
+    /// executed.
     pub(crate) departures: u64,
 }
 

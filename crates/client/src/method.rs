@@ -1,4 +1,12 @@
 //! The gRPC methods: paths with message types for unary methods, and plain paths for streams.
+//!
+//! Terms in their names (a *range* is a shard):
+//! * A *session* lets a range recognize retried writes.
+//! * The *map* lists the nodes, keyspaces and ranges. A *move* takes a replica to another node.
+//! * A *cut* captures all ranges at one instant, and its *marks* make them retain that state.
+//! * To *fill* a range is to restore it: suspend it, import data, advance its revision, and resume
+//!   it.
+//! * A *schedule* is a named series of backups, which one process *claims* in order to run it.
 
 use std::marker::PhantomData;
 

@@ -106,6 +106,8 @@ impl Get {
         check_deadline(self.client.deadline)?;
         let Self { client, key, mut read, revision } = self;
         linearize_if_too_many_points(&mut read);
+        // The routing and retry options. `position` hashes the key, which selects its range.
+        // `waits` is only for requests that block on the server, as for a lock.
         let plan = Plan {
             target: Target::Position(&client.keyspace, position(&key)),
             prefer: prefer(&read),
@@ -118,6 +120,7 @@ impl Get {
             key,
             read: (read != v1::ReadOptions::default()).then_some(read),
             revision: revision.0,
+            // A direct request is not forwarded to another node.
             direct: client.inner.config.direct,
         };
         let response = client.inner.call(&method::GET, &request, plan).await;

@@ -126,7 +126,9 @@ impl ScanBuilder {
         let Self { client, mut request, mut read } = self;
         linearize_if_too_many_points(&mut read);
         request.keyspace = client.wire_keyspace();
+        // In direct mode, the first endpoint serves the request itself, without forwarding.
         request.direct = client.inner.config.direct;
+        // The kind of replica to send the request to, which depends on the read level.
         let prefer = prefer(&read);
         request.read = Some(read);
         Ok(Scan {
@@ -136,6 +138,8 @@ impl ScanBuilder {
             pages: None,
             buffered: VecDeque::new(),
             router: StreamRouter::new(prefer),
+            // For converting expiry times: the lead of the local wall clock over each range's
+            // clock, and whether the nodes have reported all these clocks.
             ahead_ms: BTreeMap::new(),
             is_timed: true,
             is_done: false,

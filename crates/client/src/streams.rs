@@ -1,7 +1,8 @@
 //! Opens the gRPC streams of scans and watches, and decides whether a broken one is reopened.
 //!
 //! An *attempt* is one try to open the stream at one node. The *map* is the client's cached list of
-//! the ranges (shards) and their nodes.
+//! the ranges (shards) and their nodes. In *direct* mode, the client uses only its first endpoint.
+//! A `Plan` holds the routing and retry options of a request, and a `Limit` its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,6 +114,7 @@ impl StreamRouter {
         let range = client.range_of_stream(key_hash, limit).await;
         // Finding the range fails shortly before the deadline, so an immediate retry would spin.
         self.range = range.inspect_err(|_| self.reopen_at = Deadline::after(ATTEMPT_MIN))?;
+        // `choose` picks a node, and `route` may replace it if its address seems unreachable.
         let found = client.inner.choose(self.range.as_deref(), &self.attempts);
         let contacted =
             found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;

@@ -14,6 +14,9 @@
 //! * 3: a second signal or `shutdown.deadline_ms` interrupted the shutdown.
 //!
 //! The process aborts after a panic outside of a request, and if the disk cannot be trusted.
+//!
+//! A node is *refused* by its peers if its data directory was wiped or rolled back. They detect
+//! that from the *starts* (runs of the process) that they have seen.
 #![allow(clippy::disallowed_methods)]
 
 mod allocator;

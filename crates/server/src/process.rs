@@ -18,7 +18,7 @@ const END: &str = "# EOF\n";
 
 /// Wraps the node's source of metrics and health, and appends the metrics of the process.
 pub(crate) struct Process {
-    /// The node, or a placeholder while it is starting.
+    /// The node's `Source`. `Arrival` is a placeholder that also responds while the node starts.
     node: Arc<Arrival>,
     /// The wall clock at the start.
     started: Duration,
@@ -65,6 +65,7 @@ impl Process {
 }
 
 impl Source for Process {
+    /// Classifies the caller by the credentials in the HTTP request `head`.
     fn audience(&self, head: &Parts) -> Audience {
         self.node.audience(head)
     }

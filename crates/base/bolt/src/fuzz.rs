@@ -2,6 +2,8 @@
 //!
 //! Changes keep pages in their places and favor their headers and elements. The checksums of the
 //! meta pages are corrected afterward, or they would reject every change to those.
+//!
+//! The files are bbolt databases, the format of etcd's snapshots. A *bucket* is a named B+ tree.
 
 use std::sync::Arc;
 
@@ -16,6 +18,8 @@ const ROUNDS: u64 = 2_000;
 
 /// Returns valid files and their page sizes.
 fn corpus() -> [(Vec<u8>, usize); 2] {
+    // Built page by page, with pages of `SMALL` bytes. Each page begins with its ID, and a branch
+    // lists the first key and the page ID of each child.
     let deep = by_hand(&[
         branch(3, &[("a", 4), ("m", 5)]),
         branch(4, &[("a", 6), ("d", 7)]),
@@ -25,6 +29,7 @@ fn corpus() -> [(Vec<u8>, usize); 2] {
         leaf(8, 0, &[("m", b"3"), ("n", b"4"), ("o", b"5")]),
         leaf(9, 0, &[("x", b"6")]),
     ]);
+    // Built by this crate's writer, from `numbered(count, key_bytes, value_bytes)` records.
     let wide = written(&[("a", &numbered(3, 4, 6_000)), ("b", &numbered(100, 17, 90))]);
     [(deep, SMALL), (wide, 4_096)]
 }

@@ -5,6 +5,9 @@
 //! the gap between a read and the write that depends on it, and [`fails`] a step that may lack a
 //! resource.
 //!
+//! `sometimes!` records that the code has reached a rare state, and a `Mark` identifies that
+//! state. Any other point is identified by a string.
+//!
 //! Invariants:
 //! * Outside a simulation a point does nothing, and costs one relaxed load.
 //! * A simulation does at a point only what could happen to a real process there.

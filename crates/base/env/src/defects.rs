@@ -96,6 +96,9 @@ macro_rules! table {
 }
 
 table! {
+    // A memtable's *gate* is the journal position that must be durable before it is flushed. The
+    // *weight* of a version is +1 if it creates its key and -1 if it deletes it; keys are counted
+    // by adding weights. A *job* is a flush or a compaction.
     Storage {
         SKIP_DIRECTORY_FSYNC = "skip-directory-fsync":
             "The engine and the journal do not sync a directory after creating or renaming in it.";

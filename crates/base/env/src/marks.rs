@@ -11,6 +11,11 @@
 //! range; the others hold its *parts*, and it *claims* (locks) their keys. A *cut* is a consistent
 //! set of revisions of several ranges.
 //!
+//! A *round* is one exchange of messages, such as the heartbeats that confirm a leader for reads. A
+//! *session* deduplicates a client's retries, and *range time* is a range's replicated clock.
+//! *Sums* are key counts stored in tables, and *blob files* hold large values. A *joint* membership
+//! has both the old and the new voters.
+//!
 //! Invariants:
 //! * Every name is in [`ALL`], once, with a sentence that says what happened.
 //! * A mark by itself changes nothing, with or without a listener.

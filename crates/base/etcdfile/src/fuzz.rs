@@ -2,6 +2,10 @@
 //!
 //! The SHA-256 is removed and the checksums of an archive are corrected; otherwise they would
 //! reject every change before it reaches the code under test.
+//!
+//! The inputs are etcd's bbolt files (`real`), and an *archive*, the snapshot format of earlier
+//! Holdfast releases. An archive begins with `HF`, and each of its records follows a *frame* with
+//! its length and checksum.
 
 use holdfast_env::sim::Random;
 use xxhash_rust::xxh3::xxh3_64;
@@ -31,6 +35,7 @@ fn mutate(file: &[u8], used: &[usize], random: &mut Random) -> Vec<u8> {
     file
 }
 
+/// Recomputes the checksums of an archive's records, up to the first one that is incomplete.
 fn seal(mut records: &mut [u8]) -> Option<()> {
     loop {
         let (frame, rest) = records.split_at_mut_checked(FRAME_BYTES)?;

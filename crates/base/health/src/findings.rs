@@ -4,6 +4,10 @@
 //! A *range* is a shard, replicated by one Raft group. Its *margin* is the number of voters, and
 //! the zones, that it can still lose. A voter *syncs* if it keeps up with its leader's log.
 //! [`Observations`] has the status of each node, or the error of asking for it.
+//!
+//! An `Assessment` is the health of each node and range, as judged from these statuses. A
+//! *suspended* range rejects all clients, for example during a restore or after an *export* of its
+//! keyspace to etcd. The *journal* is a node's write-ahead log.
 
 use std::collections::BTreeMap;
 
@@ -82,6 +86,7 @@ pub(crate) fn of(
     add(Kind::Growth, growth(assessment));
     add(Kind::Warning, assessment.backups.iter().flat_map(backups::warnings).collect());
     add(Kind::Warning, unfinished_keyspaces(map));
+    // The nodes whose status could be obtained only through another node.
     add(Kind::Warning, relayed(observations).into_iter().collect());
     findings.sort_by_key(|finding| finding.kind);
     findings

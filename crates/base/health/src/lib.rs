@@ -5,6 +5,10 @@
 //! metrics. An [`Assessment`] then combines the statuses of all nodes into the health of the
 //! cluster. The *margin* of a range is the number of voters, and the zones, that it can still lose.
 //!
+//! A `Finding` is one thing that is wrong. An *impostor* is another node that responds at the
+//! address of one that has lost its data. A keyspace is *suspended* while it rejects clients, as
+//! during a restore. *Waits* are the reasons why moves of replicas and splits are delayed.
+//!
 //! Owns: when a range is available, which voters its margin counts, when a node is partitioned or
 //! down, and the text of the verdict and the findings.
 //! Must never know: sockets, clocks, how a status was obtained.

@@ -3,6 +3,10 @@
 //! The report of the leader counts, if it has a quorum. If the leader's node runs but could not be
 //! observed, a follower's report is used. A *suspended* range rejects all clients, for example
 //! during a restore. Its *margin* is the number of voters, and the zones, that it can still lose.
+//!
+//! `Observations` has the status of each node, if it could be obtained. A node is `Unobserved` if
+//! it runs but its status could not, and *stalled* if it cannot append to its Raft logs. A `View`
+//! is the state of the connections and disks of all nodes.
 
 use std::collections::BTreeMap;
 

@@ -41,8 +41,9 @@ pub fn unfinished_keyspaces(map: &ClusterMap) -> Vec<String> {
     map.keyspaces.values().filter_map(sentence).collect()
 }
 
-/// Returns a sentence for each keyspace in service that has suspended ranges: those that were
-/// `exported`, or the others.
+/// Returns a sentence for each keyspace in service that has suspended ranges. With `exported`, it
+/// covers the ranges that were suspended on purpose for an export to etcd, and otherwise all
+/// others. `assessment` has the state of each range, as the nodes report it.
 pub(crate) fn suspended_ranges(
     map: &ClusterMap,
     assessment: &Assessment,

@@ -17,14 +17,16 @@ const POSITION_OFFSET: usize = 35;
 /// The last phase of a cut-over: the copy is complete, and is about to start serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Switch {
-    /// The time until which the copy confirms lease renewals, in milliseconds of the range's
+    /// The time until which the copy confirms lease renewals, in milliseconds of the keyspace's
     /// replicated clock. It is 0 while the cut-over can roll back, because etcd would not honor
     /// them.
     pub renews_until_ms: u64,
 }
 
 impl Switch {
-    /// Returns `None` unless `cursor` is that of a cut-over which has reached its switch.
+    /// Returns `None` unless `cursor` is that of a cut-over which has reached its switch. In stage
+    /// 2 (`Switching`), etcd rejects writes. In stage 3 (`Switched`), no member of etcd responds
+    /// any more.
     pub fn of(cursor: &[u8]) -> Option<Self> {
         let fields = cursor.strip_prefix(CURSOR_MAGIC)?;
         let position = u64::from_be_bytes(*fields.get(POSITION_OFFSET..)?.first_chunk()?);

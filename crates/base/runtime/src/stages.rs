@@ -124,7 +124,8 @@ impl Timeline {
     /// Ends `wait` at `now`, and counts the time that no overlapping wait has counted. That time is
     /// divided among the stages in the proportions of `parts`, and the rest goes to `wait.stage`.
     fn close(&mut self, wait: &OpenWait, now: Instant, mut parts: StageTimes) {
-        // A wait with a stage clock takes `parts` from it: the time in each stage since it began.
+        // A *stage clock* adds up the time that something shared, such as a log, spends in each
+        // stage. A wait that has one takes `parts` from it: the times since the wait began.
         if let Some((clock, before)) = &wait.clock {
             let after = clock.state.lock().advance(now);
             parts.0 = std::array::from_fn(|i| after.0[i].wrapping_sub(before.0[i]));

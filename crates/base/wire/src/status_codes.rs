@@ -7,7 +7,7 @@
 use crate::v1::{RangeWait, ReplicaStatus, StatusResponse, SuspensionCause};
 
 impl StatusResponse {
-    /// Whether the node cannot append to its Raft logs.
+    /// Whether the node cannot append to its Raft logs, which are all stored in its *journal*.
     pub fn has_stalled(&self) -> bool {
         const TEXTS: [&str; 2] = [
             "the disk is not responding: writes to the journal are stalled",
@@ -36,7 +36,9 @@ impl RangeWait {
 }
 
 impl ReplicaStatus {
-    /// Returns why the range is suspended, that is, rejects all clients.
+    /// Returns why the range is suspended, that is, rejects all clients: its keyspace was exported
+    /// to etcd (`Export`) or is being swapped with another (`Replacement`), or a disaster recovery
+    /// is restoring its data (`Recovery`).
     pub fn cause_of_suspension(&self) -> SuspensionCause {
         match (self.suspension_cause(), self.suspension.as_str()) {
             (SuspensionCause::Unspecified, "") => SuspensionCause::Unspecified,

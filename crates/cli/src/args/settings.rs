@@ -70,6 +70,8 @@ pub fn of_variable(error: &clap::Error) -> Option<clap::Error> {
 pub fn clean(cli: &mut Cli, matches: &ArgMatches) {
     cli.endpoints = endpoints(&cli.endpoints.join(","));
     cli.token = cli.token.as_deref().map(|token| unquoted(token).to_owned());
+    // An option is *given* by the command line or the environment, and *typed* only by the command
+    // line.
     cli.is_keyspace_given = is_given(matches, "keyspace");
     cli.has_keyspace_flag = is_typed(matches, "keyspace");
     if !cli.has_keyspace_flag {

@@ -57,6 +57,8 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     let options = Options {
         full: arguments.full,
         full_every: Some(arguments.full_every).filter(|age| !age.is_zero()),
+        // These two override refusals: of an empty store that had the last backup, and of a cluster
+        // that has lost changes which earlier backups have.
         new_store: arguments.new_store,
         allow_partial: arguments.allow_partial,
         interval: arguments.expect_every,
@@ -91,6 +93,8 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
 
 /// Runs a schedule until a signal arrives, or another cluster has replaced its own.
 pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
+    // The intervals between backups and between full ones, the retention period, and the interval
+    // between the restore points that are recorded between backups.
     let RunArgs { every, full_every, keep, points, .. } = *arguments;
     let points = (!points.is_zero()).then_some(points);
     let timetable = Timetable { every, full_every, keep, points };

@@ -118,6 +118,7 @@ pub fn created_text(created: &Created) -> String {
     if summary.missing_spans > 0 {
         text += &format!("; it lacks {}", counted(summary.missing_spans, "range"));
     }
+    // A gap describes data that the backup lacks, or has only in an outdated state.
     created.verdict.gaps.iter().fold(text, |text, gap| format!("{text}\nMISSING: {}", gap.text))
 }
 
@@ -130,6 +131,7 @@ pub fn created_json(created: &Created) -> Value {
     document["tenants"] = json!(created.tenants);
     document["tenants_without_key"] = json!(created.tenants_without_key);
     document["missing"] = json!(created.verdict.texts());
+    // Whether the cluster has confirmed the backup as the schedule's last success.
     document["recorded"] = created.is_recorded.into();
     document["elapsed_ms"] = (created.elapsed.as_millis() as u64).into();
     document

@@ -1,7 +1,8 @@
 //! Reports the damage and verifications recorded in a backup store to the cluster that it backs up.
 //!
 //! `backup verify` and `backup prune` also work without a cluster, so the report is best effort. A
-//! *catalog* is the list of one cluster's backups in a store.
+//! *catalog* is the list of one cluster's backups in a store. An *archive* is a store (a directory
+//! or bucket) with the encryption keys of its backups.
 
 use std::time::Duration;
 

@@ -86,8 +86,10 @@ pub fn problems(catalog: &Catalog) -> Vec<String> {
             problems.push(format!("{error}, and backup {} needs it", summary.id));
         }
     }
+    // The backups with a readable manifest in which a verification has found damage.
     let damaged = catalog.damaged().iter().filter(|id| catalog.backup(id).is_ok());
     problems.extend(damaged.filter_map(|id| catalog.damage(id)).map(|error| error.to_string()));
+    // The backups that were verified once, and have lost their manifest since.
     for id in catalog.vanished() {
         if !problems.iter().any(|problem| problem.contains(id)) {
             problems.extend(catalog.backup(id).err().map(|error| error.to_string()));
@@ -96,6 +98,7 @@ pub fn problems(catalog: &Catalog) -> Vec<String> {
     problems
 }
 
+/// Whether the backup has no known damage, and all manifests from its full backup on are readable.
 fn is_restorable(catalog: &Catalog, backup: &Backup) -> bool {
     catalog.lineage(&backup.summary.id).is_ok() && catalog.damage(&backup.summary.id).is_none()
 }

@@ -41,7 +41,7 @@ pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
     for fault in &plan.faults {
         text += &format!("error: {}\n", fault_text(fault));
     }
-    // An expired chain is held back if no newer backup could be read back.
+    // An expired chain is kept (*held back*) if no newer backup could be read and verified.
     let exit = if plan.is_held_back() { Exit::No } else { Exit::Done };
     if plan.is_empty() && !arguments.confirmation.dry_run {
         text += "nothing to delete";
@@ -56,6 +56,7 @@ pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
         text = format!("deleted {}", total(&plan));
     }
     output::line(&if form == Output::Json { document.to_string() } else { text })?;
+    // Report the damage and verifications that the store now records to the cluster, if connected.
     inform::cluster(cli, &catalog).await;
     Ok(exit)
 }

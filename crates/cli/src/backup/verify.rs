@@ -2,7 +2,10 @@
 //!
 //! The result has a *verdict* for each backup, and a *fault* for each corrupt or missing object. A
 //! *salvage* is a backup that was taken without a quorum, and may lack ranges (shards). The
-//! *catalog* lists the backups in the store.
+//! *catalog* lists the backups in the store, which is a directory or a bucket. A *chain* is a full
+//! backup with its increments, and a *digest* is a hash of all keys and values. A verdict's
+//! `missing_spans` counts the ranges that a salvage lacks, and `equals` is another backup of the
+//! same state.
 
 use anyhow::Result;
 use holdfast_backup::catalog::Catalog;
@@ -37,6 +40,7 @@ pub async fn run(cli: &Cli, arguments: &VerifyArgs) -> Result<Exit> {
     // Credentials that can only read are enough to verify.
     let recorded = record_verdicts(&catalog, &report, (!arguments.quick).then(now_ms)).await;
     let warning = recorded.err().map(|error| format!("the result was not recorded: {error}"));
+    // Reports the store's recorded damage and verifications to the cluster of these backups.
     inform::cluster(cli, &catalog).await;
     // Ranges that a salvage lacks count only if it was chosen, or is among the latest backups.
     let needed = if ids.is_empty() { catalog.latest() } else { ids.clone() };

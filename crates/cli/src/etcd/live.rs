@@ -3,6 +3,11 @@
 //! `follow` copies a running etcd into a keyspace that rejects clients meanwhile. `cut-over` blocks
 //! etcd's writers, copies the last changes, and puts the keyspace into service after the *switch*,
 //! in which the operator stops etcd and points its addresses at Holdfast.
+//!
+//! A `Migration` bundles the source, the destination, and a random ID of this process (`runner`).
+//! `plan.existing` says whether the keyspace is missing, is empty, or has an unfinished copy or
+//! other data. `existing_words` returns that as a name for JSON and as a phrase. To *resume* the
+//! keyspace is to let it serve clients.
 
 use anyhow::Result;
 use holdfast_migrate::{

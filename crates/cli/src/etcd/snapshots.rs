@@ -2,6 +2,9 @@
 //!
 //! Each prints a *plan* for the user to confirm where needed. A *suspended* keyspace rejects all
 //! clients.
+//!
+//! The *runner ID* is a random number that distinguishes this process from concurrent commands on
+//! the keyspace.
 
 use std::path::Path;
 
@@ -51,6 +54,7 @@ pub async fn import(
     progress.clear();
     let (name, contents) = (&cli.keyspace, plan.contents);
     let warnings = [warnings(&contents), plan.warnings.clone()].concat();
+    // The keyspace's present state (such as missing or empty), as a JSON value and as a phrase.
     let (existing, state) = existing_words(plan.existing);
     let mut document = json!({
         "keyspace": name, "existing": existing, "exact": is_exact,

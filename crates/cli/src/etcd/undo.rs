@@ -3,6 +3,10 @@
 //!
 //! A *suspended* keyspace rejects all clients. A *cut-over*, the last step of a migration, blocks
 //! etcd's writers by raising an etcd alarm, which remains if that command is killed.
+//!
+//! A *migration* fills a suspended keyspace, the *copy*, with etcd's data. To *disarm* an alarm is
+//! to clear it. Each command first shows a `Plan` for the user to confirm, as text or as a JSON
+//! `document`.
 
 use anyhow::Result;
 use holdfast_migrate::{self as migrate, ClusterKeyspace, Etcd, Existing};

@@ -1,6 +1,10 @@
 //! `holdfast keyspace replace`: gives one keyspace the name, and so the clients, of another.
 //!
 //! The replaced keyspace keeps its data, and is suspended: it rejects all clients.
+//!
+//! The *successor* is the keyspace that takes the name. A `Plan` is the description that the user
+//! confirms, as text and as JSON. `cells` returns a keyspace's row of a table whose headings are
+//! `CELLS`, and `say` prints the result.
 
 use anyhow::Result;
 use holdfast_backup::restore::is_partial;

@@ -2,7 +2,8 @@
 //!
 //! A range (shard) that has lost its majority is rebuilt from its *survivor*, the remaining replica
 //! with the newest log (the action `Force`), or is created empty and filled from a backup (`Fill`).
-//! The *store* holds the backups, and a *salvage* is a backup of the survivors. Range 0 has the
+//! The action `Finish` completes a range that an interrupted recovery has already rebuilt. The
+//! *store* holds the backups, and a *salvage* is a backup of the survivors. Range 0 has the
 //! cluster's own metadata.
 
 use std::collections::BTreeSet;
@@ -112,6 +113,8 @@ impl Report {
         }
     }
 
+    /// Describes the writes that `range` loses. `lost_revisions` counts those that other nodes are
+    /// known to have seen.
     fn loss(&self, range: &RangeRecovery) -> String {
         let later = match range.range {
             RangeId(0) => "later changes of keyspaces, nodes, users and tenants, if any",
@@ -135,6 +138,7 @@ impl Report {
         let may_lose = range.action == RecoveryAction::Force && !range.is_lossless;
         // An unknown time may be earlier too.
         let is_later = may_lose && self.kept_until_ms(range) < self.plan.backup_ms;
+        // `is_newer` has the ranges for which the comparison is known. Otherwise the times decide.
         self.plan.is_newer.get(&range.range).copied().unwrap_or(is_later)
     }
 

@@ -2,6 +2,10 @@
 //!
 //! A split divides a range (shard) into two halves, of which the upper one is the *child*. It also
 //! increases the range's *epoch*, which is how the cluster map shows that the split has finished.
+//!
+//! The *cluster map* lists all ranges, each with its *span* of key hashes. A split is *withdrawn*
+//! if the cluster drops the request without executing it. `changes` connects for requests that
+//! change the cluster, and `say` prints a result as a sentence or as JSON.
 
 pub mod report;
 

@@ -2,7 +2,9 @@
 //!
 //! A split divides a range (shard) in two, and the new half is the *child*. Afterwards, each half
 //! *rewrites* its files to drop the data of the other half. A replica's `foreign_bytes` is the size
-//! of the files that it has yet to rewrite.
+//! of the files that it has yet to rewrite. A split without a child is only requested so far. A
+//! range's *epoch* increases with each split. `Statuses` has each node's status, or the error in
+//! getting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

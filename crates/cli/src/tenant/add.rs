@@ -5,6 +5,10 @@
 //!
 //! A [`ClusterState`] lists the existing tenants and keyspaces. A [`Directory`] holds the CA and
 //! the client certificate that the command creates, unless the tenant brings its own CA.
+//!
+//! A *tenant* is such a keyspace with its CA. `access` handles the options for certificates and
+//! server names, and `storage` those of the keyspace. `validate` is a dry run of `store`, which
+//! saves the tenant in the cluster.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -49,6 +53,7 @@ pub async fn run(cli: &Cli, mut cluster: ClusterState, arguments: &AddTenant) ->
         let before = arguments.existing_keyspace.then(Tenant::default);
         warnings::print_for_change(&cluster, before.as_ref(), tenant).await;
     }
+    // The connection settings for the tenant's clients.
     let flags = Flags::new(cli, &cluster.map, tenant, directory.as_ref(), client_ca)?;
     let mut document = report::document(&cluster, tenant);
     document["created"] = is_new.into();

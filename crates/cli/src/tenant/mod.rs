@@ -2,6 +2,10 @@
 //!
 //! A tenant and its keyspace are changed by separate requests. Each command validates the tenant
 //! before it changes either, and orders its steps so that running it again completes it.
+//!
+//! A tenant's *access* is the settings of its connections (server names, CAs and certificates), and
+//! its *storage* is the settings of its keyspace. `refused`, `late` and `failed` build the errors
+//! for rejected input, a timeout and a gRPC status. `say` prints a result as text or JSON.
 
 mod access;
 mod add;

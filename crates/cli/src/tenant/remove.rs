@@ -3,6 +3,9 @@
 //!
 //! The tenant is deleted first. Its keyspace still records it as the owner, by which a repeated
 //! command knows that it may drop the keyspace.
+//!
+//! `ClusterState` is a snapshot of the cluster's tenants, roles and keyspaces, taken before the
+//! removal. `incomplete` makes the error of a command that has failed after its first change.
 
 use anyhow::Result;
 use holdfast_client::Error;
@@ -21,6 +24,7 @@ use crate::{auth, session};
 
 pub async fn run(cli: &Cli, cluster: &ClusterState, name: &str, keeps_data: bool) -> Result<Exit> {
     if name == ETCD_KEYSPACE && !keeps_data {
+        // If the tenant does not exist, that error takes precedence.
         cluster.required(name)?;
         return Err(refused(format!(
             "keyspace {name:?} is built in and cannot be dropped; add --keep-data to remove only \

@@ -40,6 +40,7 @@ pub fn list(cli: &Cli, cluster: &ClusterState) -> Result<Exit> {
 pub fn show(cli: &Cli, cluster: &ClusterState, tenant: &Tenant) -> Result<Exit> {
     let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
     let presence = |content: &[u8]| if content.is_empty() { "no" } else { "yes" }.to_owned();
+    // Besides `root`, the cluster roles are those with a permission for the tenant's keyspace.
     let access = [
         ("state", state(cluster, tenant).into()),
         ("URLs", urls(&cluster.map, tenant).join(",")),
@@ -116,6 +117,7 @@ fn other_limits(cluster: &ClusterState, tenant: &Tenant) -> String {
 fn state(cluster: &ClusterState, tenant: &Tenant) -> &'static str {
     match cluster.keyspace(&tenant.name) {
         None => "no_keyspace",
+        // The keyspace with the tenant's name belongs to another owner.
         Some(keyspace) if warnings::is_foreign(keyspace, tenant) => "no_keyspace",
         Some(_) if tenant.lacks_private_key => "needs_key",
         Some(keyspace) if keyspace.suspended => "suspended",

@@ -1,5 +1,9 @@
 //! Creates and alters the keyspace of a tenant (a user of the etcd API with its own CA), with
 //! default limits that protect other tenants.
+//!
+//! `TenantStorage` holds the keyspace's settings from the command line. `history` is how long old
+//! versions of keys are kept. `Backups` is the SDK's handle for low-level backup requests, which is
+//! used here only to inspect the keyspace.
 
 use std::time::Duration;
 
@@ -86,6 +90,7 @@ pub async fn is_as_created(
         return Ok(false);
     }
     // An empty keyspace can still have deleted keys in its history.
+    // The response has the current revision in `upto`, and times of deletions in `timeline`.
     let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
     let read = requests.read(read).await?;
     // The keyspace is unused if it is still at its first revision. After a restore, new keyspaces

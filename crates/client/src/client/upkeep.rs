@@ -7,6 +7,10 @@
 //!
 //! A range (shard) owns a *span* of key hashes. A split gives half of it to a *child* and increases
 //! the range's *epoch*. The *identity* is the random client id under which sessions are opened.
+//!
+//! `Inner` is the state that all clones of a client share. A `Target` is the key or range that a
+//! request is routed to, and a `Limit` is its deadline. The *routes* are the cached cluster map,
+//! and `finish_installing` waits until those that show a split are in use.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -120,8 +124,10 @@ impl Inner {
         limit: Limit,
     ) -> Result<Arc<RangeSession>, Error> {
         // Changes the identity if a range was dropped while a write to it had no response.
+        // `departures` counts such drops.
         self.sessions.renew_after(range.departures);
         let session = self.sessions.of(range);
+        // The earlier sessions whose abandoned writes may still run.
         let unfenced = range.state.session.unfenced();
         if session.is_open_in(range) && unfenced.is_empty() {
             return Ok(session);

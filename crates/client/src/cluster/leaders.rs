@@ -76,6 +76,8 @@ impl Cluster {
             range_id: range.0,
             to_node_id: to.map_or(0, |node| node.0),
         };
+        // The routing and retry policy. `Deduplicated` allows resending the request, and `waits:
+        // false` says that the server does not block on purpose.
         let plan = Plan {
             target: Target::Range(range),
             prefer: Prefer::Leader,

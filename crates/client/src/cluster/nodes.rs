@@ -33,7 +33,10 @@ pub struct Move {
     pub from: Vec<NodeId>,
     /// The nodes that gain a replica.
     pub to: Vec<NodeId>,
-    /// The reason: `damaged`, `lost`, `drain`, `missing`, `zones`, `surplus` or `balance`.
+    /// The reason:
+    /// * `damaged`, `lost` or `drain`: a replica is corrupt, or its node has failed or is leaving.
+    /// * `missing` or `surplus`: the range has too few or too many replicas.
+    /// * `zones` or `balance`: the move spreads replicas more evenly over zones or nodes.
     pub cause: String,
     /// The time of scheduling, in milliseconds since the Unix epoch.
     pub since_ms: u64,
@@ -97,6 +100,7 @@ impl Cluster {
             from_node_id: from.0,
             to_node_id: to.map_or(0, |node| node.0),
         };
+        // `Once`: not retried after an unknown outcome, since it could be executed twice.
         let response = self.change(&method::CLUSTER_MOVE_REPLICA, &request, Kind::Once).await?;
         let planned = response.wished.ok_or_else(|| super::unreadable("no move"))?;
         Ok(planned.into())

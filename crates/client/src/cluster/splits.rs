@@ -111,7 +111,8 @@ impl Cluster {
         range: RangeId,
         epoch: Option<RangeEpoch>,
     ) -> Result<Split, Error> {
-        // A retry without an epoch might split the lower half again.
+        // A retry without an epoch might split the lower half again. So after an unknown outcome,
+        // only a request with an epoch is resent (`Kind::Deduplicated`).
         let (epoch, kind) = match epoch {
             Some(RangeEpoch(epoch)) if epoch > 0 => (epoch, Kind::Deduplicated),
             _ => (0, Kind::Once),
@@ -134,6 +135,7 @@ impl Cluster {
 
 impl SplitChanges {
     /// Returns `keyspace` if it shows these settings. Older servers ignore them without an error.
+    /// `done` is the past participle for the error message, such as "changed".
     pub(super) fn confirm(
         self,
         keyspace: KeyspaceDescriptor,

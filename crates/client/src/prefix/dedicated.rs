@@ -10,6 +10,9 @@
 //!
 //! A dedicated id is used for this one step only, so a child can safely inherit its session. Once
 //! opened, the session is therefore valid in the whole span, however often that splits.
+//!
+//! A *step* is one request of the deletion. A `Ticket` holds its sequence number, and a `Limit` is
+//! its time limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,6 +62,8 @@ impl Client {
             // If the client gives up on the deletion, its next write to each range first makes that
             // range reject this sequence number.
             ranges.iter().for_each(|range| range.state.session.adopt(&session));
+            // If a range has split meanwhile, release the unused number and wait for the new
+            // routes.
             if ranges.iter().all(|range| range.is_current()) {
                 return Ok(ticket);
             }
@@ -77,6 +82,7 @@ impl Client {
     ) -> Result<Option<Span>, Error> {
         match self.inner.open_in(&self.keyspace, range.id(), session, limit).await {
             Ok(epoch) if epoch > range.descriptor.epoch => {
+                // Waits until the client's routes show the split.
                 self.inner.catch_up(range.id(), epoch, limit).await.map(|()| None)
             }
             Ok(_) => Ok(Some(range.descriptor.span)),

@@ -10,6 +10,11 @@
 //! If two windows shared one session there, the watermark of one would erase results that the other
 //! still needs.
 //!
+//! `RangeSessions` has this client's sessions in one range: the `current` one, and the `earlier`
+//! ones, which were `replaced` by a new id or `inherited`. Its `generation_min` is the lowest
+//! generation that the range may open. A range's *span* is its interval of key hashes, and its
+//! *epoch* increases with each split.
+//!
 //! Invariants:
 //! * A child opens no id under which this client has numbered operations in an ancestor.
 //! * Operations abandoned in an ancestor are fenced in the child, even if the ancestor is fenced.

@@ -14,6 +14,9 @@
 //! For example, writes 5 and 6 are in flight, so both carry watermark 5. Write 6 succeeds, and
 //! write 5 is abandoned. Write 7 then carries watermark 7, which fences a delayed copy of write 5.
 //!
+//! A *replacement* gives the name of a keyspace to another one. In a split, the new range
+//! *inherits* the sessions of the old one. `RangeSessions` has this client's sessions in one range.
+//!
 //! Owns: the client id, the numbers of operations, the watermark of every range.
 //! Invariants:
 //! * A number is used for one operation only, and every attempt of it carries the same number.

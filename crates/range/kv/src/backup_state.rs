@@ -40,11 +40,12 @@ pub(crate) struct BackupState {
     pub kept: Vec<KeptMark>,
     #[prost(bool, tag = "2")]
     pub is_suspended: bool,
-    /// The highest fencing number of a command that suspended, advanced or resumed the range.
-    /// Commands with a lower one are ignored.
+    /// The highest sequence number of a command that suspended or resumed the range, or raised its
+    /// revision. Commands with a lower one are late, and are ignored.
     #[prost(uint64, tag = "3")]
     pub order: u64,
-    /// The cursor of the last import since the range was suspended.
+    /// The progress marker that the last import since the suspension has stored. An import is
+    /// ignored unless it continues from this value.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: Bytes,
     /// Range time at which the range was last resumed; 0 if it never was.
@@ -80,7 +81,7 @@ impl BackupState {
         revision.0 == self.undeleted_revision.max(1)
     }
 
-    /// Whether a grant of this generation is stale; see `apply/stale_grants.rs`.
+    /// Whether a lease or lock of this generation can no longer be renewed; see `stale_below`.
     pub fn is_stale(&self, generation: u64) -> bool {
         generation < self.stale_below
     }

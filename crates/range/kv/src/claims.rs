@@ -6,8 +6,9 @@
 //! a read of `a`.
 //!
 //! A *part*, the prepared work of a transaction in one range (shard), holds its claims from
-//! `Prepare` to `Finish`. Other operations hold none: their claims are only checked against those
-//! of the parts.
+//! `Prepare` to `Finish`. `Decide` commits the transaction in its coordinating range. The *share*
+//! in a `Prepare` or `Decide` is the compares and steps for the range that gets it. Other
+//! operations hold no claims: theirs are only checked against those of the parts.
 //!
 //! A claim also *preserves* the keys with a TTL that its part has read: they do not expire until it
 //! is released. Such a claim is always exclusive.

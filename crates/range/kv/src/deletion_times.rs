@@ -16,7 +16,8 @@
 //! Invariants:
 //! * Each mark is true by itself, so dropping one only makes times less precise.
 //! * Marks ascend by revision.
-//! * The record is absent before apply version 4, and until the range may have deleted a key.
+//! * The record is absent until the range may have deleted a key, and before version 4 of the rules
+//!   by which it applies its log (the *apply version*).
 
 use holdfast_model::Revision;
 use prost::Message;
@@ -62,7 +63,8 @@ pub(crate) struct DeletionTimesRecord {
 pub(crate) struct EntryTime {
     /// *Range time*, the replicated clock by which keys expire.
     pub clock_ms: u64,
-    /// `None` if the nodes did not agree on it. Range time is then a lower bound.
+    /// The wall time on which the nodes' clocks agreed. `None` if they did not; range time is then
+    /// a lower bound.
     pub wall_ms: Option<u64>,
 }
 
@@ -88,6 +90,7 @@ impl DeletionTimes {
     fn after_deletion(&self, revision: Revision, now: EntryTime) -> Option<Self> {
         let after_ms = now.wall_ms.unwrap_or(now.clock_ms);
         let latest_ms = now.wall_ms.map_or(UNBOUNDED_MS, |ms| ms.saturating_add(RESOLUTION_MS));
+        // Whether `self.latest_ms` already bounds this deletion closely, so that it needs no mark.
         let is_covered = match now.wall_ms {
             // The agreed time differs slightly between leaders. That does not count as a clock
             // step.

@@ -2,6 +2,9 @@
 //! environment, then corruption.
 //!
 //! A command that the state does not allow is not an error here, but an outcome; see `Refusal`.
+//!
+//! The *engine* is the LSM storage engine, and a *family* is one of its column families. An *apply
+//! version* is a version of the command semantics. A *read point* is a revision with a time.
 
 use holdfast_model::{LogIndex, RangeEpoch, Revision};
 

@@ -17,6 +17,17 @@
 //!
 //! `Published` is the state that is kept in memory, such as the configuration and the users. A
 //! *read point* identifies a state by its revision, log index and replicated clock.
+//!
+//! Terms:
+//! * A *family* is a column family of the storage engine.
+//! * *History marks* are samples of the revision at past times. `deletions` has the approximate
+//!   wall times of past deletions.
+//! * The `Lineage` is the origin of the range and its latest split.
+//! * The *obstacles* to a split (`loose`) are leases and transactions whose keys it could separate.
+//! * A *part* is a prepared share of a transaction across ranges, and a *decision* records a
+//!   commit.
+//! * A *session* stores the results of a client's writes, to deduplicate retries. Its `watermark`
+//!   is the lowest sequence number that the client may still retry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,9 +1,9 @@
 //! The split history of a range (one shard).
 //!
 //! In a split, the *parent* gives half of its keys to a new range, the *child*. A range records the
-//! split that created it (its *birth*) and its own latest split. Sessions use them to determine
-//! whether a stored result predates a split. Times are in *range time*, the replicated clock that
-//! log entries carry.
+//! split that created it (its *birth*) and its own latest split. Client *sessions*, which store the
+//! results of writes for retries, use them to determine whether a stored result predates a split.
+//! Times are in *range time*, the replicated clock that log entries carry.
 
 use std::time::Duration;
 

@@ -9,6 +9,10 @@
 //! position, so it survives a restart and is part of Raft snapshots. An earlier release drops it,
 //! and the range is then counted again. `tally.rs` maintains the sum, and divides it in a split.
 //!
+//! A *record* is a key's stored value with its metadata. A range owns a *span* of the ring of key
+//! hashes. Its size is kept for equal parts of the span, called *arcs*, so that a split can divide
+//! the size without another scan.
+//!
 //! Invariants:
 //! * No change and no outcome of apply depends on the count, which some replicas may lack.
 //! * If nothing is counted, apply reads nothing for the count.
@@ -79,7 +83,7 @@ impl LiveCount {
     /// Returns whether all keys are counted. Blocks on disk reads.
     ///
     /// # Errors
-    /// As [`Reader::lease`](crate::Reader::lease).
+    /// Those of the storage engine, as for [`Reader::lease`](crate::Reader::lease).
     pub fn read_on(&mut self, bytes_max: usize) -> Result<bool> {
         let read = self.read_keys(bytes_max);
         self.shared.report_damage(read)

@@ -3,6 +3,10 @@
 //!
 //! A *read point* identifies a state by its revision, log index and *range time*, the replicated
 //! clock that entries carry.
+//!
+//! A *range* is the shard that the state machine belongs to. A transaction across ranges uses
+//! two-phase commit: each participant stores its prepared steps as a *part*, and the coordinating
+//! range stores the commit *decision*.
 
 use bytes::Bytes;
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
@@ -34,7 +38,7 @@ pub struct LogEntry {
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An encoded [`Envelope`](crate::Envelope).
+    /// An encoded [`Envelope`](crate::Envelope): a batch of commands with a timestamp.
     Normal(Bytes),
     /// A membership, in an encoding that only the caller understands.
     Membership(Bytes),

@@ -15,7 +15,8 @@
 //! A transaction is loose if the positions of its keys differ in the same way. The range cannot
 //! know whether a client will send it again, so it flags its eighth until a split divides that
 //! eighth. The flag blocks only automatic splits, including one that was planned before it was set.
-//! From apply version 4 on, transactions can cross ranges and set no flags. Existing flags stay.
+//! From *apply version* 4 on (the version of the rules by which a range applies its log),
+//! transactions can cross ranges and set no flags. Existing flags stay.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.

@@ -69,8 +69,10 @@ pub struct StateMachine {
     shared: Arc<SharedState>,
     /// The last applied log position, and the last durable one.
     progress: Progress,
+    /// The results of clients' recent writes, by which retries are recognized.
     sessions: Sessions,
-    /// The times at which scans of the expiry index start, to skip tombstones.
+    /// The times at which scans of the *expiry index* start, to skip tombstones. That index lists
+    /// keys, leases, locks and sessions by the time at which they expire.
     floors: ExpiryFloors,
     /// Entries removed from the expiry index since its floors were last raised.
     unindexed: u64,
@@ -115,8 +117,8 @@ impl StateMachine {
     /// installed. Otherwise readers would briefly apply the old span to the snapshot's state.
     pub fn withdraw(&self) {
         self.shared.published.store(Arc::new(Published::withdrawn()));
-        // The prepared transactions are unknown meanwhile, and the expiry index is valid for no
-        // revision.
+        // `parts` are this range's shares of prepared cross-range transactions, which are unknown
+        // meanwhile. The expiry index is valid from revision `indexed_since` on, so now for none.
         self.shared.parts.show(None);
         self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
     }

@@ -43,6 +43,7 @@ impl Progress {
     /// Reads the last applied position of an engine that was just opened.
     pub fn load(engine: &Engine) -> Result<Self> {
         let point = engine.read_point();
+        // `Meta` is the column family of the state machine's own records.
         let get = |key: &Bytes| Ok::<_, crate::Error>(engine.get(Family::Meta, key, point)?);
         let mut applied = Applied { point: at_least_one(point), ..Applied::default() };
         let mut lag_ms = None;
@@ -130,7 +131,8 @@ impl Progress {
     }
 }
 
-/// Returns the record of the last applied position after a batch.
+/// Returns the record of the last applied position after a batch, encoded in memory from `arena`.
+/// `apply_version` is the version of the range's command semantics.
 pub(crate) fn applied_record(
     arena: &mut Arena,
     position: LogPosition,

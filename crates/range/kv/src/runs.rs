@@ -7,6 +7,9 @@
 //! has purged the entries. That exposes a replica with a different committed history, as after a
 //! rollback of its disk.
 //!
+//! Each entry with commands has a *stamp*: its *range time*, the replicated clock of the shard, and
+//! the *lag* of that clock behind wall time.
+//!
 //! Invariants:
 //! * The runs are consecutive. The oldest one may begin before its `first_index`.
 //! * They depend only on the log, so all replicas have the same ones.

@@ -119,6 +119,7 @@ pub(crate) struct CachedResult {
 
 impl CachedResult {
     fn vote_count(&self) -> u64 {
+        // A *base* is the state on which one range ran its steps.
         self.votes.as_ref().map_or(0, |votes| votes.bases.len() as u64)
     }
 }

@@ -12,6 +12,9 @@
 //! Invariants:
 //! * The number of arcs is 0 or a power of two.
 //! * The sizes of the halves of a split add up to the size before it.
+//!
+//! The tally is stored in the `AppliedRecord`, next to the last applied log position: the exact
+//! total in `live`, and the counts of the arcs in `live_arcs`.
 
 use holdfast_env::defect;
 use holdfast_model::{Span, position};

@@ -97,6 +97,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
                 let wait = Duration::from_millis(due_ms - now_ms).min(DUE_SLEEP_MAX);
                 tokio::select! {
                     () = sleep(wait) => {}
+                    // Something has become due earlier, or a read waits for range time to advance.
                     () = inner.progress.due_earlier.notified() => {}
                     () = inner.progress.clock_wanted.notified() => {}
                     changed = leader.changed() => if changed.is_err() { return },
@@ -126,6 +127,8 @@ async fn begin_term(inner: &Inner) {
 
 /// Runs one `Expire` under the node's backlog lock, and then pauses to leave the node to other
 /// work. The lock is held during the pause. Returns whether there is more to remove.
+/// A *backlog* is more due keys than one `Expire` removes. The lock lets only one range of the node
+/// work on its backlog at a time.
 async fn expire_of_backlog(inner: &Inner) -> bool {
     let backlog_lock = tokio::select! {
         backlog_lock = inner.admission.backlog_turn() => backlog_lock,

@@ -5,6 +5,10 @@
 //! checks that openraft lacks: the replica's health, a disk that hangs, space in the journal (the
 //! node's shared log), a committed history that differs from the leader's (a *fork*), and leader
 //! leases that openraft does not know of.
+//!
+//! A *range* is the shard that the replica belongs to. `Inner` is the state that a replica shares
+//! with its tasks, and `tail` tracks the end of its log. A *sleeper* is the leader of an idle
+//! range. Entries are *admitted* once the node has the resources for them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -91,6 +95,7 @@ impl Replica {
             self.inner.network.forks.check_append(&request)?;
             let clock_ms = request.clock_ms;
             let request = convert::append_from_wire(request)?;
+            // Records the contact with the leader, and the time of the range's replicated clock.
             self.inner.heard_from(&request, clock_ms);
             let inner = &self.inner;
             let appended =
@@ -99,6 +104,7 @@ impl Replica {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(error) => convert::append_fatal_to_wire(error.to_string()),
             };
+            // The disk hangs if entries have waited for `disk_silence_max` without any sync.
             let tail = &inner.network.tail;
             let unsynced_for =
                 tail.unsynced_for(|| inner.journal.durable(), inner.clock.monotonic());

@@ -4,7 +4,8 @@
 //! A node opens a [`Replica`] for each range that it hosts, and runs it on a *reactor*, a thread
 //! with a single-threaded runtime. The replica keeps its log in the *journal*, the write-ahead log
 //! that all replicas of the node share. It applies committed entries to a state machine (`kv`),
-//! which stores its data in an *engine* (`lsm`).
+//! which stores its data in an *engine* (`lsm`). A linearizable read waits for a *round*, one
+//! exchange in which a quorum confirms the leader and its commit index.
 //!
 //! | To follow | read |
 //! |---|---|

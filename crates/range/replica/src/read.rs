@@ -25,8 +25,8 @@ use crate::rounds::{ReadIndex, Rounds};
 
 /// Pause before the next round after one that found no leader or no quorum.
 const ROUND_RETRY: Duration = Duration::from_millis(20);
-/// Longest wait of a follower read for a better bound: a failover is over by then, and the
-/// client may do better elsewhere.
+/// Longest wait of a follower read for a round to prove a staleness bound that it accepts. A
+/// failover is over by then, and the client may do better elsewhere.
 const PROOF_MAX: Duration = Duration::from_millis(1_500);
 /// Margin added to a proven bound, percent. It covers a clock that runs 10 % slow, for which the
 /// true age is a ninth more than the measured one.
@@ -109,6 +109,7 @@ impl Replica {
             self.inner.check_health_of_read()?;
             let (term, staleness) = match request.level {
                 ReadLevel::Linearizable => {
+                    // `false`: the leader lease must not replace the confirmation.
                     let found = self.by_round(&self.inner.rounds, false, request).await?;
                     (Term(found.term), None)
                 }
@@ -121,6 +122,7 @@ impl Replica {
                     (self.inner.leadership.info().term, Some(bound))
                 }
             };
+            // Waits for `min_point`, if the request has one.
             let point = self.reach(request).await?;
             self.inner.check_health_of_read()?;
             let epoch = RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));

@@ -4,6 +4,10 @@
 //! A command of a few bytes, such as the deletion of a key interval or the revocation of a lease,
 //! can delete a hundred thousand keys. All commands of the same entry wait for these deletions, and
 //! so do the readers of the range.
+//!
+//! A *range* is one shard, and the `Reader` reads its applied state. In a transaction across
+//! ranges, a *share* is what one range executes, and a *part* is a share that is prepared and
+//! stored until `Finish`. A *bulk* transaction has a raised limit of deleted keys, `bulk_keys_max`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -40,8 +40,8 @@ pub struct Status {
     pub followers: BTreeMap<ReplicaId, Option<LogIndex>>,
     /// The revision, log index and replicated clock of its applied state.
     pub point: ReadPoint,
-    /// Whether its timers are stopped: it follows and hears from its leader, or it leads an idle
-    /// range.
+    /// Whether its Raft timers are stopped: it follows and hears from its leader, or it leads an
+    /// idle range (shard).
     pub parked: bool,
     /// Commands in flight, bytes.
     pub in_flight_bytes: u64,
@@ -73,14 +73,16 @@ impl Replica {
         self.silence(role).min(open_for) <= self.silence_max()
     }
 
-    /// Whether this follower has applied nothing for long of what its group has committed.
+    /// Whether this follower has applied none of its group's committed entries for too long, or is
+    /// waiting for a slow disk.
     pub(crate) fn is_stalled(&self, role: Role) -> bool {
         let inner = &self.inner;
         let metrics = inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        // openraft notes later what is applied.
+        // openraft's own applied index lags behind this one.
         let applied = Some(*inner.progress.applied.borrow());
         let committed = metrics.cluster_committed.map(|id| id.index);
+        // The time for which committed entries have been waiting, and none was applied.
         let lasts = inner.standstill.lasts(applied, committed, inner.clock.monotonic());
         let is_long = lasts > self.silence_max() || inner.disk_wait.is_long();
         role != Role::Leader && is_long

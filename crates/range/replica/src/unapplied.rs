@@ -20,10 +20,11 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         Operation::Put(put) => ttl(put.ttl_ms),
         Operation::Increment(increment) => ttl(increment.ttl_ms),
         Operation::Txn(txn) => of_transaction(txn),
+        // The commit of a cross-range transaction, which runs this range's share of it.
         Operation::Decide(decide) => of_transaction(&decide.share.txn),
         Operation::LeaseGrant(grant) => Some(grant.ttl_ms),
-        // These may grant a lock to a waiter, or run the steps of a prepared transaction. The
-        // command does not contain those TTLs, so assume the minimum.
+        // These may grant a lock to a waiter, or (`Finish`) run the steps of a prepared
+        // transaction. The command does not contain those TTLs, so assume the minimum.
         Operation::LeaseRevoke(_)
         | Operation::LockAcquire(_)
         | Operation::LockRelease(_)
@@ -31,6 +32,7 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
         // Anything may have expired while the range rejected clients for a restore.
         Operation::Resume(_) => Some(0),
+        // None of the others starts a lifetime that a read must wait for.
         Operation::Delete(_)
         | Operation::DeleteRange(_)
         | Operation::Renew(_)
@@ -74,7 +76,8 @@ fn of_transaction(txn: &Txn) -> Option<u64> {
     txn.success.iter().chain(&txn.failure).filter_map(of_step).min()
 }
 
-/// For each such entry, the earliest range time at which anything of it can expire.
+/// For each entry in flight that starts a lifetime, the earliest range time at which anything of it
+/// can expire.
 #[derive(Debug, Default)]
 pub(crate) struct Unapplied(watch::Sender<Vec<u64>>);
 

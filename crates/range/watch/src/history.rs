@@ -8,6 +8,10 @@
 //! For example, a thousand watches resume at revision 500. One of them reads the revisions 500 to
 //! 9,000 as a segment, while the others wait. Then all take their pages from it.
 //!
+//! A *range* is a shard, and the *engine* is its LSM tree. A *live* watch is one that has caught
+//! up. An `Outline` is the events of one revision, perhaps without their long values. A *bulk
+//! deletion* removes very many keys, and is packed into one event with a list of them, a *run*.
+//!
 //! Owns: the cached segments, for all replicas of a node.
 //! Must never know: how a watch delivers its events.
 //! Invariants:

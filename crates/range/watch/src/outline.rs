@@ -5,7 +5,9 @@
 //! *outline* with only its keys and its short values, unless it is new and fits into the node's
 //! memory budget. The omitted values are read when the watch can deliver them.
 //!
-//! A *run* is a bulk deletion, packed into one event with a list of keys.
+//! A *run* is a bulk deletion, packed into one event with a list of keys. A watch can ask for the
+//! *previous* version of each changed key. `Previous::OnDemand` means that it is not loaded yet.
+//! `Error::Unsettled` means that the state has changed during a read, which can be retried.
 //!
 //! Owns: which parts of a revision are buffered, and reading the rest.
 //! Must never know: the watches for which the events are buffered.

@@ -5,6 +5,9 @@
 //! So each gets a *share*, a reference to one copy, and extracts its events when it delivers them.
 //!
 //! The copy is an [`Outline`], which can omit the long values of a large revision.
+//!
+//! The *weight* of an event is its size in bytes for memory budgets. Its *previous* version is the
+//! key's entry before the change; `Previous::OnDemand` means that it is read only when needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -95,6 +95,7 @@ impl Console {
             .map_err(|foreign| Problem::of(StatusCode::FORBIDDEN, foreign.to_string()))?;
         let authorization = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), authorization);
+        // The default time limit, less a margin for sending the response.
         let deadline = answer_by(gateway.limits().deadline(None));
         // `direct: false` allows forwarding to other nodes.
         Ok((gateway, Call { identity, deadline, direct: false }))
@@ -103,6 +104,8 @@ impl Console {
     async fn document(&self, head: &Parts, document: Document) -> Result<Response, Problem> {
         let (gateway, call) = self.admit(head)?;
         // It shows the whole cluster, so it is for users who may administer it.
+        // This checks that permission, and returns the token with which this node queries the
+        // others.
         let token = gateway.token_of_node(&call)?;
         let snapshot = self.view.snapshot(gateway, token).await?;
         let kind = (header::CONTENT_TYPE, "application/json");

@@ -52,8 +52,11 @@ type Reply<T> = Result<Response<T>, Status>;
 #[async_trait]
 impl auth_server::Auth for Service {
     async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Reply<AuthEnableResponse> {
+        // A random key with which the keyspace signs its tokens.
         let token_key = self.gateway.draw_token_key();
         let change = Change::Enable(AuthEnable { token_key });
+        // Applies the change through Raft. `respond` does the same for results with more than a
+        // header.
         self.update_auth(&request, change, |header| AuthEnableResponse { header }).await
     }
 
@@ -100,6 +103,7 @@ impl auth_server::Auth for Service {
             Ok(AuthenticateResponse { header, token })
         };
         let result = result.await;
+        // Counts the request in the metrics, and converts its result for gRPC.
         self.done(Operation::Cluster, None, started, result)
     }
 

@@ -6,6 +6,10 @@
 //! Clients send later requests to the addresses in the member list (`Sync` of etcd's own client).
 //! So each address must be that of a port that serves the same keyspace. The clients of a *tenant*,
 //! a keyspace with its own CA, may need its server names instead of the nodes' hosts.
+//!
+//! Each node has a *main* client port, and may have *dedicated* ports for single keyspaces. The
+//! `gateway` routes requests, and knows the nodes and their ports. `Service::context` reads a
+//! request's keyspace and caller, and `Service::done` counts its result in the metrics.
 
 use holdfast_gateway::api::{EtcdRead, Header, Operation, RequiredRole};
 use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, ReplicaRole};
@@ -121,6 +125,8 @@ impl Service {
         let here = self.gateway.ports(self.gateway.plain_header().node).unwrap_or_default();
         let address = |node: &NodeDescriptor| {
             let reported = self.gateway.ports(node.id);
+            // `names_keyspace`: the request specifies its keyspace, so it does not depend on the
+            // port.
             address_of(node, reported.as_deref(), &here, &context.keyspace, context.names_keyspace)
         };
         members_of(&map, &context.keyspace, address)

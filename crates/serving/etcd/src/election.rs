@@ -6,6 +6,10 @@
 //!
 //! etcd calls locks and elections *recipes*, and the lease of a candidate its *session*. `contain`
 //! catches a panic, so that it fails only its request.
+//!
+//! `Service::context` reads a request's keyspace and caller. `recipe_done` counts the result in the
+//! metrics, and converts an error as etcd does. `Queue::if_there` runs its steps only if a key is
+//! still the one that was created at the given revision.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -97,6 +101,7 @@ impl election_server::Election for Service {
                 let _ = on_panic.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
             }
         });
+        // The stream fails if the keyspace loses its Raft leader, and the caller requires one.
         Ok(Response::new(self.until_leader_lost(&context, ReceiverStream::new(receiver).boxed())))
     }
 

@@ -50,6 +50,7 @@ impl kv_server::Kv for Service {
         let context = self.context(&request)?;
         let read = read_options(request.get_ref().serializable);
         let level = Some(read.level);
+        // A *lone* range is one outside a transaction.
         let range = request::lone_range(request.into_inner())?;
         let kind = if range.range_end.is_empty() { Operation::Get } else { Operation::Scan };
         let result = self.read_range(&context, range, read, Form::Step).await;
@@ -108,6 +109,7 @@ impl kv_server::Kv for Service {
             }
         });
         let response = self.done(Operation::Put, None, started, result)?.into_inner();
+        // `written` reserves memory for a large response if any is free, but never rejects it.
         Ok(self.written(&context, response).into_response(identity))
     }
 
@@ -128,6 +130,7 @@ impl kv_server::Kv for Service {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let started = self.gateway.now();
         let context = self.context(&request)?;
+        // The read options; `None` if the transaction writes or nests another one.
         let reads = reads_of(request.get_ref());
         let operations_max = self.operations_max(&context, request.get_ref()).await;
         if reads.is_none() {

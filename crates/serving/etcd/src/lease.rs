@@ -2,6 +2,8 @@
 //!
 //! etcd counts TTLs in seconds and has signed IDs. The gateway, which routes requests to replicas,
 //! uses milliseconds and unsigned IDs. `Service::done` counts a result in the metrics.
+//! `with_reservation` keeps the memory of a large response reserved until it is sent.
+//! `until_leader_lost` fails a stream when the leader is lost, if the client has asked for that.
 
 use std::time::Duration;
 
@@ -120,6 +122,7 @@ impl Service {
         let grant = LeaseGrant {
             keyspace: context.keyspace.clone(),
             ttl_ms: millis(ttl.max(TTL_MIN)),
+            // A key would select the shard of the lease, but an etcd keyspace has only one.
             key: bytes::Bytes::new(),
             id: LeaseId(id.cast_unsigned()),
             session: None,

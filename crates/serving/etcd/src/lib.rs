@@ -4,6 +4,10 @@
 //! An etcd keyspace has a single range (shard), and appears to its clients as a separate etcd
 //! cluster. [`adapter`] adds the services to a client port.
 //!
+//! An `Adapter` has the functions that build them for each thread of the port. A `Guard` limits the
+//! size of a service's requests, and `Counted` adds its metrics. `recipe` is the queue on which
+//! etcd's locks and elections are built.
+//!
 //! Owns: etcd's messages in both directions, the order of its checks, its error texts and codes.
 //! Must never know: Raft, storage, which node holds what.
 //! Invariants:
@@ -109,6 +113,7 @@ fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
 /// metrics.
 fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> Counted<Guard<S>> {
     let limit = options.message_bytes_max();
+    // `arrivals` is the node's memory budget for requests that are still being received.
     let guard = Guard::with_statuses(too_large, service, limit, gateway.arrivals());
     Counted::new(guard, Service::new(gateway.clone(), options.clone()))
 }

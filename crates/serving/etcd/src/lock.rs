@@ -2,6 +2,9 @@
 //!
 //! Each caller puts a key with its lease under the name of the lock, and the caller with the oldest
 //! key holds it. [`Queue`] implements the waiting, which is the same as for elections.
+//!
+//! etcd calls locks and elections *recipes*. `recipe_done` counts a result in the metrics, and
+//! converts an error as etcd does for them. `builder` builds the response headers.
 
 use bytes::Bytes;
 use holdfast_wire::etcd::etcdserverpb::DeleteRangeRequest;
@@ -56,14 +59,17 @@ impl Service {
         lease: i64,
     ) -> Result<LockResponse, Failure> {
         let queue = Queue::of(self, context, &name);
+        // Grants a new lease if the caller has specified none.
         let lease = queue.session(lease).await?;
         let entry = queue.join(lease, Bytes::new()).await?;
         let is_first = |first: &holdfast_kv::Entry| first.create_revision == entry.revision;
+        // `entry.first` is the oldest key at the time of joining. Wait unless it is this caller's.
         let mut header = entry.header;
         if !entry.first.as_ref().is_none_or(is_first) {
             // Removes the key from the queue if this future is dropped before `keep`.
             let guard = queue.guard(&entry);
             queue.wait_for_earlier(entry.revision).await?;
+            // The caller's key is gone if its lease has expired during the wait.
             let (held, own) = queue.get(entry.key.clone()).await?;
             if own.is_none() {
                 guard.keep();

@@ -9,6 +9,9 @@
 //!
 //! Clients that implement these recipes themselves compete on the same keys with callers of the
 //! services: names, compares and orders are those of etcd's package `concurrency`.
+//!
+//! `step_context` gives each request its own deadline, since the whole wait has none. `at_the_end`
+//! is a read of the key that was created first (`Ascend`) or last (`Descend`).
 
 use std::collections::VecDeque;
 

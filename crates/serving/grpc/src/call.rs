@@ -2,6 +2,10 @@
 //!
 //! At the start, the request's metadata becomes the gateway's [`Call`]: the caller's identity and
 //! the deadline. At the end, the result is counted in the metrics and converted for tonic.
+//!
+//! The *gateway* is the part of a node that routes requests to replicas. `answer_by` sets the
+//! deadline slightly before the caller's, so that an error still arrives in time. A *tenant* is an
+//! etcd keyspace with its own CA.
 
 use std::time::Duration;
 

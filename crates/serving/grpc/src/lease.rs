@@ -52,6 +52,7 @@ impl v1::lease_server::Lease for Service {
     ) -> Result<Response<Self::KeepAliveStream>, Status> {
         let call = self.call(&request, false).map_err(|error| error.status())?;
         let (gateway, caller) = (self.gateway.clone(), call.clone());
+        // Whether two consecutive renewals may share a batch.
         let together = move |a: &v1::LeaseKeepAliveRequest, b: &v1::LeaseKeepAliveRequest| {
             let ids = [a.lease_id, b.lease_id].map(LeaseId);
             a.keyspace == b.keyspace && gateway.renews_together(&caller, &a.keyspace, ids)
@@ -88,10 +89,12 @@ impl v1::lease_server::Lease for Service {
         let result = async {
             let v1::LeaseTimeToLiveRequest { keyspace, lease_id, keys } = request.into_inner();
             let id = lease(lease_id)?;
+            // Reads the state of the lease, with its attached keys if `keys` is set.
             self.gateway.look(&call?, &keyspace, id, keys).await
         };
         let mut result = result.await;
         let state = result.as_mut().ok().and_then(|answer| answer.value.as_mut());
+        // A large response holds a reservation in the node's memory budget until it is sent.
         let held = state.and_then(|state| state.held.take());
         let response = self.done(Operation::Lease, None, started, result.map(state_response));
         response.map(|response| until_sent(held, response))

@@ -2,6 +2,9 @@
 //!
 //! A *condition* of a write tests the written key. A *guard* tests that the caller still holds a
 //! lock. A *session tag* numbers a write, so that a range recognizes its retry.
+//!
+//! The tag's `watermark` is the client's lowest sequence number without a response. The range
+//! (shard) may forget the results below it.
 
 use std::time::Duration;
 
@@ -131,6 +134,7 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
         Some(Operation::Get(get)) => {
             TxnOperation::Range(range_read(get.key, get.range_end, get.limit)?)
         }
+        // Unlike `Get`, this covers all shards, even in a keyspace that never splits.
         Some(Operation::GetRange(v1::TxnGetRange { start, end, limit })) => {
             TxnOperation::Range(RangeRead { covers_all: true, ..range_read(start, end, limit)? })
         }

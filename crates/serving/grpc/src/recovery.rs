@@ -1,7 +1,9 @@
 //! The gRPC service `Recovery`, which rebuilds a cluster after a majority of its nodes is lost.
 //!
 //! `Service::administer` passes a request with its caller and deadline to the given method of the
-//! gateway, and counts it in the metrics.
+//! gateway, and counts it in the metrics. `Gateway::change` checks the caller's permission, writes
+//! the audit log, and executes the request according to its type. Planning changes nothing, but is
+//! authorized and audited in the same way.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

@@ -28,6 +28,7 @@ impl v1::session_server::Session for Service {
             let request = request.into_inner();
             let subject = subject_of(&request)?;
             let v1::SessionOpenRequest { keyspace, range_id, client_id, .. } = request;
+            // `open_for` finds the range from a key or lease. `open` is given the range's ID.
             let answer = if let Some(subject) = subject {
                 let client = messages::client_id(&client_id)?;
                 self.gateway.open_for(&call?, SessionFor { keyspace, subject, client }).await?

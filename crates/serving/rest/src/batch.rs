@@ -2,7 +2,8 @@
 //!
 //! A batch is not atomic, except for a read with `atomic`, which runs as a transaction.
 //!
-//! A [`Problem`] is an error response.
+//! A [`Problem`] is an error response. The *gateway* routes a request to the shards of its keys.
+//! `request.done` counts a finished request in the metrics, and converts its error into a problem.
 
 use std::fmt;
 

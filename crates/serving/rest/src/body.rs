@@ -1,7 +1,8 @@
 //! The checks that a request must pass before its body is read.
 //!
 //! Authenticating first keeps anonymous clients from using the memory for request bodies. A failure
-//! is recorded in the audit log, for which [`Steps`] describes the request.
+//! is recorded in the audit log, for which [`Steps`] describes the request: its `Class` (read or
+//! write), its method and its keys.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
@@ -30,6 +31,7 @@ pub(crate) async fn admit(
         _ => Steps::unread(head.uri.path()),
     };
     let authenticated = gateway.authenticate_early(call, Some(keyspace), steps).await;
+    // `Effect::None`: the request has changed nothing, so its outcome is not in doubt.
     authenticated.map_err(|error| Problem::of(&error, Effect::None))?;
     check_plain(&head.headers)
 }

@@ -8,6 +8,11 @@
 //! therefore checks for a session with the other kind of ID, both before and after it opens its
 //! own. If two nodes open different sessions at the same time, at least one sees the other's and
 //! fails.
+//!
+//! A range has a limited number of sessions. So each node has a *quota* (`key_quota`) of
+//! idempotency keys for each range. A `Problem` is an HTTP error response: `forgotten` says that
+//! the write may have been applied, but its result is unknown. `Effect::None` says that the failed
+//! request has changed nothing.
 
 use std::collections::BTreeSet;
 
@@ -63,6 +68,7 @@ pub(crate) async fn session(
              finalized; check whether that write was applied, then use a new Idempotency-Key",
         ));
     }
+    // A `watermark` of 0 lets the range forget no result of the session.
     Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
 }
 
@@ -134,6 +140,7 @@ fn clients(request: &ApiRequest, name: &[u8]) -> (ClientId, Option<ClientId>) {
     let Some(user) = user_of(&request.call.identity) else { return (shared, None) };
     let own = client_of_user(user, name);
     match request.gateway.version() >= PER_USER_VERSION {
+        // All sessions from before the upgrade have expired.
         true if request.key_quota.has_outlived_shared(request.gateway.now()) => (own, None),
         true => (own, Some(shared)),
         // Another node may have learned of the upgrade already.

@@ -38,11 +38,14 @@ pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
     let read = request.read_options()?;
     let level = Some(read.level);
     let revision = Revision(request.parameters.number("revision")?.unwrap_or(0));
+    // The ETags of `If-Match`.
     let required = Tags::required(&request.headers)?;
     let keyspace = request.keyspace.clone();
+    // The subject is the key in the path.
     let key = request.subject.clone();
     let get = Get { keyspace, key, read, revision };
     let answer = request.gateway.get(&request.call, get).await;
+    // `done` counts the request in the metrics, and converts its error.
     let answer = request.done(Operation::Get, level, started, answer)?;
     let GetResult { entry, now_ms, staleness, held } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };

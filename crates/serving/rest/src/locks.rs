@@ -8,6 +8,9 @@
 //! which a write can require that the grant still holds.
 //!
 //! The `subject` of a request is the lock name in its path, and a [`Problem`] is an error response.
+//!
+//! A request's `Effect` determines whether it is safe to repeat: `Once` changes something once
+//! however often it is sent, and `Each` does so every time.
 
 use std::time::Duration;
 
@@ -94,6 +97,7 @@ fn owner_id(owner: &str) -> Result<Bytes, Problem> {
 fn lock_of(request: &ApiRequest, owner: &str) -> Result<LockName, Problem> {
     let keyspace = request.keyspace.clone();
     let name = request.subject.clone();
+    // `hidden_owner` returns the form of the owner that no caller can see in the lock's state.
     Ok(LockName { keyspace, name, owner: request.gateway.hidden_owner(owner_id(owner)?) })
 }
 
@@ -125,6 +129,7 @@ pub(crate) async fn acquire(mut request: ApiRequest) -> Result<Response, Problem
     let _permit = wait.map(|_| request.wait_permit()).transpose()?;
     if let Some(wait) = wait {
         let time = request.gateway.limits().deadline(Some(wait.saturating_add(RESPONSE_MARGIN)));
+        // `answer_by` keeps a part of the time for sending the response.
         request.call.deadline = answer_by(time);
     }
     let lock = lock_of(&request, &owner)?;

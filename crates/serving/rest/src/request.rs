@@ -62,11 +62,13 @@ impl ApiRequest {
         let deadline = Self::deadline(gateway, parameters)?;
         let token = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), token);
+        // `direct: false` allows forwarding to another node.
         Ok(Call { identity, deadline, direct: false })
     }
 
     /// Returns the deadline of a request with these parameters that begins now.
     pub fn deadline(gateway: &Gateway, parameters: &Parameters) -> Result<Deadline, Problem> {
+        // `answer_by` ends the work slightly early, so that the response arrives in time.
         Ok(answer_by(gateway.limits().deadline(parameters.duration("timeout")?)))
     }
 
@@ -142,6 +144,7 @@ fn read_options(parameters: &Parameters) -> Result<ReadOptions, Problem> {
 }
 
 /// Returns the effect of a request that changes something.
+/// With an idempotency key it is applied once, and otherwise each time it is sent.
 pub(crate) fn effect_of_write(headers: &HeaderMap) -> Effect {
     if headers.contains_key(IDEMPOTENCY_HEADER) { Effect::Once } else { Effect::Each }
 }

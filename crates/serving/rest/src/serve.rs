@@ -100,6 +100,7 @@ impl Api {
 
     async fn respond(&self, request: Request) -> Result<Response, Problem> {
         let (head, body) = request.into_parts();
+        // The subject is the key, or the name of the lock, in the path.
         let (route, subject) = routes::find(&head.method, head.uri.path())?;
         if route.endpoint == Endpoint::Describe {
             let kind = HeaderValue::from_static("application/json");
@@ -120,6 +121,7 @@ impl Api {
         } else {
             effect_of_write(&head.headers)
         };
+        // A guard is the condition that a lock is still held. Its header is only for responses.
         write::check_no_guard_header(&head.headers)?;
         if effect != Effect::None && !is_conditional(route.endpoint) {
             write::check_unconditional(&head.headers)?;
@@ -130,6 +132,7 @@ impl Api {
             0 => Default::default(),
             bytes_max => {
                 let target = (route.endpoint, keyspace.as_str(), &subject);
+                // Authenticates the caller before the body is read.
                 crate::body::admit(gateway, &call, &head, target).await?;
                 let body = read_body(gateway, body, bytes_max).await?;
                 // The time limit does not include the upload.

@@ -1,5 +1,12 @@
 //! Access control for a node: authentication, authorization, limits and the audit log.
 //!
+//! Less obvious modules: `arrivals` bounds the memory of requests that are still being received.
+//! `charges` computes what an operation costs against a rate limit. `excerpt` shortens the input
+//! that errors quote. `lingering` delays the close of an HTTP connection whose request was rejected
+//! early. `lock_owners` hides the secret of a lock from other users. `call_history` counts recent
+//! requests per shard, and `reasons` identifies the errors of other nodes. An *etcd keyspace* is a
+//! collection of keys that appears to its clients as a separate etcd cluster.
+//!
 //! Owns: identities, users of the cluster ([`roles`]) and of etcd keyspaces ([`users`]), limits and
 //! errors of requests, the rate limits of keyspaces ([`rates`]), the check of cross-origin requests
 //! ([`origin`]), request counts by key ([`hot_keys`]), audit records ([`audit`]).

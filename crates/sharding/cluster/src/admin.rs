@@ -38,10 +38,12 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.health.peer_status(node, call.deadline))
     }
 
+    /// Lists the planned replica moves and splits.
     fn moves(&self) -> v1::MovesResponse {
         v1::MovesResponse { splits: self.0.splits.list(), ..self.0.moves.list() }
     }
 
+    /// Compares the replicas of a range that this node leads.
     fn check(&self, range: RangeId) -> Items<v1::CheckResponse> {
         self.0.checker.clone().check(range)
     }
@@ -54,6 +56,7 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.cuts.cut(request, call.deadline))
     }
 
+    /// Returns a cut of one keyspace that concurrent requests share, and that keeps no marks.
     fn shared_cut<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, v1::CutResponse> {
         Box::pin(self.0.cuts.shared_cut(keyspace, call.deadline))
     }
@@ -69,6 +72,7 @@ impl ClusterAdmin for Admin {
         })
     }
 
+    /// Acquires, renews or releases the right to run a *schedule*, a series of backups.
     fn claim_schedule<'a>(
         &'a self,
         call: &'a Call,
@@ -114,10 +118,13 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.context.follower.look_for_range(range, call.deadline))
     }
 
+    /// Brings this node's copy of the metadata up to date.
     fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()> {
         Box::pin(self.0.context.follower.catch_up(call.deadline))
     }
 
+    /// Sets whether the cluster map shows a keyspace as rejecting clients. Its ranges are not
+    /// affected.
     fn mark_suspended<'a>(
         &'a self,
         call: &'a Call,
@@ -131,6 +138,7 @@ impl ClusterAdmin for Admin {
         Box::pin(async move { Ok(self.0.users.current_users(call.deadline).await?.users()) })
     }
 
+    /// Returns the users in this node's copy, which may lag, unlike those of `users`.
     fn known_users(&self) -> Option<AuthRecord> {
         let records = self.0.context.system_range.load();
         records.cluster.is_some().then(|| records.users())

@@ -41,7 +41,7 @@ use crate::users::{UserConfirmation, UserMigration, Users};
 
 /// The control plane of a node. The server queries the public parts for status and metrics.
 pub struct System {
-    /// The identity and the phase of this node.
+    /// The identity of this node, and its phase: starting, empty, serving or stopping.
     pub own: Arc<OwnNode>,
     /// The state of the disks and connections of all nodes.
     pub fitness: Arc<Fitness>,
@@ -72,14 +72,16 @@ pub struct System {
     pub(crate) keyspaces: Keyspaces,
     /// Captures all ranges at one instant, for backups and snapshot scans.
     pub(crate) cuts: Cuts,
+    /// Directs a recovery from a lost majority, by sending steps to each node's `participant`.
     pub(crate) recovery: Coordinator,
     /// Serves the commands that move replicas and drain nodes.
     pub(crate) commands: MoveCommands,
     pub(crate) split_commands: SplitCommands,
     /// Compares the replicas of a range.
     pub(crate) checker: Arc<Checker>,
+    /// Creates the replicas that range 0 still wants.
     creator: Arc<ReplicaCreator>,
-    /// The replacements of keyspaces, as in a restore, that are stalled.
+    /// The stalled replacements, in which one keyspace takes the name of another, as in a restore.
     replacements: Arc<ReplacementProblems>,
     /// Hashes this node's replicas for consistency checks.
     digests: Arc<DigestReader>,
@@ -87,6 +89,7 @@ pub struct System {
     waits: Arc<Waits>,
     /// Runs the control loops.
     pub(crate) driver: Driver,
+    /// The node's dependencies and the services that all parts share.
     pub(crate) context: Arc<Context>,
 }
 

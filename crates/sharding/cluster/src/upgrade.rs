@@ -75,6 +75,7 @@ impl Upgrades {
         // decisions win each time.
         let mut responses = BTreeMap::new();
         for _ in 0..ATTEMPTS_MAX {
+            // `true`: the copy of range 0 must include all writes, not only the decisions.
             let records = self.context.system_range.current_records(true, deadline).await?;
             let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
             responses.retain(|node, _| map.nodes.contains_key(node));
@@ -89,6 +90,8 @@ impl Upgrades {
                 return Ok(records.cluster_version());
             }
             let mut transaction = Transaction::new(&records);
+            // The write requires an unchanged record. `reached: 0` leaves the common version
+            // unknown.
             let known = revision_of(records.version.as_ref());
             transaction.put(
                 Bytes::from_static(VERSION),

@@ -10,6 +10,10 @@
 //! A *round* is one pass of this loop, and `Hosted` is a replica on this node. A range's *apply
 //! version* selects how its state machine executes commands. The *child* of a split is its new
 //! range.
+//!
+//! A *range* is a shard. `Records` is this node's copy of range 0, the cluster's metadata, from
+//! which it derives the *cluster map*. The range's entry there is its *copy*. The `registry` holds
+//! this node's replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +54,7 @@ pub(crate) struct RangeUpkeep {
     evacuation: Evacuation,
     /// Isolates replicas whose data differs from that of their range.
     quarantine: Quarantine,
+    /// Transfers leaderships to the nodes that should have them.
     balancer: Balancer,
     /// The last logged leader of each range.
     leaders: BTreeMap<RangeId, LeaderInfo>,
@@ -133,6 +138,7 @@ impl RangeUpkeep {
             .with_apply_version(apply_version)
             .with_may_split(may_split);
         let command = Command::single(Operation::Configure(configure));
+        // Schedules further rounds, which retry this if it fails.
         self.context.rounds.request_more();
         let proposed = hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await;
         if let Err(error) = proposed {

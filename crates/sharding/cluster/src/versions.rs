@@ -20,7 +20,8 @@
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
 //! version 3, with which they can split. From version 6 on, placement spreads each keyspace,
-//! and range 0 can store tenants.
+//! and range 0 can store *tenants* (etcd keyspaces with their own CA). A keyspace's *owner* is the
+//! tenant whose data it has. A *recovery* rebuilds ranges that have lost their majority.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -55,7 +56,8 @@ pub(crate) const USER_RECORDS: u32 = 5;
 pub(crate) const RECOVERY: u32 = 5;
 /// The first version in which range 0 records that all nodes have reached it.
 pub(crate) const REACHED_RECORD: u32 = 5;
-/// The first version in which range 0 shows that a record of differing replicas was deleted.
+/// The first version in which range 0 notes when a consistency check last found that replicas agree
+/// again, and deleted the record of their divergence.
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
@@ -68,8 +70,8 @@ pub(crate) const SCHEDULE_CONDITIONS: u32 = 6;
 pub(crate) const STALE_LEASES: u32 = 6;
 /// The first version in which range 0 records recoveries and restores, the cluster's *lineage*.
 pub(crate) const LINEAGE: u32 = 6;
-/// The first version in which placement spreads each keyspace and follows requests. All nodes must
-/// want the same leaders, or they would transfer them back and forth.
+/// The first version in which placement spreads each keyspace over the nodes, and considers request
+/// load. All nodes must want the same leaders, or they would transfer them back and forth.
 pub(crate) const SPREADING: u32 = 6;
 /// The first version in which every planner gives ranges the zone tolerance that the nodes allow.
 /// Before it, waiting for that tolerance could block a rolling upgrade.
@@ -83,9 +85,9 @@ pub(crate) const OWNERS: u32 = 7;
 pub(crate) const BEGUN_BACKUPS: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
-/// The first version in which ranges have apply version 4.
+/// The first version with apply version 4, whose session limits and quotas allow for splits.
 const SPLIT_LIMITS: u32 = 6;
-/// The first version in which ranges have apply version 5.
+/// The first version with apply version 5, in which a restore or a recovery invalidates locks.
 const STALE_LOCKS: u32 = 7;
 /// The first apply version with which a range can split.
 pub(crate) const APPLY_SPLITS: u32 = 3;

@@ -3,6 +3,10 @@
 //! Two cases need another node. If this node's cluster map lacks a keyspace or range, the map may
 //! be lagging, so range 0, which stores it, is consulted. And an etcd keyspace can have its own
 //! users, whom only its replicas know. All other users and roles are the *cluster's rules*.
+//!
+//! A *range* is a shard, and range 0 holds the cluster's metadata. A `Call` is a request's caller
+//! and deadline. It is *direct* if this node must serve it without forwarding. A `Locator`
+//! addresses a range, and the `Topology` resolves it with this node's map.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +57,7 @@ impl Admission {
         at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
         // Only callers with permission may learn whether a keyspace exists.
         let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
+        // A caller that the cluster's rules reject may still be one of the keyspace's own users.
         match self.authorizer.permit(&call.identity, access) {
             Err(error)
                 if error.is_about_caller()

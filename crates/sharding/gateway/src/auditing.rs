@@ -4,7 +4,9 @@
 //! it completes, or when its caller disconnects. Those of a stream are written with its first item.
 //! The description, `Steps`, has the request's class, its method, and its keys or other target.
 //!
-//! A rejected caller gets its error only after that; see [`Authorizer::refuse`].
+//! A rejected caller gets its error only after its records are written, and possibly after a
+//! further delay; see [`Authorizer::refuse`]. `Steps::Whole` describes a request whose target is
+//! not a key. A `Call` has the caller's identity and the deadline.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -97,7 +99,7 @@ impl Auditor {
         self.note(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
     }
 
-    /// Does the same for the replacement of the keyspace `name`.
+    /// Does the same for the replacement of the keyspace `name` by the keyspace `with`.
     pub(crate) fn note_replacement<'a>(
         &'a self,
         call: &'a Call,

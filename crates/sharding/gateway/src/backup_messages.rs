@@ -3,6 +3,10 @@
 //! A backup reads a range in *pages*, and each page's *cursor* tells where the next one begins. A
 //! *mark* is a revision whose data a range retains for a backup. A *salvage* is a backup of one
 //! node's replica, taken without a quorum.
+//!
+//! A page has the versions between the revisions `since` and `upto`, for a *span* (an arc of the
+//! hash ring). `with_base` adds each key's newest version at or before `since`. An *import* loads
+//! such data into a range (shard). `WireForm` converts between protobuf messages and `kv` types.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -2,6 +2,12 @@
 //!
 //! Shared by the public services and by forwarding between nodes. A function `x` converts to the
 //! message, and `x_from` converts back.
+//!
+//! Terms:
+//! * A *range* is a shard. Its *epoch* increases with each split, and `clock_ms` is its replicated
+//!   clock. A *point* is a revision of a range with that clock.
+//! * The *read level* `Lease` is linearizable, but relies on the leader's lease instead of a quorum
+//!   round. `Follower` may return older data, and the response's *staleness* bounds its age.
 
 use std::cell::RefCell;
 use std::time::Duration;

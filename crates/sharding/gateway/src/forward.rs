@@ -2,6 +2,9 @@
 //!
 //! The first node's router sends an operation; the other node's handler executes it and never
 //! forwards it again.
+//!
+//! A *range* is a shard with its own Raft group. The *router* chooses the node for a client's
+//! request, and the *transport* holds the connections between nodes.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Serves one watch from a replica of this node. Dropping the stream ends the watch.
     fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse>;
 
-    /// Returns the whole status of this node; the node that asks limits it for its client.
+    /// Returns the whole status of this node. The requesting node filters it for its client.
     fn status(&self) -> holdfast_wire::v1::StatusResponse;
 }
 

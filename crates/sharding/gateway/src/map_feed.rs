@@ -3,6 +3,10 @@
 //! Each new map is compared with the previous one once, and the changed ranges are logged. A
 //! difference for a client then costs only what it contains. Any other change, such as a node that
 //! joins, is rare, and sends the complete map.
+//!
+//! A *range* is a shard. Its *layout* is its span of key hashes, its epoch (split counter), and the
+//! child of a planned split. A keyspace's *owner* is the tenant to which its data belongs, and
+//! `recoveries` counts the cluster's recoveries from a lost majority.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

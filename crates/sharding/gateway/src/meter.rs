@@ -59,13 +59,16 @@ impl Meter {
         }
     }
 
-    /// Serves [`crate::api::Gateway::attribute`].
+    /// Returns the counters of `keyspace`, and whether the caller has access to it. Implements
+    /// `Gateway::attribute`.
     pub(crate) fn attribute<I: Borrow<Identity>>(
         &self,
         keyspace: &str,
         caller: impl FnOnce() -> I,
     ) -> Option<Attribution> {
         let Self { activities, authorizer, map, .. } = self;
+        // `sees`: the caller has some permission in the keyspace. `has_user`: it is one of an etcd
+        // keyspace's own users. `is_open`: every caller may do everything.
         let has_access =
             |who: &Identity| authorizer.sees(who, keyspace) || authorizer.has_user(who, keyspace);
         let is_authorized = authorizer.is_open() || has_access(caller().borrow());

@@ -1,5 +1,8 @@
 //! The dependencies that a node injects into its gateway: its replicas, transport, clock and
 //! limits.
+//!
+//! The *gateway* routes client requests to replicas. A *range* is a shard of a keyspace, and the
+//! *map* is this node's copy of the list of nodes, keyspaces and ranges.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -62,7 +65,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         None
     }
 
-    /// The requests that `range` can serve, as far as this node knows.
+    /// The requests that `range` can serve, as far as this node knows: for example all of them, no
+    /// writes that add data, or none that need a quorum.
     fn availability(&self, _range: RangeId) -> Availability {
         Availability::Unspecified
     }

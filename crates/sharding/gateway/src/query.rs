@@ -3,6 +3,11 @@
 //!
 //! A *point* is a revision with a time of its range. An *epoch* counts the splits of a range. A
 //! *claim* is the lock that a transaction across ranges holds on a key.
+//!
+//! A *range* is one shard. A *command* is a write request that is proposed to Raft, with one *item*
+//! for each operation. A `Header` names the range, node and revision of a response. A caller's
+//! *read points* are the points that it has already seen. *Live data* is the newest version of each
+//! key.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

@@ -3,6 +3,9 @@
 //! Every API wraps its requests in a [`TimedRequest`], which logs one line if the request is slow.
 //! The server's log bounds the rate of these lines, as of every warning.
 //!
+//! A `Stage` is something that a request waits for, such as forwarding, replication or a disk sync.
+//! The `Timeline` of a request records its time in each stage. The `Observer` receives the metrics.
+//!
 //! Invariant: a line has no keys, values, credentials or error texts. Of what the client has sent,
 //! it has only the method, quoted and truncated, and the trace ID as a number.
 

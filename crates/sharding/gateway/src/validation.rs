@@ -1,4 +1,8 @@
 //! Checks of requests against the limits of this node, which need nothing but the request.
+//!
+//! A *command* is what Raft replicates: a batch of *items*, each one operation. A `SessionTag` has
+//! the client ID and sequence number by which retried writes are deduplicated. Its `watermark` is
+//! the lowest number that the client may still retry.
 
 use std::borrow::Cow;
 
@@ -27,7 +31,8 @@ impl Validator {
         Self { rules: limits.operations(), etcd_rules, limits }
     }
 
-    /// Builds a command and checks it against the limits.
+    /// Builds a command and checks it against the limits. It is not bound to a revision of the
+    /// users (`auth_revision`) or to a split `epoch` of its shard yet.
     pub(crate) fn command(
         &self,
         call: &Call,

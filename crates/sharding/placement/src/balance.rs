@@ -18,6 +18,10 @@
 //! even. The halves of a split move on a smaller difference than other ranges do.
 //!
 //! [`WEIGHTS_PAUSE`]: crate::WEIGHTS_PAUSE
+//!
+//! A *zone* is a failure domain. A range's `copy` is the Raft membership that its leader last
+//! published, and its `retired` replicas are the damaged ones. A move *harms* a range if it crowds
+//! its replicas or lowers its fault tolerance. *Spreading* evens out the replicas of one keyspace.
 
 use std::collections::BTreeMap;
 

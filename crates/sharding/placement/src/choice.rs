@@ -5,6 +5,10 @@
 //!
 //! A `Load` describes one node. It `syncs` if it responds and its logs advance, and `is_ready` if
 //! it can also receive a snapshot now. A range's `copy` is its last published membership.
+//!
+//! A node `takes_replicas` if it may hold more, now or soon. A range `occupies` a node that has a
+//! replica of it, is about to, or has yet to destroy one. `staying` lists the nodes that keep
+//! theirs.
 
 use holdfast_model::{NodeId, RangeId};
 
@@ -84,6 +88,7 @@ pub(crate) fn least_loaded<'a>(
     range: &Range,
     nodes: impl Iterator<Item = &'a Load>,
 ) -> Option<NodeId> {
+    // `change` is the effect on the cluster's imbalance if the node gains (1.0) the replica.
     let key = |load: &Load| (loads.change(load, range, 1.0), preference(id, load.id));
     let keyed = nodes.map(|load| (key(load), load.id));
     let least = keyed.min_by(|((a, x), _), ((b, y), _)| a.total_cmp(b).then(x.cmp(y)));

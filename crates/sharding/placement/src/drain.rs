@@ -4,6 +4,10 @@
 //! refused at once, so the check plans a new node for each of its replicas. A move must not lower
 //! the *margin* of a range (shard): the voters and zones that it can lose without losing its
 //! quorum.
+//!
+//! A range's `copy` is its membership as published in the cluster's metadata. Its `records` are its
+//! planned move and its replicas; a replica's record is *active* until it is marked as removed. A
+//! `Load` describes a node for the planner.
 
 use std::fmt;
 
@@ -73,6 +77,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
         else {
             continue;
         };
+        // The range has too many voters anyway, so this one needs no replacement.
         if surplus(range.voters().len(), after.voters_wanted(*id, range)) > 0 {
             continue;
         }
@@ -109,6 +114,7 @@ fn find_target(
     // Prefer nodes that have not just taken over another member's address with an empty disk.
     match target(Load::is_settled).or_else(|_| target(any_node)) {
         Ok(to) => planner.loads.add(to, range),
+        // The remains of an earlier move are being removed, which is only a temporary obstacle.
         Err(Reason::CleaningUp) => {}
         Err(reason) => return Err(reason),
     }

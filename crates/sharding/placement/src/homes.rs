@@ -30,6 +30,7 @@ use crate::{ClusterView, Node, Range};
 pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
     // Three sets of candidates: `preferred` nodes, `all` that stay, and the `reachable` ones.
     let mut preferred = Loads::new(view);
+    // A node is *settled* unless it is still replacing another at the same address.
     preferred.nodes.iter_mut().for_each(|load| load.takes_replicas &= load.is_settled());
     let only = |takes: fn(&Node) -> bool| {
         let mut loads = preferred.clone();
@@ -40,6 +41,7 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
     };
     let mut reachable = only(|node| node.stays() && node.syncs());
     let mut all = only(Node::stays);
+    // As a last resort, a full disk does not exclude a node.
     all.nodes.iter_mut().for_each(|load| load.free_bytes = u64::MAX);
     let recipients = all.nodes.iter().filter(|load| load.takes_replicas).count();
     let replicas = ranges.iter().map(|(_, wanted)| recipients.min(*wanted)).sum();
@@ -75,6 +77,7 @@ fn fill(nodes: &mut Vec<NodeId>, loads: &Loads, spread: &Spread, id: RangeId, wa
         let mut found = candidates(loads, &empty, nodes, any_node).unwrap_or_default();
         let is_any_reachable = found.iter().any(|load| load.syncs);
         found.retain(|load| load.syncs || !is_any_reachable);
+        // Keep the nodes with priority: those in the zones that lack the most replicas come first.
         spread.keep_first(&mut found);
         let Some(node) = least_loaded(loads, id, &empty, found.into_iter()) else { return };
         nodes.push(node);

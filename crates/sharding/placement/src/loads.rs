@@ -4,6 +4,11 @@
 //! node's share follows from its weight and its failure zone. [`Loads::change`] combines the
 //! measures into one figure of imbalance, by which the planner compares possible moves of a range
 //! (shard).
+//!
+//! `ClusterView` is the planner's input. There, a range's `copy` is the Raft membership that its
+//! leader has published, and its `records` have its planned move: the replicas to `add` and to
+//! `remove`. A node has `SNAPSHOTS_MAX` *slots* for the Raft snapshots that fill new replicas, in
+//! each direction.
 
 use std::array::from_fn;
 use std::collections::BTreeMap;

@@ -4,6 +4,9 @@
 //! A range's `copy` is its membership as published in the cluster's metadata, and its *margin* is
 //! the voters and zones that it can lose without losing its quorum. A node `syncs` if it responds
 //! and its logs advance.
+//! A range's `records` are its planned move and its replicas, as the metadata lists them. A `Load`
+//! describes a node for the planner. The node *is settled* unless it is replacing another node at
+//! the same address.
 
 use std::fmt;
 
@@ -87,6 +90,7 @@ pub fn manual_move(
     if range.is_splitting {
         return Err(CannotMove::Range(id, Reason::Splitting));
     }
+    // Remains of an earlier move must be removed first.
     if !range.is_clean() {
         return Err(CannotMove::Range(id, Reason::CleaningUp));
     }
@@ -102,6 +106,7 @@ pub fn manual_move(
     let planned_move = PlannedMove {
         add: [(view.next_replica, to)].into(),
         remove: [replica].into(),
+        // The log position of the membership on which this plan is based.
         planned_on: range.copy.position,
         cause: Cause::Balance,
         since: view.now,

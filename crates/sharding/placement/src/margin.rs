@@ -12,6 +12,10 @@
 //! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
 //! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
 //! the largest margin.
+//!
+//! A `Load` describes one node. It *stays* if it is meant to hold replicas, and is *settled* if it
+//! is not a successor. A range's `copy` is its last published membership. The range *occupies* a
+//! node that has a replica of it, is about to, or has yet to destroy one.
 
 use holdfast_env::defect;
 use holdfast_model::{Margin, NodeId, RangeId, ReplicaId};

@@ -4,6 +4,11 @@
 //! voter, adds missing voters, or spreads its voters more evenly over the zones, in that order. Its
 //! *margin* is the voters and zones that it can lose without losing its quorum. Its *crowding* is
 //! the number of pairs of voters that share a zone.
+//!
+//! The `Planner` has the state of the cluster (`view`), the nodes' loads after the moves planned so
+//! far (`loads`), and the unreachable nodes whose replicas are replaced now (`replaced`). Of a
+//! `Range`, `copy` is its membership as published in the cluster's metadata. Its `retired` replicas
+//! are damaged, `wrong` ones differ from the majority, and `unreadable` ones have a bad sector.
 
 use std::cmp::Reverse;
 
@@ -67,6 +72,7 @@ impl Planner<'_> {
         let grows_first = add == 1 && voters > 3 && hosts >= wanted;
         let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
         let growth = (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add });
+        // Either there are nodes for all new voters, or one more does not lower the zone tolerance.
         let can_grow = |_: &Need| hosts >= voters + add || self.view.may_grow(voters, voters + 1);
         (safe.cloned())
             .or_else(|| worst.map(replace))
@@ -110,6 +116,7 @@ impl Planner<'_> {
     /// that has a node for another. Such a copy outlasts the loss of the other zones.
     fn vacates_zone(&self, range: &Range, need: &Need) -> bool {
         let (hosts, staying) = (range.nodes_without(&[]), range.nodes_without(&need.remove));
+        // `neighbours` counts those of the given nodes that are in the zone of `node`.
         let is_vacated = |node: NodeId| {
             self.loads.neighbours(node, &staying) == 0 && self.loads.neighbours(node, &hosts) > 0
         };

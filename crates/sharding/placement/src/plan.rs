@@ -7,6 +7,12 @@
 //!
 //! No move may lower the *margin* of a range, the voters and zones that it can lose without losing
 //! its quorum, below its target.
+//!
+//! The *view* is the planner's snapshot of the cluster. A *planned move* lists the replicas that a
+//! range should gain and lose, and its leader carries it out. A `Need` is such a change that is not
+//! planned yet. A range's `copy` is the Raft membership that its leader last published, and
+//! `position` is that membership's log index. A *snapshot slot* is one of the few snapshots that a
+//! node may receive at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,6 +143,7 @@ impl<'a> Planner<'a> {
                 self.plan.decisions.push(Decision::Withdraw { range: id, reason });
             }
             Review::Replace(planned_move) => self.decide(id, range, planned_move),
+            // A range with one voter and one learner gets its third replica, on `node`.
             Review::Extend(node) => {
                 let mut planned_move = planned_move.clone();
                 planned_move.add.insert(self.allocate_id(), node);

@@ -3,6 +3,9 @@
 //!
 //! A *newcomer* is a replica that a move adds. A *silent* node is an unreachable one. The *margin*
 //! of a range is the voters and zones that it can lose without losing its quorum.
+//!
+//! The *planner* schedules moves for the whole cluster, and each range's leader executes them. A
+//! node's *weight* sets its share of the replicas. A move is *withdrawn* if the planner cancels it.
 
 use std::fmt;
 use std::time::Duration;

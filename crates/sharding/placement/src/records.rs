@@ -70,11 +70,11 @@ pub struct ReplicaRecord {
     pub range: RangeId,
     /// The node that hosts it.
     pub node: NodeId,
-    /// The only position on which it may become a member; `None` for the initial replicas of a
-    /// range.
+    /// The position of the membership that it was planned to join. It may be added only while that
+    /// membership is current. `None` for the initial replicas of a range.
     pub planned_on: Option<LogIndex>,
-    /// A position that no longer has it; the highest number once the keyspace is dropped. A record
-    /// without one is active.
+    /// The position of a membership without it; the highest number once the keyspace is dropped. A
+    /// record without one is active.
     pub removed_at: Option<LogIndex>,
 }
 

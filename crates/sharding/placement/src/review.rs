@@ -5,6 +5,11 @@
 //! adds, may fail or fill up. The reason for the move may disappear, or a more urgent repair may
 //! arise. And the move may now lower the *margin* of its range (shard): the voters and zones that
 //! it can lose without losing its quorum.
+//!
+//! The `Planner` decides on moves from `view`, the state of the cluster. A move's `Cause` is its
+//! purpose, and a lower cause is more urgent. A `Reason` tells the operator why a move waits or is
+//! withdrawn. A range's `retired` replicas are damaged. A node is *dead* if it has been unreachable
+//! for `dead_after`, and *stalled* if its Raft logs have not advanced for as long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -112,6 +117,7 @@ impl Planner<'_> {
         // The data that has already arrived uses disk space itself.
         let may_arrive = range.copy.is_learner(newcomer) || is_new;
         let needed = if may_arrive { 0 } else { disk_space_needed(range.snapshot_bytes()) };
+        // `room_bytes` is the disk space that the node can still use.
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
         is_full.then_some(Reason::NoRoom(host))
     }

@@ -4,6 +4,10 @@
 //! Elsewhere all rules are enforced, unless a seeded defect disables one. A *position* is the log
 //! index of a Raft membership, and *evidence* is the position that proves that a replica was
 //! removed.
+//!
+//! A *move* adds and removes replicas of a Raft group. It is *planned on* the position that is
+//! current at that time. A node destroys a replica only after the leader has written evidence to
+//! the cluster's metadata. A *schedule* is one interleaving of events that the model checker tries.
 
 #[cfg(not(test))]
 use holdfast_env::defect;
@@ -11,7 +15,8 @@ use holdfast_env::defect;
 /// A rule without which some schedule destroys a voter, loses a quorum or never ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Before evidence is written, the position moves beyond the one the replica was planned on.
+    /// Before evidence is written, the membership advances beyond the position that the replica was
+    /// planned on. A delayed proposal can then no longer add the replica.
     Fence,
     /// A replica is added only on the position it was planned on.
     Position,

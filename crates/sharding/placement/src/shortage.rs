@@ -2,6 +2,11 @@
 //!
 //! "Add a node" is the right advice only if no node is joining and none is down. Fewer replicas are
 //! never the advice, because the operator would give up copies just when some are missing.
+//!
+//! A `Reason` tells the operator why the range is waiting, and a `ClusterView` has the state of all
+//! nodes and ranges. A node is *dead* once it has been unreachable from all nodes for `dead_after`.
+//! It is *leaving* if its replicas are to be moved away, and it *stays* if it is active and not
+//! leaving.
 
 use holdfast_model::NodeId;
 
@@ -15,7 +20,8 @@ pub(crate) fn joining(view: &ClusterView) -> Option<NodeId> {
     view.nodes.iter().find(|(_, node)| arrives(node)).map(|(id, _)| *id)
 }
 
-/// Returns a node that would take replicas if it were not down, preferably one of `range`.
+/// Returns a node that would take replicas if it were not down, preferably one that `range`
+/// *occupies*: it has a replica of the range, is about to get one, or has to destroy one.
 fn down(view: &ClusterView, range: &Range) -> Option<NodeId> {
     let is_down = |node: &Node| node.stays() && node.is_dead(view.dead_after);
     let down = view.nodes.iter().filter(|(_, node)| is_down(node)).map(|(id, _)| *id);

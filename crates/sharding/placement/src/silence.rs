@@ -5,6 +5,11 @@
 //! maintenance. Only one lost node, or the lost nodes of one zone, are replaced at a time. Nothing
 //! is replaced unless the planner reaches most nodes, because the fault may otherwise be on its own
 //! side.
+//!
+//! The *planner* decides replica moves from a `ClusterView`, its snapshot of the cluster. In that
+//! view, a range (shard) has a `copy`, the Raft membership that its leader last published, and
+//! `records`, which include its planned move. `Loads` has the load of each node, and `candidates`
+//! finds the nodes that could take a replica.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,10 @@
 //!
 //! A node's *share* is its fair number of the keyspace's replicas. With a share of 10, it may have
 //! 8 to 12. Each replica that it has or lacks beyond that counts as *misplaced*.
+//!
+//! A `Load` describes one node. Its `share` field is the fraction of the total load that the node
+//! should have, and it is *ready* if it can receive a snapshot now. A move takes a replica from a
+//! *donor* to a *recipient*.
 
 use std::collections::BTreeMap;
 

@@ -26,6 +26,11 @@
 //! To *fence* is to propose the same voters again. That changes the position, so the replica can
 //! never be added. A cached copy of range 0 is enough to execute a planned move, but never to act
 //! on its absence. Rows 3 to 5 therefore read the current records first.
+//!
+//! For example, a move that replaces replica 3 is planned on position 40. At position 43, replica 3
+//! has left the membership, and the leader *condemns* it: it writes 43 to its record as the
+//! evidence. To *publish* a membership is to store it in range 0. A *slot* is a node's capacity for
+//! one more snapshot transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

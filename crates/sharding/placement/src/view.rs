@@ -4,6 +4,9 @@
 //! observed of the nodes. A node is *silent* while the planner cannot reach it, and *dead* once no
 //! node has reached it for the configured time. It is *stalled* if it responds, but its logs have
 //! not advanced for that time.
+//!
+//! A node is *lost* if it is dead and not under maintenance. A *snapshot slot* is one of the
+//! limited number of Raft snapshots that a node may send or receive at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -102,7 +105,8 @@ pub struct Range {
     pub replicas_wanted: usize,
     /// Its membership, as its leader has last published it in range 0.
     pub copy: Membership,
-    /// Its planned move, and the records of its replicas.
+    /// Its planned change of members, and for each of its replicas the record in range 0 that says
+    /// at which membership it may join and whether it was removed.
     pub records: RangeRecords,
     /// The node that leads it, if known.
     pub leader: Option<NodeId>,
@@ -124,7 +128,7 @@ pub struct Range {
     pub is_splitting: bool,
     /// Whether it is a half of an earlier split.
     pub has_split: bool,
-    /// Members that still have tables with records of the other half of a split.
+    /// Members that still have LSM tables with records of the other half of a split.
     pub foreign: BTreeSet<ReplicaId>,
     /// The longest time for which a member has had more of these tables than
     /// [`FOREIGN_BYTES_IGNORED`](crate::split::FOREIGN_BYTES_IGNORED); `None` if none has now.

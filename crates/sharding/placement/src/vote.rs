@@ -4,7 +4,10 @@
 //! remaining voters must respond to form a majority of the new set. A leader that is itself being
 //! removed transfers its leadership first.
 //!
-//! `Leading` is the leader's view of its range: its membership, and the state of its peers.
+//! `Leading` is the leader's view of its range: its membership, and the state of its peers. A
+//! `MoveStep` is the leader's next action, and a `Reason` explains to operators why the move waits.
+//! `committed_before` is the commit index of a second ago: a replica that has applied it counts as
+//! caught up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +18,9 @@ use holdfast_model::ReplicaId;
 use crate::rule::{Rule, is_enforced};
 use crate::{Leading, MoveStep, PlannedMove, Reason};
 
-/// The time for which the newcomers of a single voter must have been connected before they vote.
-/// Two of them are a majority at once, and the old voter alone could not undo the change.
+/// The time for which newcomers must have been connected before they vote, in a range that has a
+/// single voter. Two of them are a majority at once, and the old voter alone could not undo the
+/// change.
 const CONNECTED_MIN: Duration = Duration::from_secs(60);
 
 /// Returns the size of a majority of `voters`.

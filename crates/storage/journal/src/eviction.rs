@@ -1,5 +1,8 @@
 //! Evicts cached entries and shrinks buffers, to release the memory that a burst of writes used.
 //!
+//! The *journal* is the write-ahead log that all replicas of a node share, and a *segment* is one
+//! of its files. A *payload* is the content of a Raft log entry.
+//!
 //! Owns: how long cached payloads, buffers and spare index capacity outlive their use.
 //! Must never know: files.
 //! Invariants:
@@ -89,6 +92,7 @@ impl JournalState {
         for _ in 0..ITEMS_PER_STEP.min(self.cache_order.len()) {
             let Some((group, upto)) = self.cache_order.pop_front() else { return };
             let Some(log) = self.groups.get(&group) else { continue };
+            // `keeps`: payloads up to there are still cached, although the last sweep saw them all.
             if log.keeps(upto) {
                 self.cache_order.push_back((group, upto));
             } else if log.first_cached().is_some_and(|first| first <= upto) {

@@ -2,6 +2,11 @@
 //!
 //! Checksums are corrected after each mutation; otherwise they would reject it before it reaches
 //! the code under test.
+//!
+//! The *journal* is the write-ahead log that all Raft groups of a node share. Its files, the
+//! *segments*, contain *batches* of *records*. A *mark* is a batch that proves that earlier writes
+//! were synced, and has one *tail* entry per group. The *witness* is a small file that records
+//! which segments must exist.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,6 +29,7 @@ use crate::witness::WitnessState;
 const SEED: u64 = 7;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 
+/// Each decoder with the name of its corpus. It returns whether it recognizes the bytes.
 const TARGETS: [Target; 7] = [
     ("record", use_record),
     ("records_of_batch", use_records),

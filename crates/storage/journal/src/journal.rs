@@ -3,6 +3,9 @@
 //! A *group* is the Raft log of one replica. A group is *retired* if its data is damaged. The log
 //! is stored in files called *segments*. A *mark* is a small batch that is written soon after each
 //! burst of writes, and proves to recovery that they were synced.
+//!
+//! The *writer* writes and syncs the queued records. It is *parked* while it sleeps on the
+//! condition variable, and `wakes_soon` if its timer for the next mark will wake it anyway.
 
 use std::fmt;
 use std::ops::Range;

@@ -3,6 +3,10 @@
 //! Appends fill one [`Work`] buffer while the writer writes and syncs the other. A *group* is the
 //! Raft log of one replica.
 //!
+//! The *journal* is the write-ahead log that all replicas of a node share, and a *segment* is one
+//! of its files. To free the oldest segment, the journal *moves* the records that are still needed:
+//! it queues copies of them.
+//!
 //! Owns: encoded records, their callbacks, the numbering of records.
 //! Must never know: where records will be stored.
 //! Invariants:
@@ -47,6 +51,7 @@ pub(crate) struct Queued {
     /// The sequence number under which the group's index has the record until it is written. For a
     /// moved record, this is the number of the original.
     pub(crate) replaced: u64,
+    /// Its Raft log index, if its kind has one.
     pub(crate) index: u64,
     /// Start of header (and payload, if it was copied) in the buffer.
     pub(crate) start: usize,
@@ -56,6 +61,7 @@ pub(crate) struct Queued {
     pub(crate) external: Option<Bytes>,
     /// Size in the segment, bytes.
     pub(crate) bytes: u64,
+    /// Its segment and offset. Segment 0 means that it is still queued.
     pub(crate) address: RecordAddress,
 }
 

@@ -70,6 +70,8 @@ pub(crate) fn plan(
 }
 
 impl Plan {
+    /// Adds the entry at `index`. Its *slot* in the log's index has its segment and offset, and the
+    /// *ledger* lists the segments in use.
     fn add(&mut self, state: &JournalState, log: &Group, index: u64) {
         let (Some(position), Some(slot)) = (log.position(index), log.slot(index)) else { return };
         if let Some(payload) = log.cached(index) {

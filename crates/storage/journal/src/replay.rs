@@ -35,6 +35,7 @@ struct ReplayedGroup {
     retired: bool,
     /// Whether the group existed before the first replayed record.
     is_older: bool,
+    /// The caller's metadata, given at the group's creation.
     descriptor: Bytes,
     vote: Option<Bytes>,
     committed: Option<LogPosition>,
@@ -140,6 +141,7 @@ impl ReplayedGroup {
         match header.kind {
             RecordKind::Entry => {
                 let beyond = self.purged.is_none_or(|purged| purged.index < position.index);
+                // A `rewritten` record was moved here out of an old segment (file).
                 let agrees = if header.rewritten {
                     self.entries.insert(position, location)
                 } else {

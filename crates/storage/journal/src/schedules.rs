@@ -3,6 +3,10 @@
 //! These tests are compiled only with `--cfg shuttle`; `make storm-storage` runs them. A failure
 //! prints its schedule, and `shuttle::replay` of that string runs it again. The model has no time:
 //! a sleeping thread is woken or sleeps forever, so a lost wake-up is a deadlock and not a delay.
+//!
+//! The *journal* is the write-ahead log that all replicas of a node share, and a *group* is the log
+//! of one replica. Appenders queue entries, and the single *writer* writes and syncs them. An
+//! *image* is a copy of the simulated disk as a crash would leave it.
 #![allow(clippy::unwrap_used)] // a test may panic
 
 use std::path::Path;

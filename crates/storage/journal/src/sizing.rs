@@ -72,6 +72,8 @@ impl Sizing {
     }
 }
 
+// The `Writer` appends the queued records to its `current` segment. The `ledger` lists all segments
+// in use.
 impl Writer {
     /// Adapts the size of new files to the load, and takes one step to shrink a quiet journal.
     /// Returns whether it took one.
@@ -86,6 +88,7 @@ impl Writer {
         if state.is_space_wanted {
             (self.sizing.is_long, self.sizing.is_quiet) = (false, true);
         }
+        // `urgent`: a caller waits for queued records, which go first.
         if !self.is_shrinking() || state.disk_full || state.queue.urgent {
             return Ok(false);
         }
@@ -102,6 +105,7 @@ impl Writer {
             // Ends the long segment early. At this pace it would stay in use for hours, and so
             // would the long reserve.
             self.rotate()?;
+            // Makes the change of segment durable.
             self.sync_round()?;
         } else {
             return Ok(false);

@@ -1,4 +1,5 @@
-//! The life cycle of the journal's files (segments): preallocation, rotation and reuse.
+//! The life cycle of the journal's files (segments): preallocation, rotation and reuse. The
+//! *journal* is the write-ahead log that all replicas of a node share.
 //!
 //! A file is created *fresh*, is filled with zeros, and waits as a *spare*. Rotation makes a spare
 //! the current segment. The last spare is the *reserve*, into which no entries are admitted.
@@ -13,9 +14,10 @@
 //! Owns: spare files, when to move records.
 //! Invariants:
 //! * A file's name changes durably before its content does.
-//! * A segment is freed only when the records that made it free, or the retirement of the damaged
-//!   group that used it, are durable. In addition, a batch and the witness, or both slots of the
-//!   witness, must durably record that it is not needed.
+//! * A segment is freed only when the records that made it free are durable. For a damaged group,
+//!   that is its *retirement*, the record that it will never be used again. In addition, a batch
+//!   and the witness, or both slots of the witness, must durably record that the segment is not
+//!   needed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -84,6 +86,7 @@ impl Spare {
             path,
             file: self.file,
             bytes: header.segment_bytes,
+            // The seed of the segment's checksums.
             seed: seed(header.journal, header.sequence),
             readers: AtomicUsize::new(0),
         }))

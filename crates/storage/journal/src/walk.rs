@@ -7,6 +7,10 @@
 //! that supplies the claim after a burst. The *witness* is a file that records which segments must
 //! exist.
 //!
+//! The log is the *journal*, the write-ahead log that all replicas of a node share. A *batch* is
+//! the records of one write. A claim *covers* the batches that it proves durable. A batch
+//! *continues* the previous one if it has the values in [`End`].
+//!
 //! Owns: which batches belong to the log, the difference between a torn tail and corruption, the
 //! search for missing segments.
 //! Must never know: what records mean.

@@ -6,6 +6,9 @@
 //! batch without records, whose claim covers the last write. It also updates the *witness*, a
 //! separate file that records which segments must exist.
 //!
+//! The *journal* is the write-ahead log that all replicas of a node share. `Writer::half_step`
+//! returns between a round's write and its sync, so that a simulation can let time pass there.
+//!
 //! Owns: the current segment, batch numbers, marks.
 //! Must never know: what records mean.
 //! Invariants:

@@ -25,6 +25,10 @@
 //!
 //! A memtable is also sealed when it is *quiet*: after 10 to 20 s with almost no writes.
 //!
+//! A `Version` is the tree's set of table and blob files at one moment, and a `TreeState` adds
+//! the memtables. `rotate` seals the active memtable and begins another. The tree is *behind* while
+//! a memtable waits for its flush, or level 0 for a compaction.
+//!
 //! Invariants:
 //! * A memtable is sealed early only while neither flushes nor compactions are behind. So it causes
 //!   a write stall only if its flush takes longer than writers need to fill the next one.

@@ -2,6 +2,10 @@
 //!
 //! Checksums are corrected after every change; otherwise they would reject it before it reaches the
 //! code under test.
+//!
+//! The *corpus* is a directory of sample inputs for each decoder. A `Target` is a named decoder
+//! that returns whether it accepts its input. An *edit* is one record of the manifest, and the file
+//! `CURRENT` identifies the directory in use.
 
 use std::path::Path;
 
@@ -11,7 +15,7 @@ use crate::checksum;
 use crate::manifest::{Edit, decode_current, read_manifest};
 use crate::table::fuzz;
 
-/// Birth id of every file here.
+/// The *birth id* of every file here: the random ID with which a file's checksums are seeded.
 const BIRTH: u128 = 7;
 
 const TARGETS: [Target; 3] = [

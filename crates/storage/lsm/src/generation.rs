@@ -6,7 +6,9 @@
 //!
 //! The engine has no timers. Worker threads *poll* it for jobs a few times a second, so delays are
 //! counted in polls. The *watermark* is the oldest revision that must stay readable, and a
-//! *version* is the set of tables at one moment.
+//! *version* is the set of tables at one moment. The *split epoch* increases when the tree's shard
+//! splits, after which compactions must drop the other half's keys. An *edit* is a record of the
+//! manifest, and a *blob file* holds large values.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -62,7 +64,8 @@ pub(crate) struct SchedulerState {
     /// Whether space is worth any amount of rewriting; see
     /// [`Engine::want_space`](crate::Engine::want_space).
     pub(crate) wants_space: bool,
-    /// Whether compactions may write table format 3, as of the last choice of a compaction; see
+    /// Whether compactions may write table format 3, which adds key counts and key summaries, as of
+    /// the last choice of a compaction; see
     /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
     pub(crate) allows_summaries: bool,
     /// Whether disk space was low at the last choice of a compaction; see

@@ -1,4 +1,5 @@
-//! Every bound of the engine, with its unit.
+//! The size limits of the storage engine, an LSM tree. A *family* is a column family, a *table* is
+//! an SSTable, and the *manifest* is the file that lists the tables.
 
 /// Longest key of any family, bytes; enough for a client's key and the bytes that indexes add.
 pub const KEY_BYTES_MAX: usize = 16 * 1024;

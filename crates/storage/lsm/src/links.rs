@@ -4,6 +4,10 @@
 //! Tables and blob files never change, so both trees can have a hard link to each. Each tree caches
 //! a file under its own id, and removes only its own link.
 //!
+//! A `Version` is the tree's set of tables and blob files at one moment, and a *pinned* file
+//! cannot be deleted. *Internal* records are those of all column families but `Data`. `Verified`
+//! is a staged directory whose files are durable and checked.
+//!
 //! Invariants:
 //! * The files are pinned while they are linked.
 //! * No link is returned that was made after the tree was destroyed. So [`Remains`], which deletes
@@ -114,9 +118,11 @@ fn write_batch(
     batch: &Batch,
     point: ReadPoint,
 ) -> Result<JobOutput> {
+    // The gate is the position up to which the write-ahead log must be durable before a flush.
     let end = MemtableEnd { point, gate: 0 };
     let memtable = Arc::new(Memtable::new(tree.context.shared.clone(), end, None));
     memtable.insert(batch, end);
+    // Writes the table without adding it to this tree.
     write_unlisted(tree, version, memtable)
 }
 

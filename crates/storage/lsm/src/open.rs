@@ -82,12 +82,17 @@ pub(crate) fn open_tree(
         durable,
         published,
         state: ArcSwap::from_pointee(state),
+        // Serializes replacements of `state`.
         swap: Mutex::new(()),
         writer: Mutex::new(()),
+        // The revisions up to which compactions may drop old versions.
         watermarks: Watermarks::of_tables(floor),
+        // The filter for the keys that this shard owns; none is set yet.
         span: ArcSwapOption::empty(),
         counters: Counters::default(),
+        // Bytes of the memtables sealed since a memtable or level 0 was last read.
         unread: UnreadBytes::default(),
+        // The long-lived read views that wait for their memtables to be flushed.
         holds: Holds::default(),
     })
 }

@@ -9,6 +9,10 @@
 //! The limit is shared by all engines of a node. To meet it, memtables are *sealed*: made immutable
 //! and flushed. With many large engines, that would cause tiny flushes, and compactions that
 //! rewrite a level for each dozen of them. The limit is then exceeded instead.
+//!
+//! A `Tree` is the LSM tree of one engine, and `Shared` is the state that all engines of the node
+//! share. A *version* is a tree's set of tables at one moment. `Family::Data` is the column family
+//! of the clients' keys.
 
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};

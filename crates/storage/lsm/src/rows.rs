@@ -30,7 +30,8 @@ use crate::types::{Batch, Family, Operation, Record};
 
 /// Longest row, bytes of key and value. A block holds few longer records, so it wastes little.
 const ROW_BYTES_MAX: usize = 4 << 10;
-/// Length of what precedes key and value in a row: set, sequence number, ordinal and key length.
+/// Length of what precedes key and value in a row: set, sequence number (the revision), ordinal
+/// (the order of the change within that revision) and key length.
 const HEADER_BYTES: usize = 24;
 /// Size of a shard of the cache, bytes. Others wait while its table is copied to a larger
 /// one, or searched from end to end because a client has chosen keys that collide.
@@ -128,8 +129,8 @@ impl Rows {
         }
     }
 
-    /// Returns the shard and the tag of the key with this [`key_hash`]. Keys for which both are
-    /// equal replace each other.
+    /// Returns the shard of the key with this [`key_hash`], and its *tag*, the 32-bit hash under
+    /// which the shard stores its row. Keys for which both are equal replace each other.
     #[inline]
     fn locate(&self, set: RowSet, hash: u64) -> Option<(&Mutex<RowTable>, u32)> {
         let mixed = hash ^ set.scattered();

@@ -2,6 +2,10 @@
 //!
 //! Only in a build with `--cfg shuttle`; `make storm-storage` runs them. A failure prints its
 //! schedule, and `shuttle::replay` of that string runs it again.
+//!
+//! A `ReadPoint` identifies the state after one batch, and is *published* once readers may see it.
+//! A `MemtableEnd` is the point of a memtable's last batch with its *gate*, the position up to
+//! which the write-ahead log must be durable before a flush. A `Family` is a column family.
 #![allow(clippy::unwrap_used)] // a test may panic
 
 use std::ops::Bound;
@@ -30,6 +34,7 @@ fn schedules() -> usize {
     std::env::var("SCHEDULES").ok().and_then(|n| n.parse().ok()).unwrap_or(200)
 }
 
+/// Runs `test` under random schedules. A slow test divides their number by `share`.
 fn explore(share: usize, test: impl Fn() + Send + Sync + 'static) {
     let mut config = Config::new();
     config.stack_size = STACK_BYTES;

@@ -101,6 +101,7 @@ impl Scrubber {
             .into_iter()
             .filter(|file| file.descriptor().number > self.done)
             .min_by_key(|file| file.descriptor().number)?;
+        // `birth` is the file's random ID, which seeds its checksums.
         let hasher = FileChecksum::new(next.descriptor().birth);
         let _generation = version.generation.clone();
         Some(FileScrub { file: next, _generation, hasher, offset: 0 })

@@ -1,5 +1,6 @@
 //! The buffered, rate-limited writer of a new table or blob file. It writes from front to back,
-//! before the manifest refers to the file.
+//! before the manifest refers to the file. A *blob file* holds large values. `Shared` has the
+//! resources of all engines of the node, including the I/O budget.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -104,7 +105,7 @@ impl Sink {
         self.pending.extend_from_slice(bytes);
     }
 
-    /// Appends `content` as a block with its trailer.
+    /// Appends `content` as a block with its checksum trailer, and returns its location.
     pub(crate) fn append_block(&mut self, content: &[u8], compression: Compression) -> Handle {
         let birth = self.birth();
         let offset = self.position();
@@ -126,6 +127,7 @@ impl Sink {
         self.file
             .write_all_at(&self.pending, self.written)
             .map_err(|e| Error::io("write", &self.path, e))?;
+        // Starts the writeback without waiting, so that the final sync has little left to do.
         self.file.write_out(self.written, self.pending.len() as u64);
         self.hasher.update(&self.pending);
         self.written = end;

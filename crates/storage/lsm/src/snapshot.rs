@@ -1,5 +1,8 @@
 //! The sending side of a Raft snapshot: pins the tree's current files, and reads them in chunks for
 //! another replica.
+//!
+//! The files are tables and *blob files*, which hold large values. A `FileDescriptor` is a file's
+//! entry in the manifest, and its `birth` is the random id that seeds the file's checksums.
 
 use std::fmt;
 use std::path::Path;
@@ -85,6 +88,7 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn new(tree: &Tree) -> Self {
         let version = tree.state.load().version.clone();
+        // A manifest of one record, the *base*, which lists all files.
         let manifest = encode_manifest(&version.to_base(), tree.entropy.u128()).into();
         let pinned = PinnedFile::all(&version);
         let file = |pinned: &PinnedFile| SnapshotFile {

@@ -5,6 +5,10 @@
 //! epoch it was written with. After a split from epoch 1 to 2, all files of epoch 1 may hold
 //! foreign records, and are rewritten in the background.
 //!
+//! A `TreeState` is the memtables (the *active* one and the *sealed*, immutable ones) with a
+//! *version*, the current set of table and blob files. A `ReadPoint` is the revision and log index
+//! at which a memtable or version ends.
+//!
 //! Invariants:
 //! * A compaction or flush drops foreign keys only if the resulting tables contain the log entry of
 //!   the split. Earlier entries may have to be applied again after a crash, and must find what they

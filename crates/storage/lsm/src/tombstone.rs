@@ -9,6 +9,8 @@
 //! Overlapping tombstones are cut into fragments, called *pieces*: `[a, k)` at 5 and `[c, z)` at 9
 //! become `[a, c)` at 5, `[c, k)` at 9 and 5, and `[k, z)` at 9.
 //!
+//! A *source* is a memtable or a table. A read searches them from the newest to the oldest.
+//!
 //! Invariants:
 //! * Pieces of one list have the same bounds or do not overlap: they are cut at every bound of
 //!   every tombstone. So the pieces that cover a key are found by one binary search.

@@ -5,6 +5,9 @@
 //! tables. Readers load it through one pointer, and every change replaces that pointer. A write
 //! becomes visible when its *read point* (revision and log index) is *published*. Its *gate* is the
 //! position up to which the journal, the write-ahead log, must be durable before it is flushed.
+//!
+//! A *family* is a column family. `Family::Data` has the client keys, whose sequence numbers are
+//! their revisions. `Fragments` is a sorted set of range tombstones.
 
 use std::path::PathBuf;
 use std::sync::Arc;

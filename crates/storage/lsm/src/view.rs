@@ -1,5 +1,9 @@
 //! A short-lived snapshot for several reads that must see the same state. It also covers the column
 //! families that keep no versions, which a read at an old revision cannot.
+//!
+//! Records are ordered by sequence number: the revision in the column family that keeps versions,
+//! and the log index in the others. `seq_max` returns the highest one that the view may see. A
+//! `TreeState` is the LSM tree's memtables and tables at one moment.
 
 use std::ops::Bound;
 use std::sync::Arc;

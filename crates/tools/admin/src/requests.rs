@@ -2,6 +2,9 @@
 //! replica moves, its hot keys and its cluster map (the list of nodes, keyspaces and ranges).
 //!
 //! This module also holds the authentication token that these requests send.
+//!
+//! `within` gives a request its time limit and that token. *Hot keys* are those with the most
+//! requests.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -61,6 +64,7 @@ impl<'a> Member<'a> {
             Ok(Reached { status, .. }) => {
                 format!("{} leads to node {}", self.address, status.node_id)
             }
+            // The request was rejected, so the node must not be reported as unreachable.
             Err(denial) if Exit::from(&denial) == Exit::Usage => return Err(denial),
             Err(error) => format!("{error:#}"),
         };

@@ -4,6 +4,10 @@
 //! Behind NAT, only the endpoints may be reachable. An endpoint either leads to one node, or is a
 //! load balancer that may pick another node for each connection. The search therefore connects
 //! repeatedly, and recognizes the node by the ID in its status.
+//!
+//! A `Member` is the node to find, with its ID and its *advertised* address, the one that the
+//! cluster lists for it. `Member::reach` connects to an address and requests the status of
+//! whichever node responds.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

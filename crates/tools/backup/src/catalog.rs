@@ -7,6 +7,10 @@
 //! ring that a range owns). A backup records its own cut, and possibly cuts taken since the
 //! previous backup. A keyspace is restored from *layers*: a *base* with all its keys, then each
 //! increment.
+//!
+//! The *store* is the directory or bucket with the backups, and an `Archive` is a store with its
+//! encryption keys. The *manifest* is the file that describes one backup. Its first part, the
+//! *summary*, identifies the backup and lists its cuts. An *increment* is an incremental backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

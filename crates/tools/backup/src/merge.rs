@@ -5,8 +5,9 @@
 //! For example, if the base has revision 3 of a key and an increment has 7 and 9, a cut at revision
 //! 8 yields the version of revision 7.
 //!
-//! Each run is read once, frame by frame. A large value is loaded only when the merge reaches its
-//! key, so the memory of a merge depends on the number of runs and not on the size of the values.
+//! Each run is read once, one *frame* (a block of about 256 KiB of records) at a time. A large
+//! value is loaded only when the merge reaches its key, so the memory of a merge depends on the
+//! number of runs and not on the size of the values.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -24,7 +25,7 @@ use crate::{Error, Result};
 
 /// Maximum number of concurrent merges, if the [`MemoryBudget`] allows them.
 pub(crate) const MERGES_MAX: usize = 4;
-/// The total size of the frames that one merge holds for the longest chain.
+/// The total size of the frames that one merge holds for a base with the most increments allowed.
 pub(crate) const FRAMES_BYTES_MAX: usize = (INCREMENTS_MAX as usize + 1) * FRAME_BYTES;
 /// The read-ahead of one merge, which its runs share in proportion to their sizes.
 const READ_AHEAD_BYTES: usize = 4 * 1024 * 1024;

@@ -10,6 +10,10 @@
 //! instead. The retention period is counted back from the earlier of the local clock and the last
 //! *cut* (the last time that can be restored), so one clock that is ahead does not shorten it. When
 //! a backup schedule prunes, it also checks the cluster's clock.
+//!
+//! The *store* is the directory or bucket of the backups, and the `Catalog` lists them. A
+//! *schedule* is a named series of backups. A backup's *manifest* lists its objects, and is written
+//! last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -113,6 +117,7 @@ pub async fn plan(
     }
     let mut verifier = Verifier { catalog, now_ms, states: BTreeMap::new(), faults: Vec::new() };
     for chains in series.values_mut() {
+        // Oldest first: a newer backup has a higher rank.
         chains.sort_by_key(|backups| backups[0].summary.rank());
         let last_ms = chains.iter().flatten().map(|backup| backup.summary.wall_ms()).max();
         let horizon_ms = now_ms.min(last_ms.unwrap_or(0)).saturating_sub(keep_ms);

@@ -5,10 +5,10 @@
 //! store has for each *span* (the arc of the hash ring that a range owns). The cluster compares its
 //! survivors with the offer, and deletes the survivors that are older. Their ranges are then
 //! *filled*: their data is imported from the store. Range 0, the system range, holds the users and
-//! the keyspace settings.
+//! the keyspace settings. The `Catalog` lists the backups in the store.
 //!
 //! Invariants:
-//! * A backup is offered only after it was read back.
+//! * A backup is offered only after it was *read back*: all its data for the span was read.
 //! * Newer data that a plan does not restore is reported as a *gap* in [`Plan::verdict`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -140,6 +140,7 @@ pub async fn plan(
         plan.sources.extend(planner.read_back(range).await?.map(|source| (range.range, source)));
     }
     let mut state = plan.state(&map, &planner.offer);
+    // A lineage is a branch of the cluster's history. Each recovery begins a new one.
     state.lineage = catalog.lineage_of(map.recoveries);
     state.skipped.extend(planner.skipped);
     let is_behind = planner.offer.users_revision > state.system_revision;

@@ -19,7 +19,7 @@ pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved 
     let wall_ms = parts.iter().map(|part| sources[part.1].wall_ms).max().unwrap_or_default();
     let mut points = Vec::new();
     for &(part, index) in parts {
-        // TTLs have kept running since the cut of an earlier source.
+        // `wall_ms` is the time of a state. TTLs have kept running since that of an older source.
         let passed_ms = wall_ms - sources[index].wall_ms;
         points.extend(sources[index].points.iter().filter_map(|point| {
             let clock_ms = point.clock_ms.saturating_add(passed_ms);
@@ -51,11 +51,12 @@ fn narrowed(layer: &Layer, parts: &[(Span, usize)], source: usize, is_last: bool
             let mut kept = if index == source { whole.clone() } else { SpanBackup::default() };
             (kept.start, kept.end) = (span.start, span.end);
             if !is_last {
+                // A `Run` is a sorted sequence of stored records, and the default one is empty.
                 (kept.leases, kept.auth) = (Run::default(), Run::default());
             }
             if span != whole.span() {
-                // The stored records cover the whole span, so readers must skip those outside this
-                // part.
+                // The stored records cover the whole span. Marking all of them as *shared* makes
+                // readers skip those outside this part.
                 kept.versions.shared_records = kept.versions.records;
                 kept.leases.shared_records = kept.leases.records;
             }

@@ -2,6 +2,9 @@
 //!
 //! A *tenant* is an etcd keyspace with its own CA and server certificate. A backup has the tenants
 //! in its export of the cluster's users, with their private keys only if it is encrypted.
+//!
+//! The `Manifest` is the description of one backup, and contains that export. The *owner* of a
+//! keyspace identifies the tenant that its data belongs to, by its name and a hash of its first CA.
 
 use bytes::{Buf, Bytes};
 use holdfast_wire::v1::{KeyspaceKind, Tenant};

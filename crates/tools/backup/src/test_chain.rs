@@ -1,5 +1,9 @@
 //! Test fixture: random chains (a full backup and increments) of one keyspace, with the expected
 //! state at each *cut*, a point in time that can be restored.
+//!
+//! Keys are hashed to shards, each of which owns a *span* of the hashes. A `SpanPoint` is the
+//! revision and the clock of one span. Keys with the same `{tag}` have the same hash. The `Archive`
+//! is the store of the backups with their encryption keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

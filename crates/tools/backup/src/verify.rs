@@ -4,6 +4,10 @@
 //! restore. A schedule ends a chain with an increment and starts the next with a full backup of the
 //! same cut. Such *twins* must have the same *digest* (a hash of all keys and values), which checks
 //! the whole chain. A *salvage* is a backup taken without a quorum.
+//!
+//! The *store* is the directory or bucket of the backups, and the *catalog* lists them. A backup
+//! consists of a manifest and data *objects* (files). These hold *runs*, sorted sequences of
+//! records, in compressed *frames*. A *range* is a shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 

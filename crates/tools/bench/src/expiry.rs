@@ -3,6 +3,9 @@
 //!
 //! It measures the effect on those clients' latency, the time to remove the keys, and the time to
 //! reclaim their disk space.
+//!
+//! The report lists *findings*: `observed` is a figure without a target, and `bound` one with an
+//! upper limit. `Steady` runs the concurrent clients.
 
 use std::time::Duration;
 
@@ -67,6 +70,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let background = Steady::new(plan.client().clone(), arguments.value_bytes, RATE);
     background.fill().await?;
     sleep(SETTLE).await;
+    // The size of all range (shard) files, on the node where it is largest.
     let initial_bytes = nodes.range_bytes_max();
     let quiet = background.run(metered(&background, quiet_time)).await?;
     sleep_until(due - Duration::from_millis(100)).await;

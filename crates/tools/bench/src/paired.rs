@@ -2,6 +2,9 @@
 //!
 //! The two run in alternating rounds, because other load on the machine changes from minute to
 //! minute.
+//!
+//! A `Finding` is one figure of the benchmark's report, and `bound` creates one with an upper limit
+//! as its target. A `Spread` is the median of the rounds with a low and a high value.
 
 use std::time::Duration;
 

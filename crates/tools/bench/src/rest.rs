@@ -119,6 +119,7 @@ pub async fn measure(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) 
 
 async fn measure_requests(nodes: &Nodes, arguments: &BenchArgs, report: &mut Report) -> Result<()> {
     let plan = Plan::new(&nodes.endpoints(), KEYSPACE, arguments).await?;
+    // Writes all keys first, without TTLs.
     plan.fill_in_bulk(|_| None).await?;
     let address = nodes.http_of_leader(KEYSPACE).await?;
     let pids = nodes.pids();
@@ -129,10 +130,13 @@ async fn measure_requests(nodes: &Nodes, arguments: &BenchArgs, report: &mut Rep
             async |duration| run(&plan, &address, workload, arguments.clients, duration).await;
         native(WARM_UP).await?;
         rest(WARM_UP).await?;
+        // The SDK is the baseline, and REST the variant. Both run against the same server
+        // processes.
         let runs = PairedRuns::measure(duration, [&pids, &pids], native, rest).await?;
         for message in &runs.variant.outcome.messages {
             output::note(&format!("{}: {message}", name(workload)));
         }
+        // The ratio of their CPU times, with its target.
         let finding = runs.finding(&name(workload), "times the SDK's", TIMES_NATIVE_MAX);
         report.findings.push(finding);
         report.rows.extend([

@@ -2,6 +2,9 @@
 //!
 //! This file also has the part that compares the CPU time of each workload with that of a gRPC echo
 //! server, which does no work. The other parts have their own modules.
+//!
+//! A *range* is one shard of a keyspace. Each `Row` of the report has the results of one workload,
+//! and `times_echo` is its CPU time as a multiple of the echo server's.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

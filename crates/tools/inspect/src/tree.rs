@@ -4,6 +4,9 @@
 //! A *family* is a column family, and a *blob file* holds large values. A file's *birth* is its
 //! unique ID. The *watermark* (`floor`) is the oldest revision that can be read, and the *span
 //! epoch* increases when the range (shard) splits.
+//!
+//! A record's *sequence* is its sequence number, and its *ordinal* is its position among the
+//! records with that number. *Garbage* records can be dropped once the watermark has passed them.
 
 use std::path::Path;
 

@@ -15,6 +15,9 @@
 //! Backups leave out a marked keyspace. The request `Backup.Suspend` sets the mark of an empty etcd
 //! keyspace, or of a copy that has lost it. `Backup.Resume` clears the mark first, so no keyspace
 //! serves clients while backups leave it out.
+//!
+//! `Destination` is the client of the cluster. `probe` reads the status of the range, a
+//! `FillResponse`. `Error::Overtaken` means that another process has changed the copy.
 
 use std::time::Duration;
 

@@ -68,13 +68,16 @@ pub struct Cursor {
     pub owner: u64,
     /// The last revision that is stored completely.
     pub revision: u64,
-    /// The number of processed versions of the snapshot, or of the revision after `revision`. At
-    /// [`Stage::Switched`], it is instead the time on the range's clock until which the copy
-    /// confirms lease renewals.
+    /// The progress of an unfinished import: the number of key versions that were processed, of the
+    /// snapshot or of the revision after `revision`.
+    ///
+    /// At [`Stage::Switched`], it is instead a deadline on the clock of the range (the shard).
+    /// Until then the copy acknowledges lease renewals, while it waits for etcd to exit.
     pub position: u64,
     /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
     pub check: u64,
-    /// The member ID of the alarm, from [`Stage::Switching`] on.
+    /// The member ID under which etcd's alarm was raised, which identifies the cut-over; from
+    /// [`Stage::Switching`] on.
     pub alarm: u64,
     /// The addresses that must stop responding, from [`Stage::Switching`] on.
     pub members: Vec<String>,

@@ -77,13 +77,15 @@ pub trait Destination {
     async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
     /// Makes the keyspace serve clients.
     async fn resume(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
-    /// Raises the revision to a floor that is derived from the wall time, and above `above`.
+    /// Raises the revision above `above`, and to at least a value derived from the wall time, so
+    /// that it exceeds every revision that clients may have seen.
     async fn advance(&self, keyspace_ref: &KeyspaceRef, above: u64) -> Result<FillResponse>;
     /// Stores records, if the cursor of the range is the expected one.
     async fn import(&self, request: ImportRequest) -> Result<FillResponse>;
     /// Reads a page.
     async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse>;
-    /// Sets a mark named `holder` that keeps the current revision readable, and returns that.
+    /// Sets a mark named `holder` that keeps the current revision readable, and returns that
+    /// revision.
     async fn keep(&self, holder: &str) -> Result<u64>;
     /// Releases the mark named `holder`.
     async fn release(&self, holder: &str) -> Result<()>;

@@ -2,6 +2,10 @@
 //!
 //! A range returns its keys in key order, whereas the file has them in the order of revisions. So
 //! the values are read once into a spool file, and fetched from there.
+//!
+//! The `source` is the Holdfast keyspace, behind the trait `Destination` that migrations also use.
+//! It has one *range* (shard), whose status `probe` reads. `Error::Overtaken` means that another
+//! process has changed the keyspace.
 
 use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
 

@@ -3,6 +3,11 @@
 //!
 //! The keyspace is called the *copy* meanwhile. It stores the progress in a *cursor*, so that an
 //! interrupted import can continue.
+//!
+//! The cursor has the copy's *origin* (here a hash that identifies the snapshot's data), the
+//! process that owns it, and its *stage*: `Loading` while keys are written, `Verified` once they
+//! were read back, and `Discarded` if the copy was abandoned. `Destination` is the client of the
+//! keyspace.
 
 use holdfast_etcdfile::Snapshot;
 
@@ -71,6 +76,7 @@ pub async fn import(
     state.admit(destination, origin).await?;
     let mut copy = match state {
         State::Copy(copy) if copy.cursor.stage != Stage::Discarded => copy,
+        // `false`: this process is not a cut-over, which replaces a running etcd.
         state => state.start(destination, Cursor::new(origin, runner, false)).await?,
     };
     let revision = fill(&mut copy, plan, runner, observer).await.map_err(|error| {
@@ -91,6 +97,7 @@ async fn fill<D: Destination>(
     observer: &dyn Observer,
 ) -> Result<u64> {
     let ImportPlan { snapshot, survey, .. } = plan;
+    // Takes the copy over from any earlier process.
     copy.set(copy.cursor.owned_by(runner, false)).await?;
     if copy.cursor.stage == Stage::Loading {
         load(copy, snapshot, survey, observer).await?;

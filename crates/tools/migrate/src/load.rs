@@ -2,7 +2,12 @@
 //! has selected, and reads them back.
 //!
 //! The *copy* is the keyspace that is filled. Its *cursor* records the position in the snapshot
-//! with each import, so that an interrupted pass can continue.
+//! with each import, so that an interrupted pass can continue. It also records the `Stage` of the
+//! migration: `Following` means that the copy is complete up to the cursor's revision.
+//!
+//! The survey lists the leases that the snapshot lacks: `missing_leases` if live keys refer to
+//! them, and `past_leases` if only old versions do. Its `live` and `history` are *digests* (sums of
+//! hashes) of the live keys and of the imported history.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,9 @@
 //!
 //! It holds about 100 bytes for each distinct key and one byte for each version, but no keys or
 //! values.
+//!
+//! A *version* is one put or deletion of a key. Its field `version` is 0 for a deletion. A key is
+//! *live* if its newest version is a put. `Violations` collects the items that exceed a limit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -4,6 +4,13 @@
 //! The *copy* is the keyspace that a migration fills. It is *suspended*, so it rejects clients, and
 //! its *cursor* records the stage of the migration. A *cut-over* blocks etcd's writes with an
 //! alarm, and its *switch* then stops etcd.
+//!
+//! The stages that matter here:
+//! * `Following`: the copy is complete up to its revision.
+//! * `Switching`: etcd rejects writes, and the switch may have started.
+//! * `Switched`: no member of etcd responds, so the keyspace is to be resumed.
+//! * `Verified`: a snapshot file is imported and verified, so the keyspace is to be resumed.
+//! * `Discarded`: the copy is abandoned, and is to be replaced with an unused keyspace.
 
 use std::time::Duration;
 
@@ -44,6 +51,7 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     let (mut alarms, mut foreign) = (Vec::new(), Vec::new());
     let state = if let Some(etcd) = etcd {
         let identity = etcd.identify().await?;
+        // From now on, accepts responses only from this etcd cluster.
         etcd.pin(&identity);
         // The part of an alarm's ID that identifies this keyspace.
         let tag = Tag::of(&destination.cluster().await?, destination.name());
@@ -91,6 +99,7 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
 async fn resume_unused(destination: &impl Destination, keyspace_ref: KeyspaceRef) -> Result<()> {
     // With a cursor in place, a migration that starts now cannot fill this keyspace.
     let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
+    // `occupy` stores that cursor; `true` says that the keyspace was already suspended.
     occupy(destination, keyspace_ref, true, &cursor).await?.0.resume("abort").await
 }
 
@@ -101,6 +110,7 @@ async fn discard<D: Destination>(
     alarms: &[u64],
 ) -> Result<()> {
     let stage = copy.cursor.stage;
+    // The owner is the process that runs the migration. With `NO_OWNER`, any may take over.
     let discarded = |cursor: &Cursor| Cursor { owner: NO_OWNER, ..cursor.at(Stage::Discarded) };
     let refusal = match (stage, etcd) {
         (Stage::Verified, _) => {

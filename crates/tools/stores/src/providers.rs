@@ -4,6 +4,11 @@
 //! The `object_store` crate falls back to the machine's metadata service if it finds no other
 //! credentials. So each function here checks that it will find some, unless `--credentials
 //! instance` was given.
+//!
+//! The provider-specific functions share these steps: `file` reads the variables of
+//! `--credentials-file`, `settings` combines them with the environment's, and `require` fails if
+//! there are no credentials. `endpoint` returns the URL of a custom server, and whether it is
+//! *plain* (without TLS).
 
 use std::sync::Arc;
 

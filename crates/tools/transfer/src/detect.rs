@@ -5,6 +5,10 @@
 //! If the input ends or the sample is full before that, the format is *inferred* with heuristics.
 //! A [`Text`] is the decoded input, and its `head` is the part that has been read.
 //!
+//! A *record* is a line with a key and a value. A *title* is a line above the column names of a
+//! table. `Sample` has the first rows as CSV, and `Plan` is the CSV layout detected from them. A
+//! text `is_whole` if its head is known to be all of it, and `is_over` if nothing more can be read.
+//!
 //! Invariants:
 //! * A text whose lines are all TSV or JSON records is read as such, whatever else it could be.
 //! * A text is refused only after enough of it has arrived, so a slow pipe is not refused early.

@@ -4,6 +4,9 @@
 //!
 //! The fields of a record identify the tool that exported it, and so whether its strings are
 //! Base64: only Consul writes `flags`, and only etcd writes `mod_revision`.
+//!
+//! `Scanner` reads JSON text piece by piece. An `Item` is a record, the rejection of one, or the
+//! end of the file. A `Stop` is the reason why the rest of the file cannot be read.
 
 use std::collections::VecDeque;
 

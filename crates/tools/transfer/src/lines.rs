@@ -3,6 +3,10 @@
 //! Files saved by spreadsheets and editors may also have a header, CR LF line endings, quotes or
 //! byte order marks. This module handles them as the flags say, and warns about doubtful cases.
 //!
+//! The layout is detected from a `Text`'s `head`, its first bytes; `is_whole` means that the head
+//! is the entire file. A *dump* is the output of `holdfast dump`. The *flags* are those of
+//! `holdfast load`, in `FormatOptions`, where `None` means that a flag is absent.
+//!
 //! Invariants:
 //! * Every line that the first release loaded as a record is still loaded as one, even if it looks
 //!   like something else. The user gets a warning.

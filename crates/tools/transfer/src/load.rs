@@ -42,7 +42,8 @@ const CHUNKS_READ_AHEAD: usize = 4;
 const CHUNK_LINES_MAX: usize = 1_000;
 /// Size of the records at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 18;
-/// Interval of [`Lanes::tick`]. A record waits at most two intervals for its batch to fill.
+/// Interval of [`Lanes::tick`], which sends the records that wait in the *lanes*, one queue per
+/// range. A record waits at most two intervals for its batch to fill.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
 const REPORTED_MAX: u64 = 10;
@@ -54,6 +55,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 struct Tally {
     loaded: u64,
     rejected: u64,
+    /// Records that may or may not have been written.
     unknown: u64,
     /// Records that had already expired.
     expired: u64,
@@ -138,6 +140,7 @@ fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk
             let found = match source.next(skip) {
                 Ok(Item::End) => Some(LineContent::End),
                 Ok(Item::Skipped) => None,
+                // `Refused` would fail a whole file, but in a pipe it rejects only this line.
                 Ok(Item::Rejected(why) | Item::Refused(why)) => Some(LineContent::Rejected(why)),
                 Ok(Item::Record(record)) => {
                     bytes += record.key.len() + record.value.len();

@@ -7,6 +7,9 @@
 //! A line that is a valid record with its quotes is loaded with them, as scripts expect, and the
 //! user gets a warning. If quotes join several lines, the file is refused until the user passes
 //! `--quoted` or `--no-quoted`. [`QuoteDetector`] finds both cases.
+//!
+//! A *record* is a key with its value, written as a line of TSV or JSON. A *row* is what a
+//! spreadsheet would read: it spans several lines while a quoted cell is still *open*.
 
 use bytes::Bytes;
 use memchr::{memchr, memchr_iter};
@@ -138,6 +141,7 @@ impl QuoteDetector {
     /// Reads a line. Returns a finding if the line completes a row with spreadsheet quoting.
     pub fn take(&mut self, number: u64, line: &[u8]) -> Option<Finding> {
         let has_quote = memchr(b'"', line).is_some();
+        // Updates the three guesses.
         self.weigh(number, line, has_quote);
         if !self.joined.is_open() && !has_quoted_cell(line) {
             return None;

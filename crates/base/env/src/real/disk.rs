@@ -1,4 +1,7 @@
 //! The files of a Linux machine.
+//!
+//! This implements the traits `Disk` and `File`, which a simulation replaces. Within
+//! `with_patience`, `open_patiently` waits for a free file descriptor instead of failing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
@@ -36,6 +39,7 @@ impl File for RealFile {
         self.0.read_at(buffer, offset)
     }
 
+    /// Reads only from the page cache, and returns whether all bytes were there.
     fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
         let length = buffer.len();
         // Some file systems refuse the flag, and some kernels return too few bytes with it.
@@ -50,6 +54,7 @@ impl File for RealFile {
         }
     }
 
+    /// Writes zeros, so that later writes there change no metadata and take no further space.
     fn fill(&self, offset: u64, length: u64) -> io::Result<()> {
         static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
         let length = usize::try_from(length).map_err(io::Error::other)?;
@@ -62,6 +67,7 @@ impl File for RealFile {
         let _ = rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed);
     }
 
+    /// Starts writeback without waiting for it, so that a later sync has little left to do.
     fn write_out(&self, offset: u64, length: u64) {
         write_out(self.0.as_fd(), offset, length);
     }

@@ -2,6 +2,10 @@
 //!
 //! `announce` shows a call to the test's observers. `enter` then returns its [`Verdict`]: the call
 //! proceeds, the power fails during it (`Cut`), or an injected fault affects it (`Strike`).
+//!
+//! `change` does both, and then runs a closure on the disk's state. `Operation::Look` only queries
+//! metadata. Of the faults, `PhantomWrite` reports success without writing, and `MisdirectedWrite`
+//! writes at a wrong offset.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -92,6 +96,7 @@ impl File for SimFile {
         }
     }
 
+    /// Only counts the bytes: this is a hint to begin writeback, and makes nothing durable.
     fn write_out(&self, _offset: u64, length: u64) {
         self.disk.state.lock().counters.bytes_written_out += length;
     }
@@ -137,6 +142,7 @@ impl File for SimFile {
             .change(Operation::Look, &self.path, |state| Ok(state.tree.content(self.inode)?.len()))
     }
 
+    /// Returns the number of hard links.
     fn links(&self) -> io::Result<u64> {
         self.disk.change(Operation::Look, &self.path, |state| Ok(state.tree.links(self.inode)))
     }

@@ -1,6 +1,9 @@
 //! A simulated world: time that moves only on request, seeded randomness, a disk that
 //! keeps only synced data.
 //!
+//! A `Corpus` is a directory of stored inputs for fuzz tests, and a `Target` is a decoder that they
+//! are fed to. The *image* is the content of the disk that survives a power cut.
+//!
 //! Owns: [`SimTime`] and [`SimClock`], [`SimEntropy`] and [`Random`], [`SimDisk`] with its faults,
 //! [`Corpus`].
 //! Must never know: the meaning of the bytes on the disk, the test that uses it.

@@ -18,6 +18,7 @@ const READ_MAX: usize = 32 * 1024;
 /// left, since most connections are idle.
 #[derive(Debug)]
 pub(super) struct ReadAhead {
+    /// The underlying connection, usually a TCP socket.
     pub(super) carrier: Carrier,
     /// Bytes that were read and not requested yet.
     bytes: Vec<u8>,

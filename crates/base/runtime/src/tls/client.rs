@@ -63,6 +63,8 @@ impl ClientTls {
     /// # Errors
     /// [`Error`] names the file and its problem.
     pub fn load(files: &Files) -> Result<Self, Error> {
+        // The default `Demands` require only that the certificate matches its key and has not
+        // expired.
         let keyring = Keyring::load(files.clone(), Demands::default())?;
         Ok(Self::with(&keyring, Servers::default(), Some(Instant::now())))
     }
@@ -121,6 +123,7 @@ impl ClientTls {
             let problem = format!("{host:?} is neither a host name nor an IP address");
             io::Error::new(io::ErrorKind::InvalidInput, problem)
         })?;
+        // The underlying byte stream, and the description of the connection's two ends.
         let (carrier, ends) = stream.into_parts();
         let (material, config) = self.config();
         let connecting = TlsConnector::from(config).connect(name.clone(), ReadAhead::new(carrier));
@@ -137,6 +140,7 @@ impl ClientTls {
         // `reload` reads files as soon as they change, and may find them half updated.
         let is_followed = self.0.checked_at.is_none();
         let are_nodes = self.0.servers.are_nodes;
+        // `note` registers the connection, to close it once its certificate is no longer accepted.
         let peer =
             is_followed.then(|| self.0.keyring.note(chain, Some(name), &material, are_nodes));
         let carrier =

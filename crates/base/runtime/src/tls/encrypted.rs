@@ -1,5 +1,8 @@
 //! A TLS connection after its handshake, which is closed if the certificate of its other end is
 //! revoked or its CA is removed.
+//!
+//! `Material` is this process's loaded certificates and keys. `ReadAhead` wraps the underlying
+//! connection, the `Carrier`, below the encryption.
 
 use std::io;
 use std::pin::Pin;
@@ -61,6 +64,7 @@ impl AsyncRead for Encrypted {
             (Poll::Ready(Err(error)), _) => {
                 Poll::Ready(problems::end_of_reading(error, self.own_problem.as_deref()))
             }
+            // An idle reader is also woken, with an error, once the certificate is refused.
             (Poll::Pending, Some(peer)) => peer.poll_refused(context),
             (read, _) => read,
         }

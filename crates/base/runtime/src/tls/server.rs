@@ -2,7 +2,9 @@
 //! a *tenant*, a group of clients with a CA and a keyspace of their own.
 //!
 //! The [`Keyring`] holds the node's certificates. A [`Carrier`] is the byte stream of a connection,
-//! and [`Ends`] has its addresses and the client's verified identity (`proven`).
+//! and [`Ends`] has its addresses and the client's verified identity (`proven`). An `Entrance` is
+//! the port and server name through which a connection has arrived, and a `Tenancy` is the tenant
+//! that it has selected.
 
 use std::io;
 use std::net::SocketAddr;
@@ -104,6 +106,7 @@ impl ServerTls {
             }
         };
         let is_for_nodes = self.0.rules.client_auth == ClientAuth::Nodes;
+        // The error message suggests the `holdfast` command that issues a suitable certificate.
         let command = if is_for_nodes { problems::FOR_NODE } else { problems::FOR_CLIENT };
         let error = io::Error::new(error.kind(), problems::of_client(&error, command));
         match error.kind() {

@@ -40,7 +40,7 @@ pub(crate) trait Method<T>: 'static {
 
 /// Settings of a server, and of the method that is called.
 pub(crate) struct Settings {
-    /// The shape of the request, if the number of its fields is limited.
+    /// The nesting structure of the request's message type, if the number of its fields is limited.
     pub(crate) shape: Option<&'static Shape>,
     pub(crate) max_decoding_message_size: Option<usize>,
     pub(crate) max_encoding_message_size: Option<usize>,

@@ -2,6 +2,10 @@
 //!
 //! A short message that arrives in one HTTP/2 frame is decoded directly. For any other body, the
 //! frames are put back, and tonic reads it from the beginning and reports what is wrong with it.
+//!
+//! A `Shape` lists the fields of a message type that are messages themselves. With it, the
+//! decoder counts the fields of a request first, and rejects one that would take too much memory
+//! once decoded.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

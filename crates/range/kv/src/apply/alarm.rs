@@ -79,6 +79,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::DeleteRange(_)
         | Operation::Increment(_)
         | Operation::Txn(_)
+        // The steps of two-phase commit that run a client's transaction.
         | Operation::Prepare(_)
         | Operation::Decide(_)
         | Operation::Etcd(_)
@@ -96,6 +97,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        // The commands of backups, restores and migrations.
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_)
         | Operation::DigestLeases(_)
@@ -105,6 +107,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Import(_)
         | Operation::Advance(_)
         | Operation::Split(_)
+        // The steps that complete a two-phase commit or look up its result.
         | Operation::Finish(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)

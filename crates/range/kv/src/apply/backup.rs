@@ -43,6 +43,7 @@ impl Applier<'_> {
             Operation::Resume(resume) => Ok(self.resume(resume)),
             Operation::Advance(advance) => self.advance(advance),
             Operation::Import(import) => self.import(import),
+            // After a restore, these compare leases, and make the unchanged ones renewable again.
             Operation::DigestLeases(digest) => self.digest_leases(digest),
             Operation::ConfirmLeases(confirm) => self.confirm_leases(confirm),
             _ => return None,
@@ -98,6 +99,7 @@ impl Applier<'_> {
         {
             kept.remove(first);
         }
+        // Lets the leader schedule the mark's expiry.
         self.work.earliest_due_ms = self.work.earliest_due_ms.min(expires_at_ms);
         Ok(marked)
     }
@@ -120,6 +122,7 @@ impl Applier<'_> {
             clock_ms: self.work.clock_ms,
             span,
             parts: self.transactions.parts.iter().map(|part| part.attempt.id).collect(),
+            // Whether the TTL of a key has passed since a prepared transaction read it.
             has_overdue_part: self.transactions.parts.has_overdue(self.work.clock_ms),
             decisions: self.transactions.decisions.keys().copied().collect(),
         })

@@ -113,6 +113,7 @@ impl Applier<'_> {
     pub(super) fn prepare(&mut self, prepare: Prepare) -> OpResult<Outcome> {
         let Prepare { attempt, home, mut share } = prepare;
         self.check_share(&share)?;
+        // A guard is a compare that requires the client to hold a given lock.
         if share.txn.guard().is_some() {
             return Err(Refusal::Malformed { what: "only the home can check a guard" }.into());
         }

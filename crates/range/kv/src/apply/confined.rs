@@ -6,7 +6,8 @@
 //! transaction is *confined* to one range. A keyspace that may split imitates one with eight fixed
 //! ranges, each of which owns an *eighth* of the hash ring. A key's hash is its *position*, and the
 //! positions that a range owns are its *span*. If a key contains a `{tag}`, only the tag is hashed,
-//! so no split separates keys with the same tag.
+//! so no split separates keys with the same tag. A client's *session* stores the results of its
+//! writes, so that a retry is not executed twice.
 //!
 //! This module can be deleted once every supported release has apply version 4.
 

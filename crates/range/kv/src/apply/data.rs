@@ -6,6 +6,9 @@
 //! A key whose TTL has passed by range time (the replicated clock) counts as missing, even if it is
 //! still stored. A put to such a key therefore makes two revisions. The first deletes the expired
 //! version, so that watchers see the expiry, and the second creates the key again.
+//!
+//! A `Version` may lack its value, which `work.complete` then reads. The `0` that is passed to
+//! `store` and `remove` is the *ordinal*, the position of a change within its revision.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -53,6 +53,7 @@ impl Applier<'_> {
                 keys += removed;
                 spent += usize::try_from(removed).unwrap_or(bound).max(1);
             }
+            // Enough entries for a range tombstone.
             if handled >= CLEAR_RECORDS_MIN {
                 let next = due.get(handled).map(|(due, _)| due.key());
                 let end = next.unwrap_or_else(|| class.first_key(after_ms));
@@ -89,12 +90,14 @@ impl Applier<'_> {
             return Ok(0);
         }
         let revision = self.next_revision();
+        // Detaches the key from its lease, if it has one; lease 0 means none.
         self.reattach(key, lease, LeaseId(0))?;
         let tombstone = Entry { key: key.clone(), revision, ..Entry::default() };
-        // The index has entries only for stored keys.
+        // The index has entries only for stored keys, so the key `existed`.
         // `defect!` is true only if a test enables a seeded bug, in which the expired key stays in
         // the count of keys.
         let existed = !defect!(EXPIRED_KEY_STILL_COUNTED);
+        // The deletion is change 0 of its revision. The old value is read only if a watch needs it.
         self.work.write(EventKind::Delete, tombstone, 0, Previous::OnDemand, existed);
         Ok(1)
     }

@@ -2,8 +2,8 @@
 //! and users into a range (one shard).
 //!
 //! The range must be *suspended*, which means that it rejects clients. Each import carries the
-//! cursor of the previous one, and is ignored unless that matches the range's cursor. Retries are
-//! therefore harmless.
+//! *cursor* (an opaque progress marker) of the previous one in `after`, and is ignored unless that
+//! matches the range's cursor. Retries are therefore harmless.
 //!
 //! Versions keep their original revisions, so they may be older than the range's revision. The
 //! engine requires only that the versions of each key arrive in ascending order. That is checked
@@ -17,6 +17,10 @@
 //! For a migration, an import can also raise the revision and the compacted revision, and remove a
 //! lease without keys, which makes no revision. The lease of a version must exist, even if etcd has
 //! revoked it since.
+//!
+//! `self.backup` is the range's state for backups and restores. `restore_status` returns the
+//! outcome that reports it; its argument, whether the range is empty, is determined only by
+//! `Suspend`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -86,6 +86,7 @@ impl Applier<'_> {
             indexed_ms: expires_at_ms,
             attached: old.map_or(0, |old| old.attached),
             owner: saved.owner.clone(),
+            // Stale once any restore or recovery has raised `stale_below`.
             generation: 0,
         };
         self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
@@ -93,7 +94,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Removes a lease for an import, if it exists. This never makes a revision.
+    /// Removes a lease for an import, if it exists. The range's revision does not change.
     pub(super) fn remove_unused_lease(&mut self, id: LeaseId) -> OpResult<()> {
         let Some(record) = self.lease(id)? else { return Ok(()) };
         if record.attached > 0 {

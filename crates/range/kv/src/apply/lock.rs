@@ -39,6 +39,7 @@ use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, R
 // error.
 impl Applier<'_> {
     pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OpResult<Outcome> {
+        // Refuses a lock whose name belongs to another range.
         self.check_owned(&acquire.name)?;
         if (acquire.ttl_ms == 0) == (acquire.lease == 0) {
             return Err(Refusal::Malformed { what: "a lock needs either a TTL or a lease" }.into());
@@ -115,6 +116,8 @@ impl Applier<'_> {
         let waiters = lock.waiters.len();
         lock.waiters.retain(|contender| !is_caller(contender));
         let mut changed = lock.waiters.len() != waiters;
+        // A cancelled waiter sets `queue_only`, so that it cannot release a lock that its own retry
+        // was granted meanwhile.
         if !release.queue_only && lock.holder.as_ref().is_some_and(is_caller) {
             lock.holder = None;
             changed = true;

@@ -108,7 +108,10 @@ pub(crate) type OpResult<T> = std::result::Result<T, OpError>;
 pub(crate) struct Applier<'a> {
     /// The write buffer, which also holds the current revision and range time.
     work: Working<'a>,
+    /// The client sessions, by which retried writes are recognized.
     sessions: &'a mut Sessions,
+    /// `None` until the range is configured. Each `*_changed` flag means that these entries have
+    /// changed the field of that name.
     config: Option<RangeConfig>,
     config_changed: bool,
     compacted: Revision,
@@ -121,9 +124,10 @@ pub(crate) struct Applier<'a> {
     deletions: Cow<'a, Arc<DeletionTimes>>,
     /// Whether the current entry adds history whose deletion times are unknown, as an import does.
     has_undated_history: bool,
-    /// Sorted by kind and member.
+    /// The raised etcd alarms, sorted by kind and member.
     alarms: Vec<Alarm>,
     alarms_changed: bool,
+    /// The users and roles of an etcd keyspace.
     auth: Arc<AuthStore>,
     auth_changed: bool,
     /// The revisions that are retained for backups, and the state of a restore.
@@ -143,6 +147,7 @@ pub(crate) struct Applier<'a> {
     lineage: Lineage,
     /// The latest leaders, each with the index of its first entry.
     runs: Cow<'a, Arc<Runs>>,
+    /// Whether these entries have split the range.
     has_split: bool,
     /// The leases and transactions that a split could break, as of before these entries.
     loose_before: Loose,

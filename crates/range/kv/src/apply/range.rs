@@ -82,7 +82,8 @@ impl Applier<'_> {
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
-        // Deletions from before the range began to record their times have no date.
+        // From some apply version on, the range records the times of deletions (`dates_deletions`).
+        // Earlier deletions have no date.
         self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
         // `defect!` is true only if a test enables a seeded bug, in which prepared transactions

@@ -8,6 +8,11 @@
 //! Execution notices a foreign key only when it reaches that key. After a split, that is not
 //! enough. A retried write would get its stored result without being executed, and an interval
 //! within a foreign `{tag}` would appear empty.
+//!
+//! A keyspace that may split must behave like one with eight fixed ranges, each of which owns an
+//! *eighth* of the ring. `KeyEighths` has those that contain a transaction's single keys, and by
+//! default excludes no read. The *apply version* is the version of the state machine's rules that
+//! the range follows.
 
 use holdfast_model::{LeaseId, Span, position};
 

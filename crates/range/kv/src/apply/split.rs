@@ -15,6 +15,9 @@
 //! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit),
 //! or if it could separate a key or lock from its lease. Such an attachment, whose hash differs
 //! from that of its lease, is called *loose*. `loose.rs` counts them for each *eighth* of the ring.
+//!
+//! *Range time* is the replicated clock that log entries carry. The `Lineage` records the split
+//! that created a range (its `Birth`) and its own latest split.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -15,6 +15,9 @@
 //! Leases that are known to be unchanged may continue. `DigestLeases` returns a hash of each lease,
 //! for comparison with its copy in another keyspace, and `ConfirmLeases` makes the matching ones
 //! renewable again.
+//!
+//! `self.backup` is the range's state for backups and restores, including the lowest generation
+//! that is not stale. A lease's *attachments* are the keys and locks that expire with it.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
@@ -76,6 +79,7 @@ impl Applier<'_> {
                 }
             }
         }
+        // Every command of a restore reports this state. `false` is its field `is_empty`.
         Ok(self.restore_status(false))
     }
 
@@ -89,6 +93,8 @@ impl Applier<'_> {
             hash.update(&attachment);
             match attachment_from_key(&attachment)? {
                 Attachment::Key(key) => keys.push(key),
+                // Until an upgrade is finalized, locks cannot be stale, and their tokens are left
+                // out.
                 Attachment::Lock(_) if !self.has_stale_locks() => {}
                 Attachment::Lock(name) => hash.update(&self.lock_now(&name)?.token.0.to_le_bytes()),
             }

@@ -120,7 +120,7 @@ pub(super) trait TxnState {
 impl Applier<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> OpResult<Outcome> {
         self.configured()?;
-        // A guard requires the client to still hold a lock.
+        // A transaction can have a *guard*, the condition that its client still holds a lock.
         self.check_guard(txn)?;
         let savepoint = self.work.savepoint();
         match self.run(txn) {
@@ -136,6 +136,8 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
+        // Until transactions may cross ranges, each is *confined*: it must stay within one range,
+        // and sees only the `eighths` of the hash ring that contain its keys.
         let rules = self.rules(txn, !self.allows_cross_range());
         let mut live = LiveState::new(self);
         let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;

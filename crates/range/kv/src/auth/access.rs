@@ -66,6 +66,7 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         Operation::LeaseRevoke(revoke) => add_lease(revoke.id, &mut leases),
         Operation::LockAcquire(acquire) => add_lease(acquire.lease, &mut leases),
         Operation::Txn(txn) => txn_leases(txn, &mut leases),
+        // The two steps of two-phase commit that carry this shard's share of a transaction.
         Operation::Prepare(prepare) => txn_leases(&prepare.share.txn, &mut leases),
         Operation::Decide(decide) => txn_leases(&decide.share.txn, &mut leases),
         Operation::Etcd(txn) => etcd_leases(txn, &mut leases),
@@ -84,6 +85,8 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        // The remaining ones belong to backups, restores, migrations, splits, and the later steps
+        // of two-phase commit.
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_)
         | Operation::DigestLeases(_)

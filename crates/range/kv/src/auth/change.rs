@@ -5,6 +5,10 @@
 //!
 //! The *revision* here is the version of the users and roles. It increases with each change, and is
 //! unrelated to the revisions of keys.
+//!
+//! `AuthStore` has the users and roles in memory. The record `State` has the revision and the key
+//! that signs tokens, which exists only while authentication is enabled. `weight` is the
+//! approximate size of a name in memory.
 
 use std::collections::BTreeSet;
 

@@ -9,6 +9,10 @@
 //! `‖` is concatenation. Contents are encoded as in `records.rs`. The settings sort last, because
 //! authentication can be enabled only once `root` exists. The key that signs tokens is never saved.
 //! The *revision* here is the version of the users and roles.
+//!
+//! An `AuthStore` holds the users and roles of one etcd keyspace. It is *fresh* if it was never
+//! changed. A `Refusal` is an error for the client. The `"meta"` passed to `decode_record` only
+//! names a column family in its error.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +67,8 @@ impl AuthStore {
         roles.chain(users).chain(settings)
     }
 
-    /// Returns the store with these records added, and adds the records to be stored to `touched`.
+    /// Returns the store with these records added, and adds the IDs of the records that the caller
+    /// must write to `touched`.
     ///
     /// Authentication must be disabled. No command has been authorized then, so the revision only
     /// has to reach the saved one, and the one from which each user's tokens are valid.

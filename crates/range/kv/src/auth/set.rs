@@ -74,6 +74,7 @@ const NO_ROOT: Refusal = Refusal::Malformed {
 
 // Bytes are copied, so that the store does not keep the log entry in memory.
 
+/// Converts a user. Its tokens from auth revisions before `tokens_from` are refused.
 fn user_of(user: &AuthSetUser, tokens_from: u64) -> AuthUser {
     let AuthSetUser { password_hash, no_password, roles, .. } = user;
     let roles: BTreeSet<&String> = roles.iter().collect();

@@ -20,6 +20,11 @@
 //! (the version of the range's boundaries) at which the shares were divided. Only `Decide` is
 //! deduplicated by the client's session. `Finish`, `Resolve` and `Forget` always work, even during
 //! an upgrade, and while the range rejects clients for a restore.
+//!
+//! As in etcd, a transaction has *compares* (conditions) and two *branches* of *steps*
+//! (operations): `success` runs if all compares hold, and `failure` otherwise. A part cannot know
+//! the branch before the home has seen all votes. The *decision* is the commit record, which states
+//! the branch.
 
 use holdfast_model::{LogIndex, Revision, Span};
 use prost::Message;

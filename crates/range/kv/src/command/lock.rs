@@ -77,9 +77,9 @@ pub struct LockRelease {
     pub queue_only: bool,
 }
 
-/// Returns the part of `owner` that identifies it. An owner of twice [`LOCK_SECRET_BYTES`] ends in
-/// a suffix (its *mark*), which is stored but never compared. No API stores one before cluster
-/// version 5.
+/// Returns the part of `owner` that identifies it, the client's random secret. An owner of twice
+/// [`LOCK_SECRET_BYTES`] ends in a hash of its user's name (its *mark*), which is stored but never
+/// compared here. No API stores a mark before cluster version 5.
 pub fn lock_secret(owner: &[u8]) -> &[u8] {
     match owner.split_at_checked(LOCK_SECRET_BYTES) {
         Some((secret, mark)) if mark.len() == LOCK_SECRET_BYTES => secret,

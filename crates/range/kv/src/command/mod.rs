@@ -84,6 +84,10 @@ pub use transaction::{
 /// | 3 | a range may split; a session records its range and does not store `WrongSpan` |
 /// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
 /// | 5 | locks become stale like leases; the latest changes of the leader are recorded |
+///
+/// `WrongSpan` is the refusal of a key of another range. A *bulk* transaction may delete more keys
+/// than the default limit. *Live data by arc* is the range's size, counted for equal parts of its
+/// key hashes. A *stale* lock or lease predates a restore or a recovery, and cannot be renewed.
 pub const APPLY_VERSION: u32 = 5;
 
 /// The first apply version in which a range may split.
@@ -104,7 +108,8 @@ pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
 /// The first apply version in which a restore or a recovery invalidates locks, as it does leases.
 pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
 
-/// The first apply version that records the latest changes of the leader; see `runs.rs`.
+/// The first apply version that records which leaders wrote the most recent *runs* of log entries,
+/// to detect diverged replicas; see `runs.rs`.
 pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at), which only looks up the

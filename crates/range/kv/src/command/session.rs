@@ -4,8 +4,12 @@
 //! These commands carry the client's ID themselves, and do not run in a session.
 //!
 //! When a range splits, the new range (the *child*) inherits the sessions of its *parent*. For its
-//! first five minutes the child is *young*, and has special rules for opening a session, because
-//! clients may still use the old cluster map.
+//! first five minutes the child is *young*, and has special rules for opening a session. Clients
+//! may not know of the split yet, and older ones number their writes separately for each range. The
+//! rules keep such a client from using one session with two sequences of numbers.
+//!
+//! `WrongSpan` is the refusal for a request that has reached the wrong range. *Range time* is the
+//! replicated clock that log entries carry.
 
 use std::time::Duration;
 

@@ -7,6 +7,10 @@
 //! So it has to recognize this entry cheaply, without decoding all others. Apply accepts a
 //! [`Split`] only from a payload for which [`Envelope::is_split`] is true, so the two can never
 //! disagree.
+//!
+//! An `Envelope` is the payload of a Raft entry. It has the commands, the leader's timestamp
+//! (`stamp_ms`) with its lag behind wall time, and the *apply version*: the version of the command
+//! semantics that a replica must know.
 
 use bytes::Bytes;
 use prost::Message;
@@ -89,6 +93,7 @@ fn first_operation(mut rest: &[u8]) -> Option<u32> {
         key = next()?.0;
     }
     // The length of a message is followed by its first field.
+    // Field 3 of the envelope is a command, and field 2 of that is an item.
     let is_item =
         key == (3, WireType::LengthDelimited) && next()?.0 == (2, WireType::LengthDelimited);
     is_item.then(next)?.map(|((field, _), _)| field)

@@ -7,6 +7,11 @@
 //!
 //! At most [`DIFFERENCES_MAX`] subtrees are followed. So a round descends by at least 9 of the 56
 //! bits below a part, and there are at most eight rounds, including the last one.
+//!
+//! Each record has a 64-bit *path* in the tree, which begins with the number of its part. A subtree
+//! is identified by a *prefix* of `depth_bits` bits. A `Level` requests the children of some
+//! subtrees, whose prefixes are `step_bits` longer. With 0 it requests the subtrees themselves,
+//! with their keys.
 
 use std::collections::BTreeSet;
 

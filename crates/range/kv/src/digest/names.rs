@@ -2,6 +2,9 @@
 //!
 //! A comparison of replicas uses these names to report the records that differ. It divides the
 //! state into numbered *parts*: `KEY_PARTS` for the keys, and one for each other kind of record.
+//!
+//! A *range* is one shard. A *session* is the state with which it deduplicates one client's writes.
+//! Its *settings* are its revision, clock, configuration, alarms and users.
 
 use bytes::Bytes;
 use holdfast_model::{ClientId, LeaseId};

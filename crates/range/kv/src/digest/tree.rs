@@ -10,6 +10,9 @@
 //! hash of a subtree is the sum of the hashes of its leaves, so they can be added in any order. The
 //! engine orders records by key and not by path, so each level costs one scan of the column
 //! families that it covers.
+//!
+//! The *engine* is the replica's LSM tree, and a `Family` is one of its column families. A range's
+//! *span* is the interval of key hashes (*positions*) that it owns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,6 +57,7 @@ impl MerkleTree {
             Family::Expiry => EXPIRY,
             Family::Lease => LEASES,
             Family::Lock => LOCKS,
+            // Sessions and settings are not compared record by record.
             Family::Session | Family::Meta => return None,
         };
         is_owned(self.published.span(), family, key).then_some(part)
@@ -124,6 +128,7 @@ impl Walk {
 pub(super) fn add_record(hash: &mut Xxh3, part: usize, key: &[u8], record: &Record) {
     field(hash, key);
     if part < KEY_PARTS {
+        // The revision of a key, and the order of the change within that revision.
         word(hash, record.seq);
         word(hash, u64::from(record.ordinal));
     }

@@ -40,6 +40,7 @@ const LEASES_EXAMINED_MAX: usize = 10_000;
 /// clock behind wall time.
 const SLEW_MS_MAX: u64 = 3_000;
 
+/// The error for a cursor that is malformed, or belongs to another `BackupPart`.
 const BAD_CURSOR: Error =
     Error::Invalid { what: "the cursor is not from a previous page of the same part" };
 
@@ -123,6 +124,7 @@ pub struct BackupPage {
     pub bytes: usize,
 }
 
+// A `Reader` reads the state of one replica. `published` is the part of it that is kept in memory.
 impl Reader {
     /// Whether the range is suspended. Reads do not check this: the caller must refuse clients.
     /// Cost: one atomic load.
@@ -130,7 +132,8 @@ impl Reader {
         self.shared.is_suspended.load(Ordering::Acquire)
     }
 
-    /// Returns the cursor of the last import; empty unless the range is suspended.
+    /// Returns the position that a restore or migration stored with its last import; empty unless
+    /// the range is suspended.
     pub fn import_cursor(&self) -> Bytes {
         self.shared.published.load().backup.cursor.clone()
     }

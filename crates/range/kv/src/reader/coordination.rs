@@ -3,6 +3,10 @@
 //! The engine keeps no old versions of these records, so a query that reads several of them uses
 //! one snapshot, a [`StateView`]. The *span* is the interval of key hashes that the range owns, and
 //! *range time* is its replicated clock.
+//!
+//! A lease ID contains a *position*, the hash that determines its range. An *attachment* is a
+//! record that ties a key or lock to a lease. `in_span` runs a read, and fails if the span changes
+//! meanwhile. The *epoch* increases with each split.
 
 use std::ops::Bound;
 

@@ -7,6 +7,10 @@
 //! A `View` is the state that one read sees: its *read point* (revision, log index and replicated
 //! clock), the configuration of the range (the shard), and `hide_ms`, the time up to which expired
 //! keys are hidden.
+//!
+//! `is_wanted` and `check_wanted` stop a read that its caller has cancelled. A *span* is the
+//! interval of key hashes that the range owns. `published` is the state that readers get from
+//! memory, including the configuration.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -66,6 +70,7 @@ impl Reader {
         if (!self.may_hide_keys(view)? || defect!(HIDDEN_KEYS_COUNTED))
             && let Some(count) = self.count_by_sums(view, start, end)?
         {
+            // Records for the simulation that this path was reached.
             sometimes!(COUNTED_BY_SUMS);
             return Ok((count, None));
         }

@@ -27,8 +27,8 @@ struct ReadOnlyState<'r> {
 }
 
 impl Reader {
-    /// Runs a read-only transaction. The outcome, or the refusal, is the one that apply would
-    /// return at that state. Blocks on the disk if something is not in memory.
+    /// Runs a read-only transaction. The outcome, or the refusal, is the one that applying it as a
+    /// log entry would return at that state. Blocks on the disk if something is not in memory.
     ///
     /// # Errors
     /// As [`Reader::get`].
@@ -84,7 +84,9 @@ impl ReadOnlyState<'_> {
     }
 }
 
+// The evaluator's access to the state. The methods that return `READ_ONLY` serve only writes.
 impl EtcdTxnState for ReadOnlyState<'_> {
+    /// Returns the revision that the transaction reads.
     fn base(&self) -> Revision {
         self.view.point.revision
     }
@@ -108,6 +110,8 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         false
     }
 
+    /// Passes the visible entries of `keys` to `each`, until that asks to stop. `needs` says which
+    /// parts of them are used.
     fn visit(
         &mut self,
         keys: &EtcdKeys,
@@ -130,6 +134,7 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         Err(READ_ONLY.into())
     }
 
+    /// Would remove an expired version of the key before a put.
     fn clear(&mut self, _key: &Bytes) -> OpResult<()> {
         Err(READ_ONLY.into())
     }

@@ -1,5 +1,9 @@
 //! Reads *history*, the old versions of keys back to the compacted revision: the versions of one
 //! key, or all changes between two revisions for a watch that catches up.
+//!
+//! The `Reader` reads the applied state of one *range* (shard), which owns a *span* of key hashes.
+//! `At` selects the current or an earlier state, and a `View` is that state, resolved for one read.
+//! A *bulk* deletion removes more keys in one revision than the default limits allow.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -81,7 +81,7 @@ pub(crate) struct Published {
     pub marks: Vec<RevisionSample>,
     /// The approximate wall times of past deletions.
     pub deletions: Arc<DeletionTimes>,
-    /// By kind and member.
+    /// The alarms of an etcd keyspace, sorted by kind and member.
     pub alarms: Vec<EtcdAlarm>,
     pub auth: Arc<AuthStore>,
     /// The revisions that are retained for backups, and the state of a restore.
@@ -90,7 +90,7 @@ pub(crate) struct Published {
     pub lineage: Lineage,
     /// The latest leaders, each with the index of its first entry.
     pub runs: Arc<Runs>,
-    /// The leases and transactions that a split could break.
+    /// The leases and transactions that a split could break by separating their keys.
     pub loose: Loose,
     /// The prepared transactions and commit decisions of two-phase commit.
     pub transactions: Transactions,
@@ -111,7 +111,7 @@ impl Published {
     }
 }
 
-/// State shared by the machine and its readers.
+/// State shared by the state machine and its readers.
 #[derive(Default)]
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
@@ -125,6 +125,8 @@ pub(crate) struct SharedState {
     /// Whether the range rejects clients, as during a restore. Set before the state that suspends
     /// the range is visible, and cleared after the one that resumes it.
     pub is_suspended: AtomicBool,
+    /// Statistics of the client sessions, which deduplicate retried writes: their number, the
+    /// number of their stored results, and their size.
     pub sessions: AtomicU64,
     pub session_results: AtomicU64,
     pub session_bytes: AtomicU64,

@@ -91,6 +91,7 @@ impl Reader {
             let mut page = Page { entries, resume: None, next_is_long: false, point };
             let mut bytes = 0;
             let resume = self.walk(view, request, PAGE_EXAMINED_MAX, |entry| {
+                // The size of the key and the value, plus a fixed overhead.
                 let weight = entry.weight();
                 let full = page.entries.len() == limit || bytes + weight > bytes_max;
                 if full && (!page.entries.is_empty() || request.spares_long) {
@@ -123,6 +124,7 @@ impl Reader {
         let scan = if request.reverse {
             self.engine.scan(Family::Data, bounds, view.point, true)?
         } else {
+            // A forward scan that avoids reading old versions, where the tables allow that.
             self.engine.list(bounds, view.point)?
         };
         // The scan stops if the caller cancels the read.
@@ -134,6 +136,7 @@ impl Reader {
             // The first clone of a key allocates, so only the last one is cloned.
             let resume = (examined >= examined_max)
                 .then(|| if request.reverse { entry.key.clone() } else { successor(&entry.key) });
+            // `shows` is false for an expired entry.
             if view.shows(&entry) && view.config.owns(&entry.key) && take(entry) == Visit::Stop {
                 return Ok(ControlFlow::Break(None));
             }

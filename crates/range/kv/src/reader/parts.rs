@@ -66,6 +66,7 @@ impl Reader {
         // It repeats only if apply has changed the parts between two loads.
         loop {
             let version = self.claims_version();
+            // The parts are absent while a snapshot replaces the state.
             let withdrawn = || Error::WrongSpan { epoch: RangeEpoch(0) };
             let load = || self.shared.parts.parts.load_full().ok_or_else(withdrawn);
             let parts = (version & 1 == 1).then(load).transpose()?;
@@ -88,6 +89,7 @@ impl Reader {
     pub fn claims_match_stored_parts(&self) -> Result<bool> {
         let (point, published) = (self.point(), self.shared.published.load_full());
         let (stored, shown) = (Transactions::load(&self.engine, point)?, self.parts());
+        // Fails if apply has advanced meanwhile, which would make the comparison meaningless.
         self.check_settled(point, &published)?;
         let Transactions { parts, decisions, .. } = &published.transactions;
         Ok(stored.parts == *parts && stored.parts == shown && stored.decisions == *decisions)

@@ -36,6 +36,8 @@ impl Reader {
     pub fn size(&self, start: &Bytes, at: At) -> Result<SizePage> {
         let stored_bytes = self.engine.stats().held_bytes();
         self.read_at(at, |view| {
+            // The size maintained for a quota is valid only if no split has changed the range's
+            // span (its interval of key hashes) since it was counted.
             let counted = self.exact_count().filter(|counted| counted.span == view.config.span);
             if start.is_empty()
                 && let Some(Counted { live, .. }) = counted
@@ -46,7 +48,9 @@ impl Reader {
             let mut read = 0;
             let keys = interval(start, &Bytes::new());
             let scan = self.engine.scan(Family::Data, keys, view.point, false)?;
+            // Stops if the caller cancels the read.
             scan.while_wanted(self.is_wanted.clone()).visit_lengths(|key, record_bytes| {
+                // After a split, the engine may still have keys of the other half.
                 if view.config.owns(key) {
                     page.live.add(key, record_bytes);
                 }

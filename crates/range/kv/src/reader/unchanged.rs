@@ -5,6 +5,9 @@
 //! point*: its revision, and the time of its replicated clock. The second calls
 //! [`Reader::is_unchanged`] in each range. If nothing has changed, all values were current at one
 //! moment between the rounds.
+//!
+//! A `View` is the state of the range at one read point. A key with a TTL is hidden once the clock
+//! passes its expiry, and is removed later. The *expiry index* lists these keys by time.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
@@ -61,7 +64,8 @@ impl Reader {
                     return Ok(false);
                 }
                 // The expiry index has no history, so it lacks a key whose expiry was applied just
-                // now. Search the changes up to the last such removal for it.
+                // now. Search the changes for it, up to `indexed_since`, the revision of the last
+                // removal from the index.
                 upto = upto.max(Revision(self.shared.indexed_since.load(Ordering::SeqCst)));
             }
             Ok(!self.may_have_versions(keys, since, upto)?)

@@ -1,6 +1,9 @@
 //! Validates the sizes in operations on users and roles, before they are proposed to Raft.
 //!
 //! Everything for which etcd has an error of its own is checked later, by apply.
+//!
+//! `at_most` and `at_least` check a named quantity against its limit, and `rule` fails with the
+//! given message. An `AuthSet` has all users and roles of a keyspace, for an import.
 
 use std::collections::BTreeSet;
 

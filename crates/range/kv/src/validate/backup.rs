@@ -3,6 +3,9 @@
 //! `Mark` retains a revision for a backup schedule (its *holder*), `Import` loads saved data, and
 //! `Advance` raises the revision to a minimum, its *floor*. Each import has a *cursor*, its
 //! position in the data, and names the previous cursor in `after`.
+//!
+//! An import either adds single records of users and roles (`auth`), or replaces all of them
+//! (`auth_set`). Its `token_key` is the random key that will sign their tokens.
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::millis;

@@ -7,6 +7,10 @@
 //! An ordinary write waits outside the log until the *holder*, the attempt that has the claim,
 //! finishes. `Prepare` and `Decide` follow wait-die: an older attempt waits, and a younger one
 //! *gives way*, which aborts it.
+//!
+//! A command is a batch of *items* (single operations). A `Waiter` is one request's place in the
+//! FIFO queue of a claim, and `in_order` keeps that order while the request joins its next queue. A
+//! *vote* is the outcome of a `Prepare`, and a *step* is any of the three commands.
 
 use std::borrow::Cow;
 use std::sync::Arc;

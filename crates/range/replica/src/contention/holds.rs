@@ -8,6 +8,10 @@
 //!   and waits until the committed ones have finished in all their ranges.
 //! * A split rejects `Prepare`s, and waits until the range stores no *part* (prepared share) of a
 //!   transaction.
+//!
+//! `Contention` tracks the requests of a replica that compete for keys. Its `State` lists the
+//! *activities* in progress, each until its `Ticket` is dropped: commands in flight, and holds.
+//! `Activity::Drain` is the hold of a cut.
 
 use std::time::Duration;
 
@@ -35,7 +39,7 @@ pub struct DecisionHold {
 }
 
 impl Replica {
-    /// Holds back `Decide`s, at most `until` then. All other commands pass.
+    /// Holds back `Decide`s, until the deadline `until` at the latest. All other commands pass.
     pub fn hold_decisions(&self, until: Deadline) -> DecisionHold {
         DecisionHold { _ticket: self.inner.begin(Activity::Drain(until)) }
     }

@@ -69,7 +69,8 @@ struct State {
     failed_split_hold: Duration,
 }
 
-/// Something in progress that attempts, cuts or splits have to respect.
+/// Something in progress that attempts, cuts or splits have to respect. A *cut* takes a consistent
+/// state of all ranges (shards), and a *split* divides one range in two.
 enum Activity {
     /// A `Prepare` is in flight.
     Prepare(Attempt, Arc<Claims>),
@@ -86,7 +87,8 @@ struct Queued {
     claims: Arc<Claims>,
     /// `None` for a read or a write, which sorts before all attempts.
     attempt: Option<Attempt>,
-    /// The time until which even the `Prepare`s of other keys give way.
+    /// Set for a read or write that has had to wait repeatedly: the time until which even the
+    /// `Prepare`s of other keys give way, so that it does not starve.
     starving_until: Option<Deadline>,
 }
 

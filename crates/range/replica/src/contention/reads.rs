@@ -75,7 +75,8 @@ impl Replica {
         // `holders` are the IDs of the commit attempts whose parts block the read.
         let (mut rounds, mut holders) = (0, Vec::new());
         loop {
-            // It fails while a snapshot replaces the state.
+            // It fails while a snapshot replaces the state. `CutOff` means that this replica is not
+            // keeping up with a leader.
             let (point, parts) =
                 self.reader().point_with_parts().map_err(|_| Interruption::CutOff)?;
             // A snapshot can end a wait although the part is still stored afterwards.
@@ -101,11 +102,14 @@ impl Replica {
                 return Err(ReadError::NotLeader { leader: self.leader().leader });
             }
             for &holder in &holders {
+                // Enters the holder's wait queue, with a payload of 0 bytes. If `is_queued`,
+                // `Prepare`s that conflict with `claims` are rejected in favour of this read.
                 waiter.join(holder, 0, is_queued.then(|| (claims.clone(), None)))?;
                 while !waiter.wait().await? {}
             }
             rounds += 1;
-            // Both are for simulations: they record a rare state, and may pause the task here.
+            // For simulations, `sometimes!` records a rare state, and `stall_point` may pause the
+            // task. `in_order` lets the next waiter of the queue proceed.
             sometimes!(READ_WAITED_FOR_CLAIM);
             waiter.in_order(stall_point("read has waited for claims")).await;
         }

@@ -127,6 +127,7 @@ impl Leadership {
         // An entry from the future shows that the clocks cannot determine its age.
         let by_wall = (wall + self.timings.clock_offset_max).checked_sub(stamped);
         let by_wall = by_wall.map_or(wall, |_| wall.saturating_sub(stamped));
+        // `unwritten_for` is the time since the last command that was applied here.
         by_wall.max(self.unwritten_for().min(wall))
     }
 

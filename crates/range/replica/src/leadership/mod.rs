@@ -86,12 +86,13 @@ pub(crate) struct Leadership {
     last_stamp: Box<LookUpStamp>,
     /// The nodes of the voters, this one included.
     members: Mutex<Vec<NodeId>>,
-    /// A lock, because leadership changes on another task than the one that stamps; never held
-    /// across an await.
+    /// Range time as far as this replica knows it. A lock, because leadership changes on another
+    /// task than the one that stamps; never held across an await.
     times: Mutex<Times>,
-    /// Notified when a clock that had to wait starts.
+    /// Notified when range time starts to run at a new leader, which may first have to wait for the
+    /// nodes to agree on the wall time.
     started: Notify,
-    /// Range clock and monotonic time of the last apply, from which a new leader starts if it has
+    /// Range time and monotonic time of the last apply, from which a new leader starts if it has
     /// received no other leader's range time.
     applied_clock_ms: AtomicU64,
     applied_at_nanos: AtomicU64,

@@ -65,7 +65,7 @@ impl Growth {
         Self { sample, refused, overload_milli, is_system }
     }
 
-    /// Returns the last result; if that was a refusal, samples again.
+    /// Returns the last sampled overload in thousandths; after a refusal, samples again.
     pub(super) fn check(&self) -> Result<u32, NoGrowth> {
         if self.refused.load(Ordering::Relaxed) {
             self.resample()
@@ -104,12 +104,13 @@ pub fn grows(command: &Command) -> bool {
         | Operation::Increment(_)
         | Operation::LeaseGrant(_)
         | Operation::LockAcquire(_) => true,
-        // An import without records only reads or replaces the cursor of its range.
+        // An import (of a restore) without records only reads or replaces its stored position.
         Operation::Import(import) => {
             !import.versions.is_empty() || !import.leases.is_empty() || import.has_users()
         }
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
+        // `share` is what this range executes of a transaction across ranges.
         Operation::Prepare(prepare) => prepare.share.txn.stores(),
         Operation::Decide(decide) => decide.share.txn.stores(),
         // `Prepare` to `Replay` are the steps of two-phase commit. The data of a `Finish` was
@@ -133,6 +134,7 @@ pub fn grows(command: &Command) -> bool {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        // `Mark` to `Advance` are the bookkeeping of backups and restores. They add no keys.
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_) | Operation::DigestLeases(_) | Operation::ConfirmLeases(_)
         | Operation::Suspend(_)

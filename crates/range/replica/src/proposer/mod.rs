@@ -13,6 +13,10 @@
 //!
 //! A deadline can pass at any point. If the packer has not taken the command yet, the caller
 //! withdraws it, and knows that it was not executed. Otherwise the outcome is unknown.
+//!
+//! A *range* is the shard that the replica belongs to. `gate` pauses its writes so that a backup
+//! can record a consistent revision (a *mark*) in all ranges. `growth` decides whether commands
+//! that add data are accepted.
 
 mod gate;
 mod growth;

@@ -4,6 +4,10 @@
 //! thread has nothing else to do, or at most a moment, and then puts all queued commands into one
 //! entry. Only a few entries are in flight at once, and commands that arrive meanwhile wait for the
 //! next. Batches thus grow with the load, and a single client never waits for a timer.
+//!
+//! The *proposer* is the other end of the queue, where callers submit a `Proposal`: a command with
+//! the channel for its outcome. The timestamp of an entry advances the replicated clock by which
+//! TTLs expire. The *journal* is the node's write-ahead log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -122,7 +126,8 @@ impl Batch {
         Encoded(envelope)
     }
 
-    /// Returns the number of entries that may be in flight after this one.
+    /// Returns the number of entries that may be in flight after this one. An entry has a fixed
+    /// cost, so behind a small one the next commands wait and share an entry.
     fn entries_max(&self) -> usize {
         let is_worth_it = self.count >= COMMANDS_WORTH || self.bytes >= BYTES_WORTH;
         if is_worth_it { ENTRIES_IN_FLIGHT_MAX } else { 1 }

@@ -9,6 +9,9 @@
 //! *sleeps*: it stops openraft's heartbeats, and its node sends one *shared heartbeat* for many
 //! ranges instead. openraft would take that leader for one without responses, and hold back the
 //! heartbeats that wake its range.
+//!
+//! The *lease* is the time after a quorum's acknowledgement in which its members elect no other
+//! leader. A *replication session* is the stream of appends to one follower.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -58,8 +58,8 @@ impl DiskWait {
         (DISK_SILENCE_MAX + 2 * self.last_write()).min(SLOW_DISK_SILENCE_MAX)
     }
 
-    /// Returns the latency of the last write. As a measurement, it may extend waits but never a
-    /// lease.
+    /// Returns the latency of the last write. It may extend timeouts, but never a leader's
+    /// lease, whose safety must not depend on a measurement.
     fn last_write(&self) -> Duration {
         Duration::from_nanos(self.write_nanos.load(Ordering::Relaxed))
     }

@@ -1,5 +1,10 @@
 //! Tests that apply waits for no read of a client, and that neither a long batch nor a follower
 //! that lags holds up anything else of the node.
+//!
+//! The *reactor* is the single-threaded runtime that replicas share, so slow work belongs in thread
+//! pools. `machine.pool` serves the reads of clients. Apply has its own pools: `reads` for the keys
+//! that a batch of entries needs, `long` for batches that touch many keys, and `bulk` for those
+//! above the default limits. `Stores` opens a Raft log and a state machine on a simulated disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -51,6 +51,7 @@ pub(crate) struct LogStore {
     pub(crate) group: GroupId,
     /// The last appended, synced and committed indexes.
     pub(crate) tail: Arc<Tail>,
+    /// Decides whether a storage error stops the replica or the process.
     pub(crate) health: Arc<Health>,
     /// Times the waits for the disk, to detect one that hangs.
     pub(crate) disk_wait: Arc<DiskWait>,

@@ -1,4 +1,6 @@
-//! openraft's interfaces as this crate implements them: types, storage and network.
+//! openraft's interfaces as this crate implements them: types, storage and network. A *lease* is
+//! the time for which followers promise to elect no other leader, and a *replication session* is
+//! the stream of appends from a leader to one follower.
 //!
 //! The version of openraft is pinned, because this crate compensates for these details. Each has a
 //! test in `tests/long`.

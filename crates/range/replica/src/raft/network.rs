@@ -4,7 +4,9 @@
 //! replication *session* (a pipelined stream of appends), single heartbeats, or snapshots.
 //!
 //! This module also decides how long the log is kept for a follower that lags or receives a
-//! snapshot. All ranges of the node share one log, the *journal*, so one range must not fill it.
+//! snapshot. All ranges (shards) of the node share one log, the *journal*, so one range must not
+//! fill it. A `GroupId` identifies one replica's log in it. The *engine* stores the applied data,
+//! and the log may be purged up to its durable point.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -77,6 +79,7 @@ pub(crate) struct NetworkShared {
     pub(crate) journal: Arc<Journal>,
     pub(crate) engine: Arc<Engine>,
     pub(crate) timings: Timings,
+    /// Tracks how long the replica waits for the disk.
     pub(crate) disk_wait: Arc<DiskWait>,
     /// The last term whose leader began a leadership transfer, and until when the successor is
     /// awaited. A lock, since transfers begin on any thread.
@@ -143,6 +146,7 @@ impl NetworkShared {
     /// from being reused: writes are refused at nine tenths.
     pub(crate) fn may_hold_log(&self) -> bool {
         let is_filling = self.journal.usage() > self.journal.limit() / 4 * 3;
+        // `pins` are the replicas that keep the oldest segment from being reused.
         let is_pin = || self.journal.pins().iter().any(|(group, _)| *group == self.group());
         self.journal.accepts_writes() && !(is_filling && is_pin())
     }

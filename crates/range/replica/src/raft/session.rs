@@ -29,7 +29,8 @@ use crate::traffic::Traffic;
 /// Longest time until a follower learns of a commit, even if nothing there waits for it, or if
 /// entries are in flight that cannot be committed. It may apply the commit a little later.
 const COMMIT_HELD_MAX: Duration = Duration::from_millis(100);
-/// Interval between the moments at which commits are sent that have waited for half as long.
+/// Interval of the ticks at which held-back commits are sent, once they have waited for half of
+/// [`COMMIT_HELD_MAX`].
 const COMMITS_EVERY_MS: u64 = 50;
 /// Interval at which a session that waits for responses checks whether it should continue.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -63,6 +64,7 @@ pub(crate) struct SessionStream<S> {
     subscription: Subscription,
     /// The leader's clock by which data expires. Every request carries its time.
     time: LeaderClock,
+    /// The replica's traffic counters.
     traffic: Arc<Traffic>,
     /// The timer of a held-back commit. It runs while openraft is not polled for requests.
     held: Alarm,
@@ -126,8 +128,8 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         if self.first.is_some() || self.subscription.has_entries(self.sent, context.waker()) {
             return true;
         }
-        // The commit index, if the whole log is committed. The follower reports whether it can
-        // wait.
+        // `settled` is the commit index if the whole log is committed. It is sent at once unless
+        // the follower has reported that nothing there waits for commits (`can_wait`).
         let committed = self.subscription.settled();
         if committed.is_some_and(|committed| !self.subscription.can_wait() || committed <= self.due)
         {

@@ -42,10 +42,10 @@ use crate::error::{Error, Result};
 use crate::raft::reopened::reopen;
 use crate::raft::snapshot::Staged;
 
-/// Time for which received parts wait for their sender to come back.
+/// Time for which a partly received snapshot waits for its sender to come back.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-/// The same for parts that the replica does not need any more, because it has applied the log up to
-/// there, and whose transfer has ended.
+/// The same once its transfer has ended and the replica no longer needs it, because it has applied
+/// the log up to the snapshot.
 const OBSOLETE_MAX: Duration = Duration::from_secs(5);
 /// Bytes that are read back in one step.
 const STEP_BYTES: u64 = 2 << 20;
@@ -105,6 +105,7 @@ fn remove_if_there(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// A snapshot that has arrived in part.
 struct Partial {
+    /// The storage engine's writer of the received files.
     staging: Staging,
     dir: StagingDir,
     manifest: Bytes,

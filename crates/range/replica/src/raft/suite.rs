@@ -1,4 +1,8 @@
 //! openraft's own storage suite on the real adapter, on the real and the simulated disk.
+//!
+//! The adapter implements openraft's log store on the *journal* (the node's write-ahead log), and
+//! its state machine on `kv` and the LSM engine. `Suited` wraps that state machine for the suite,
+//! which applies logs with gaps and installs snapshots without sending them.
 
 use std::io;
 use std::path::PathBuf;
@@ -60,6 +64,7 @@ impl Drop for Guard {
     }
 }
 
+/// Builds a fresh log store and state machine for each test, in numbered directories under `root`.
 pub(super) struct Stores {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) root: PathBuf,

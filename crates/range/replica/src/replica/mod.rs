@@ -59,6 +59,7 @@ pub struct Replica {
 /// State shared by the handle and the tasks of a replica.
 pub(crate) struct Inner {
     pub(crate) options: ReplicaOptions,
+    /// The range and replica IDs, which identify its log in the journal.
     pub(crate) group: GroupId,
     /// The write-ahead log that all replicas of the node share.
     pub(crate) journal: Arc<Journal>,
@@ -78,13 +79,17 @@ pub(crate) struct Inner {
     tasks: Tasks,
     /// The clock and randomness for openraft's tasks.
     pub(crate) context: Arc<Context>,
+    /// The handle of openraft.
     pub(crate) raft: Group,
+    /// The state machine, which applies committed entries.
     pub(crate) state: SharedMachine,
     pub(crate) reader: Reader,
     /// The applied index, and the other results of apply.
     pub(crate) progress: Arc<Progress>,
     pub(crate) leadership: Arc<Leadership>,
+    /// Handles storage errors, and records why the replica has stopped.
     pub(crate) health: Arc<Health>,
+    /// Times the writes to the log, to distinguish a slow disk from one that hangs.
     pub(crate) disk_wait: Arc<DiskWait>,
     /// Detects that this replica applies nothing of what its group has committed.
     pub(crate) standstill: Standstill,
@@ -100,7 +105,9 @@ pub(crate) struct Inner {
     pub(crate) lease_rounds: Rounds,
     /// The staleness bounds that these confirmations have proven for follower reads.
     pub(crate) proofs: Arc<Proofs>,
+    /// Whether follower reads arrive, so that such bounds are worth proving.
     pub(crate) follower_reads: FollowerReads,
+    /// The renewals of clients' leases (TTLs that several keys share) that are in flight.
     pub(crate) renewals: Renewals,
     /// Time of the leader's last message, monotonic nanoseconds.
     pub(crate) heard_at_nanos: AtomicU64,

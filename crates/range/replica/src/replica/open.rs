@@ -54,9 +54,13 @@ use crate::{background, elections};
 
 /// The receiving ends of the callers' queues, for the tasks.
 struct Queues {
+    /// Commands to append to the log.
     proposals: mpsc::Receiver<Box<crate::proposer::Proposal>>,
+    /// Reads that wait for a *round*, in which a quorum confirms the leader.
     reads: mpsc::Receiver<crate::rounds::Responder>,
+    /// Reads that may rely on the leader lease instead.
     lease_reads: mpsc::Receiver<crate::rounds::Responder>,
+    /// Renewals of clients' leases (TTLs that several keys share).
     renewal_requests: mpsc::Receiver<Box<RenewalRequest>>,
 }
 
@@ -75,8 +79,8 @@ impl Replica {
     }
 
     /// Opens the child of a split like [`Replica::open`], after [`StagedSeed::install`] has stopped
-    /// it. It keeps its vote, and campaigns at once if its parent leads. `heritage` has that role
-    /// and the parent's clock.
+    /// it. It keeps its vote, and campaigns at once if its parent leads. `heritage` says whether
+    /// that is the case, and has the parent's clock.
     ///
     /// # Errors
     /// Those of [`Replica::open`].
@@ -133,7 +137,8 @@ impl Replica {
     }
 }
 
-/// Reads the applied state with its health, and prepares the log for openraft.
+/// Reads the applied state, and prepares the log for openraft. Also returns the replica's `Health`,
+/// which handles its storage errors and records why it has stopped.
 async fn recover(
     options: &ReplicaOptions,
     deps: &Deps,

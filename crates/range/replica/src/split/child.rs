@@ -4,6 +4,10 @@
 //! membership then, so it never campaigns, but it votes. It is later restarted with its *seed*: the
 //! parent's state just before the `Split` entry. The seed's log position is (term 0, leader 0,
 //! index of the `Split`), which precedes every entry of the child's own leaders.
+//!
+//! A *range* is a shard with its own Raft group. The *journal* is the node's write-ahead log, and
+//! the *engine* stores the applied state. `network.tail` caches the last appended and committed log
+//! indexes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,8 +51,8 @@ impl Inner {
         self.options.is_child && self.network.tail.end() == 0 && self.reader.point().index.0 == 0
     }
 
-    /// Whether entries and snapshots have to wait, because the seed is likely to come. The time for
-    /// that counts from the first call.
+    /// Whether entries and snapshots have to wait, because the seed is likely to come: the parent
+    /// runs on this node, and has not yet passed the split. The timeout counts from the first call.
     ///
     /// Entries wait as well: a leader that has learned that the log is empty insists on a snapshot,
     /// even after the seed.
@@ -81,6 +85,7 @@ pub(crate) async fn lead_first(inner: Arc<Inner>) {
         return;
     }
     let deadline = Deadline::after(inner.options.timings.election_max);
+    // `heard_at_nanos` is 0 until a message of another leader arrives.
     while !deadline.has_passed() && inner.heard_at_nanos.load(Ordering::Acquire) == 0 {
         sleep(RETRY_PAUSE).await;
         let has_committed = inner.network.tail.last_committed() > seed;

@@ -8,6 +8,10 @@
 //!
 //! The restriction ends when the map has the child, and needs no further entry of the parent.
 //! Committing such an entry could need the very replica that waits for a snapshot.
+//!
+//! A replica's `lineage` is its split history, and names the child of its latest split. `Tail`
+//! tracks the last appended and committed log indexes; its `splits_end` is an index after which the
+//! log has no `Split`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -107,6 +107,7 @@ impl Replica {
     /// the range. False if no split did.
     pub fn has_committed_since_birth(&self) -> bool {
         let applied = *self.inner.progress.applied.borrow();
+        // `birth` is the `Split` entry that created the range.
         self.inner.reader.lineage().birth.is_some_and(|birth| applied > birth.index.0)
     }
 
@@ -140,6 +141,7 @@ impl Replica {
                     return;
                 }
                 let written = engine.read_point().index;
+                // Makes the active memtable immutable, and wakes the threads that flush it.
                 engine.seal();
                 (self.inner.engine_work)();
                 while engine.durable_point().index < written {

@@ -74,6 +74,7 @@ pub struct Seeding {
     before: ReadPoint,
     engine: Arc<Engine>,
     journal: Arc<Journal>,
+    /// Threads that may wait for the disk.
     pool: Pool,
     leadership: Arc<Leadership>,
     clock: Arc<dyn Clock>,
@@ -82,6 +83,7 @@ pub struct Seeding {
 
 /// Links to the files of a parent, beside the engine of its child. Dropping this removes them.
 pub struct StagedSeed {
+    /// The staged links, which are durable and verified.
     files: Verified,
     dir: StagingDir,
     /// The parent's clock (by which data expires), from which the child continues.
@@ -141,6 +143,7 @@ impl Machine {
     /// Returns an attempt; `None` if the `Split` will be refused, or has no child on this node.
     pub(crate) async fn seeding(&self, entry: &LogEntry) -> Result<Option<Seeding>> {
         let (state, next) = (self.state.clone(), entry.clone());
+        // `with_patience` lets the read wait for a file descriptor if none is free.
         let read = move || with_patience(|| state.with(|state| state.seed(&next)));
         let seed = self.pool.run(read).await.map_err(stopped)?.map_err(stopped)?;
         let Some(seed) = seed.map_err(Error::Machine)? else { return Ok(None) };

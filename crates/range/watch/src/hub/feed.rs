@@ -5,6 +5,10 @@
 //! history in the storage engine.
 //!
 //! Unlike a channel, it allocates no slots before the first event: most watches are idle.
+//!
+//! A `Share` is the events of one revision, which all watches reference without copying, and the
+//! bytes that they count for in this buffer. `Pending` is an item in the buffer: such a revision,
+//! or a progress report.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Wakes the requests that wait for a lock.
 //!
-//! A request registers here before it proposes to acquire the lock. When the replica later applies
-//! an entry that grants the lock to that owner, it publishes the grant to its [`Hub`], which wakes
-//! the request.
+//! The locks are those that clients acquire by name. The [`Hub`] distributes the changes that one
+//! replica applies to its watches and waiters. A request registers here before it proposes to
+//! acquire the lock. When the replica later applies an entry that grants the lock to that owner,
+//! the hub wakes the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use tokio::sync::oneshot;
 use super::Hub;
 use crate::WatchError;
 
-/// Maximum number of waiters per range (shard).
+/// Maximum number of waiters per range (shard). The factor lets one range that may split accept as
+/// many as the eight ranges of a keyspace that never splits.
 const GRANT_WAITERS_MAX: usize = 100_000 * SPLITTABLE_FACTOR;
 
 impl Hub {

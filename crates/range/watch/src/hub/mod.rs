@@ -10,7 +10,8 @@
 //! 4. Once the watch has reached the hub's latest revision, it registers a new feed.
 //!
 //! [`stream`] switches between the two modes. [`lock_waiters`] wakes the requests that wait for
-//! locks.
+//! locks. A `ReadPoint` is a state of the replica: its revision, log index and clock. To *publish*
+//! changes is to pass them to the hub once they are applied.
 //!
 //! Owns: the watches and their filters, the bounded buffer of each watch.
 //! Invariants:

@@ -6,7 +6,8 @@
 //! under the hub's lock, and only if nothing newer was published, so no revision is missed.
 //!
 //! A watch is tied to one *epoch* of its range (shard). A split increases the epoch, and so cancels
-//! the watch. To load a large revision, a watch needs one of the node's few memory *slots*.
+//! the watch. A *suspended* range rejects clients, as during a restore. To load a large revision, a
+//! watch needs one of the node's few memory *slots*.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -85,8 +86,8 @@ pub struct WatchStream {
 }
 
 impl Hub {
-    /// Starts a watch on the keys that the range has now, or at the epoch for which `reader` is
-    /// [planned](Reader::planned_for).
+    /// Starts a watch on the keys that the range has now, or at the epoch to which the caller has
+    /// restricted `reader` with `Reader::planned_for`.
     ///
     /// # Errors
     /// [`WatchError::Split`] if the range is at another epoch, or has lost the watched key in a

@@ -63,7 +63,7 @@ struct Range<'a> {
 struct Replica {
     node: u64,
     voter: bool,
-    /// Whether it lacks entries, or does not sync.
+    /// Whether it lacks log entries, or is a voter that does not acknowledge writes.
     behind: bool,
 }
 

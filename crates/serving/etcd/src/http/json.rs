@@ -93,11 +93,13 @@ fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<HeldReserva
     let writing = contain(Box::pin(async move { write_pieces(&mut reader, pieces, &text).await }));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
+            // `Defect` is the error for a panic, which `contain` has caught.
             // The client learns from the missing end that the response is incomplete.
             let _ = on_panic.send(Err(crate::error_of(&ApiError::Defect(request)))).await;
         }
     });
     let text = tonic::body::Body::new(Body::from_stream(ReceiverStream::new(receiver)));
+    // A `PacedBody` is dropped if it is large and the client stops reading.
     Body::new(PacedBody::new(text, held))
 }
 

@@ -2,6 +2,10 @@
 //!
 //! They are served on the node's HTTP port. They are also served beside gRPC on every client port,
 //! for the keyspace of the connection, because JSON clients use the addresses in the member list.
+//!
+//! A *keyspace* is a named set of keys, which etcd clients see as one etcd cluster. `Reactors` are
+//! threads with an async runtime each. `common_routes` are the pages of every kind of port, and
+//! `member_routes` adds `/metrics`, `/livez` and `/readyz`, as an etcd member has them.
 
 mod json;
 mod paths;

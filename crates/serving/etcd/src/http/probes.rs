@@ -5,6 +5,9 @@
 //!
 //! [`Pages`] is the shared state of etcd's HTTP endpoints. A [`Target`] is the keyspace and the
 //! caller of one probe.
+//!
+//! The `gateway` routes requests to ranges (shards), and knows the state of this node. A
+//! *suspended* keyspace rejects all clients, as during a restore.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -101,7 +104,7 @@ pub(super) async fn checks(
     for (_, name, check) in checks {
         let result = match &target {
             Ok(target) => target.check(check).await,
-            // A restart would only prolong the recovery.
+            // The node is still starting, and a restart would only prolong that.
             Err(_) if check == Check::Threads => Ok(()),
             Err(starting) => Err((*starting).to_owned()),
         };

@@ -5,6 +5,8 @@
 //!
 //! [`Pages`] is the shared state of etcd's HTTP endpoints. A [`Target`] is the keyspace and the
 //! caller of one scrape.
+//!
+//! The *gateway* is the part of a node that authorizes and routes requests.
 
 use std::sync::Arc;
 
@@ -29,6 +31,8 @@ type Scrape = Result<Response, (StatusCode, &'static str)>;
 
 /// Serves the metrics of the connection's keyspace.
 pub(super) async fn of_one(State(pages): State<Arc<Pages>>, head: Parts) -> Scrape {
+    // `is_published`: the operator has opened these metrics to everyone on this port. `call` has
+    // the caller's identity and the deadline.
     let Target { gateway, keyspace, is_published, call } =
         pages.target(&head).map_err(unavailable)?;
     let keyspace = gateway.known_map().keyspace(keyspace).ok().cloned();
@@ -43,6 +47,7 @@ pub(super) async fn of_one(State(pages): State<Arc<Pages>>, head: Parts) -> Scra
 /// Serves the metrics of all etcd keyspaces that the caller may see.
 pub(super) async fn of_all(State(pages): State<Arc<Pages>>, head: Parts) -> Scrape {
     let Target { gateway, call, .. } = pages.target(&head).map_err(unavailable)?;
+    // `Public` leaves out the tenants.
     let scope = if gateway.may_monitor_all(&call.identity) { Scope::All } else { Scope::Public };
     render(&pages, gateway.clone(), scope).await
 }
@@ -55,6 +60,7 @@ async fn render(pages: &Pages, gateway: Gateway, scope: Scope) -> Scrape {
         (kind, metrics::render(&gateway, &options, &scope)).into_response()
     };
     let thread = pages.threads.metrics().next_handle();
+    // `contain` turns a panic into an error. `Serving` cancels the task if the scrape is dropped.
     let mut serving = Serving(spawn_on(thread, contain(Box::pin(page))));
     let served = (&mut serving.0).await.map_err(|_| unavailable("the node is stopping"))?;
     Ok(served.unwrap_or_else(|panicked| {

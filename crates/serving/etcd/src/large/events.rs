@@ -5,6 +5,9 @@
 //! their event. The keys of such a bulk deletion arrive packed into *runs*, each one event for many
 //! keys, and are unpacked a few at a time. As for [other large responses](super), a first pass
 //! measures the parts of the message, and a second pass produces them.
+//!
+//! A *part* is a group of events encoded at one time. If the client allows *fragments* (etcd's
+//! way to divide a watch response), each part is a message of its own.
 
 use std::ops::Range;
 

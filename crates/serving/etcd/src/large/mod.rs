@@ -15,7 +15,8 @@
 //! which returns no entries.
 //!
 //! The `hold_*` methods of the gateway reserve memory in the node's budget for responses, and
-//! `held` is such a reservation.
+//! `held` is such a reservation. A `Form` is the type of message in which the client expects the
+//! result. A `Scan` divides a range into reads, and a `Page` is the result of one.
 //!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
@@ -73,6 +74,7 @@ impl<T> Reply<T> {
             Self::Whole(message, held) => with_reservation((convert(message), held)),
             Self::Long(message) => {
                 let mut response = Response::new(convert(T::default()));
+                // Tells the transport to send `message` as the body.
                 Splice::replace(&mut response, message);
                 response
             }

@@ -6,6 +6,9 @@
 //!
 //! A [`Layout`] lists the parts of the encoded response with their lengths. The second pass reads
 //! and sends them.
+//!
+//! A `Reader` reads the entries in pages, and a `Sorter` sorts those that are not requested in key
+//! order. *Spare* memory is taken from the node's response budget without waiting for it.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -133,6 +136,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the response to a range, whose header and count are in `counted`.
+    /// `first` is its first page, if that has already been read.
     pub async fn range(
         &mut self,
         range: &EtcdRange,

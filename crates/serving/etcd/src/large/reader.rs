@@ -3,6 +3,8 @@
 //! A first pass measures the response, and a second pass sends it. All reads are pinned to the
 //! revision that the request has seen, so both passes get the same entries. As in etcd, a *range*
 //! is a read of an interval, except in `Header.range`, which is the keyspace's shard.
+//!
+//! `only` wraps a range in a transaction with one step. `Failure` is an error for the etcd client.
 
 use std::time::Duration;
 
@@ -115,7 +117,7 @@ impl Reader {
         Ok(found)
     }
 
-    /// Gives a range without a revision the one before the request's own changes.
+    /// Pins a range that specifies no revision to the revision before the request's own changes.
     fn pinned(&self, range: EtcdRange) -> EtcdRange {
         let before = self.header.revision.0.cast_signed() - i64::from(self.has_changed);
         EtcdRange { revision: if range.revision > 0 { range.revision } else { before }, ..range }
@@ -125,7 +127,7 @@ impl Reader {
         let mut context = self.context.clone();
         context.call.deadline = self.deadline();
         let Header { range, revision, .. } = self.header;
-        // Any replica may respond once it has applied this revision.
+        // The read is serializable: any replica may respond once it has applied this revision.
         let min_points = vec![(range, Point { revision, clock_ms: 0 })];
         // The rate limit does not delay these reads, because other responses wait for the memory.
         let read = ReadOptions { min_points, is_admitted: true, ..read_options(true) };

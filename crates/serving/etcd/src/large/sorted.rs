@@ -4,8 +4,9 @@
 //! Sorting by value needs the values too.
 //!
 //! The first pass builds the [`Layout`] of the response: its parts, each with a [`Measure`]
-//! (encoded length and hash). A *range* is a read of an interval. *Spare* memory is taken from the
-//! node's budget for responses without waiting, and only while half of that stays free.
+//! (encoded length and hash). A *range* is a read of an interval, and `Stop` is the reason why a
+//! pass ends early. *Spare* memory is taken from the node's budget for responses without waiting,
+//! and only while half of that stays free.
 
 use std::borrow::Borrow;
 
@@ -64,8 +65,10 @@ impl Sorter {
                 let keys = entries.map(|entry| entry.key).collect();
                 Source::Keys { keys, revision: range.revision }
             };
+            // The part is encoded only when it is sent. `RANGE_KVS` is its protobuf field number.
             layout.defer(RANGE_KVS, source, measure);
         }
+        // Keeps the memory reserved until these parts have been sent.
         layout.hold(held);
         Ok(more)
     }
@@ -130,6 +133,7 @@ fn returned(range: &EtcdRange, entry: Entry) -> Entry {
     if range.keys_only { Entry { value: Bytes::new(), ..entry } } else { entry }
 }
 
+/// Returns the memory that the rows count for, in bytes.
 fn weight(rows: &[Row]) -> usize {
     rows.iter().map(|row| row.entry.weight()).sum()
 }

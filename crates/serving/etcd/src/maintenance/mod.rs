@@ -5,6 +5,10 @@
 //! keyspace's replicated state until they are cleared. Problems of the node that receives the
 //! request (its disk is full, its replica is damaged) are reported beside them, and disappear with
 //! their cause.
+//!
+//! The `gateway` routes requests to replicas. `context` extracts the caller, deadline and keyspace
+//! of a request, and `context_with_role` also checks the caller's role. `done` counts a result in
+//! the metrics, and converts it for gRPC.
 
 mod mark;
 mod snapshot;

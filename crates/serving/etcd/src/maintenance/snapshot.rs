@@ -97,6 +97,7 @@ async fn lay_out(
     let request = RequestId::current_or_new();
     // The thread owns the reservation, because it keeps the index even if the request is canceled.
     let work = move || (index.finish(&leases, &auth), memory);
+    // `contained` turns a panic into an error of this request.
     thread("snapshot", move || drop(sender.send(contained(request, work))))
         .map_err(|error| failed(error.to_string()))?;
     let finished = receiver.await.map_err(|error| failed(error.to_string()))?;

@@ -4,6 +4,9 @@
 //! identity, within the rate limit of the keyspace. If a client compacts the revision meanwhile,
 //! the keys that have changed since come from a [`Mark`], which retains their old versions
 //! ("kept").
+//!
+//! A *mark* is a revision whose data the shard retains for backups, despite compaction. `Wanted` is
+//! a key from the first pass whose value the writer of the snapshot file needs next.
 
 use std::time::Duration;
 

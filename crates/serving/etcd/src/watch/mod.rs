@@ -8,6 +8,10 @@
 //! If only this node can no longer serve a watch, the whole stream ends. Clients then open another
 //! stream on another node, and resume where they were.
 //!
+//! An *item* is one thing that a watch yields, such as a batch of events or a progress report. A
+//! progress report says that all events up to a revision were delivered. The *JSON gateway* is
+//! etcd's HTTP API, whose requests are marked as `Translated`.
+//!
 //! Invariants:
 //! * The response that a watch was created precedes all its other responses, and none follows the
 //!   response that it has ended.
@@ -126,7 +130,8 @@ struct Multiplexer {
     woken: ReadyQueue<i64>,
     /// Items since the last check for requests.
     items_in_a_row: usize,
-    /// Each increment requests a progress report from the watches without their own channel.
+    /// Each increment requests a progress report from the watches without periodic notifications.
+    /// Those with them have their own channel.
     progress_requests: watch::Sender<u64>,
     /// The next id for a watch whose id the server chooses, unless it is taken.
     next_id: i64,

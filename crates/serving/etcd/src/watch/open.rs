@@ -65,7 +65,7 @@ impl RequestedWatch {
             previous: create.prev_kv,
             no_puts,
             no_deletes,
-            // etcd's clients resume by revision.
+            // etcd's clients resume by revision, so items need no resume tokens.
             no_tokens: true,
             ..Watch::default()
         };
@@ -145,6 +145,7 @@ pub(super) struct OpenWatch {
     waker: ReadyWaker<i64>,
     /// Builds the headers of its responses.
     pub builder: ResponseBuilder,
+    /// The metrics, which count the open watches.
     observer: Arc<dyn Observer>,
     /// Each increment requests a progress report; `None` unless the watch wants periodic
     /// notifications.

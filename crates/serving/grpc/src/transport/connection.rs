@@ -2,6 +2,11 @@
 //!
 //! This replaces tonic's server, which clones the whole [`Port`] for each request, and boxes its
 //! future and its response once more.
+//!
+//! A `Port` holds the services of the client port, and a `Router` dispatches the requests of one
+//! connection to them. `Serving` is the future of one response. `Reconnect` is the trigger by which
+//! a request has its connection closed. `ends` describes the connection, including the client's
+//! certificate.
 
 use std::cell::RefCell;
 use std::convert::Infallible;

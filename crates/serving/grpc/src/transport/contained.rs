@@ -4,6 +4,10 @@
 //! Everything between the arrival of a request and the last frame of its response is polled here,
 //! so that a panic ends only that request ([`holdfast_runtime::request`]). A write may have been
 //! applied by then, and the error says so.
+//!
+//! `contained` runs a closure and catches its panic, and `Contained` does the same for a future. A
+//! `PacedBody` is dropped if it is large and the client stops reading. A `HeldReservation` is the
+//! share of the node's memory budget that a response takes.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -61,7 +65,7 @@ impl Serving {
         Self { reconnect: Some(reconnect), ..self }
     }
 
-    /// Marks the request as one that is not gRPC.
+    /// Marks the request as plain HTTP (a *page*), and not gRPC.
     pub(super) fn of_page(self) -> Self {
         Self { is_page: true, ..self }
     }

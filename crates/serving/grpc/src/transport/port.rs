@@ -36,6 +36,7 @@ use super::reconnect::Reconnect;
 use super::shutdown::UntilStop;
 use crate::Service;
 
+/// Service `Kv`, in a wrapper that limits the length of request messages.
 type Kv = Guard<KvServer<Service>>;
 
 /// The streaming methods of service `Kv`.

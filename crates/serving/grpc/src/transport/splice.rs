@@ -31,7 +31,7 @@ pub struct LongMessages {
 
 /// The messages that are being sent.
 struct Sending {
-    /// `PacedBody` aborts the response if the client stops reading.
+    /// `PacedBody` *paces* the response: it aborts it if the client stops reading.
     parts: PacedBody<Parts>,
     /// Dropped with the messages, which wakes the stream that has inserted them.
     _sent: Option<oneshot::Sender<()>>,
@@ -68,6 +68,7 @@ impl Splice {
     /// response, so the client's progress is measured on what it receives, which may be their JSON
     /// text.
     pub fn replace<T>(response: &mut tonic::Response<T>, messages: LongMessages) {
+        // `Small` passes the parts through unchanged, because the whole response is paced instead.
         let sending = Sending { parts: PacedBody::Small(messages.parts), _sent: None };
         response.extensions_mut().insert(Self { waiting: Arc::new(Mutex::new(Some(sending))) });
         response.extensions_mut().insert(messages.held);

@@ -27,8 +27,9 @@ pub struct Sources {
     pub flags: Vec<(&'static str, String)>,
     /// `section.key=value`, as given to `--set`.
     pub sets: Vec<String>,
-    /// Sections of the crates above this one, each a table of every key with its default. The
-    /// values given for them end up in [`Config::others`]; the crates that own them check them.
+    /// Sections that belong to crates which depend on this one, each a table of every key with its
+    /// default. The values given for them end up in [`Config::others`]; the crates that own them
+    /// check them.
     pub others: Table,
     /// The resources to which default sizes are scaled.
     pub machine: Machine,
@@ -56,6 +57,8 @@ impl Sources {
             let Written::Text(text) = &setting.written else { return None };
             let text = text.trim();
             let is_quoted = text.starts_with('\'') && text.ends_with('\'');
+            // A `Literal` setting keeps its single quotes, since the location of data depends on
+            // it.
             (setting.kind == Kind::Literal && is_quoted).then(|| {
                 format!(
                     "{}: the single quotes are part of `{key}`, which is {text:?}",
@@ -103,6 +106,8 @@ impl Merged {
         }
         for (name, text) in &sources.environment {
             let Some(key) = environment_key(name) else { continue };
+            // Ignores an empty variable unless its key may be empty, and an unknown one that
+            // Kubernetes has set for a service.
             let is_ignored = match keys.default_of(name, &key) {
                 Ok(default) => unquoted(text).is_empty() && !can_be_emptied(&key, default),
                 Err(_) => is_service_variable(name, text),

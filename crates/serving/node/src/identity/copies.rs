@@ -11,6 +11,11 @@
 //! For example, node 2 is known at address A and introduces itself from address B. If another
 //! process still responds as node 2 at A, then the one at B is a clone. Otherwise node 2 has moved.
 //!
+//! A node is *rolled back* if its data directory is older than its peers remember. `check` compares
+//! a reported start with the record of a known one, and fails if they contradict each other.
+//! `Record` is this node's stored identity, with its own starts and those that it knows of other
+//! nodes.
+//!
 //! Invariants:
 //! * Nothing here admits a peer. If a node distrusts a witness, it exchanges nothing with it.
 //! * Nothing here changes the stored identity record.
@@ -79,6 +84,7 @@ impl Identity {
         peer: &Introduction,
         heard: &[KnownNode],
     ) -> Result<Option<IdentityError>, IdentityError> {
+        // The stored records of other nodes, updated with what was heard since they were written.
         let known = self.remembered(record).into_iter().find(|k| k.node_id == peer.node.0);
         let checked = known.as_ref().map_or(Ok(()), |known| peer.check(known));
         let confirmed_address = self.confirmed_address.get().map_or("", String::as_str);
@@ -129,6 +135,7 @@ impl Identity {
             start,
             address: known.peer_address.clone(),
         };
+        // `peer.remembered` converts the peer's introduction into the record of its start.
         let mut starts_to_verify =
             Vec::from_iter(known.map(|known| unverified(peer.remembered(None), known)));
         for other in heard.iter().take(HEARD_MAX).filter(|_| is_stranger) {

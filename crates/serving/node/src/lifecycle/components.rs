@@ -4,6 +4,9 @@
 //!
 //! [`Prepared`] has what they are built from: the configuration, threads, sockets and the locked
 //! data directory (`lock`). Its `world` is the platform: disk, network, clocks and TLS.
+//!
+//! A *reactor* is a thread that runs replicas, and a `pool` has threads for blocking work. The
+//! `map` is this node's copy of the cluster map, which lists the nodes and ranges (shards).
 
 use std::io;
 use std::sync::Arc;
@@ -116,13 +119,17 @@ pub(super) fn system(
         is_client_address_set: !prepared.config.advertise.client.is_empty(),
         transport: Arc::new(transport.clone()),
         registry: Arc::new(registry.clone()),
+        // The same replicas, with the operations for a recovery from a lost majority.
         recovering: Arc::new(registry.clone()),
         loads: loads.clone(),
         map: map.clone(),
         pool: prepared.pool.clone(),
         balance_leaders: prepared.config.cluster.balance_leaders,
         dead_after: Duration::from_millis(prepared.config.cluster.dead_after_ms),
+        // A restarted voter waits for the boot delay because every leader lease has expired by
+        // then.
         lease_max: super::options::timings(&prepared.config).boot_delay(),
+        // *Seeds* are asked whether a cluster exists; *founders* bootstrap a new one together.
         seeds: prepared.config.cluster.seeds_and_founders(),
         founders: prepared.config.cluster.founders.clone(),
         checks: CheckOptions {

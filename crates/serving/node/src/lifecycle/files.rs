@@ -30,6 +30,7 @@ pub(super) struct Files {
 }
 
 impl NodeFiles for Files {
+    /// Returns the cluster and the ID of this node; `None` before it belongs to a cluster.
     fn membership(&self) -> Option<(ClusterId, NodeId)> {
         self.identity.membership()
     }
@@ -62,10 +63,13 @@ impl NodeFiles for Files {
         self.identity.known_addresses().into_iter().map(|(_, address)| address).collect()
     }
 
+    /// Returns the latest start of each node that this one has contacted or learned of.
     fn known_nodes(&self) -> Vec<KnownNode> {
         self.identity.known()
     }
 
+    /// Returns the record of disaster recoveries (the *fence*): the nodes that were declared lost,
+    /// and the shards that an unfinished recovery has isolated.
     fn recovery(&self) -> Arc<RecoveryRecord> {
         self.identity.fence().record()
     }
@@ -78,6 +82,7 @@ impl NodeFiles for Files {
         sealed::store(&*self.disk, &self.dir, Kind::Map, map).map_err(text)
     }
 
+    /// Returns the plan of an unfinished bootstrap.
     fn founding(&self) -> Result<Option<FoundingPlan>, String> {
         sealed::load(&*self.disk, &self.dir, Kind::Founding).map_err(text)
     }

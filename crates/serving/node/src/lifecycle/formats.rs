@@ -17,13 +17,16 @@ use crate::sealed::{self, Kind};
 /// # Errors
 /// Names a file that a newer binary wrote.
 pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    // The small metadata files, then the write-ahead log, then the LSM tree of each replica.
+    // The small checksummed (`sealed`) files: the node's IDs, the cached cluster map, the bootstrap
+    // plan, the removed replicas and the state of a disaster recovery. Then the write-ahead log,
+    // then the LSM tree of each replica.
     for kind in [Kind::Identity, Kind::Map, Kind::Founding, Kind::Removed, Kind::Recovery] {
         sealed::check_format(disk, dir, kind)?;
     }
     holdfast_journal::check_formats(disk, &dir.join("journal")).map_err(RegistryError::from)?;
     let mut replicas = disk.list(&dir.join("ranges")).unwrap_or_default();
-    // Files of removed replicas may be truncated, so their last bytes are arbitrary.
+    // Files of removed replicas may be truncated, so their last bytes are arbitrary. Skip these
+    // *remains*, and entries such as `lost+found`.
     replicas.retain(|path| !holdfast_lsm::is_remains(path) && !holdfast_env::is_volume_entry(path));
     for replica in replicas {
         holdfast_lsm::check_formats(disk, &replica).map_err(RegistryError::from)?;

@@ -1,4 +1,7 @@
 //! Binds the listening sockets of a node, with TLS if it is configured.
+//!
+//! A `World` is the platform that the node runs on. A *keyspace* is a named set of keys, and an
+//! additional client port can be dedicated to one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,6 +48,7 @@ pub(super) async fn bind_clients(
         let keyspace = port.adapters.first().map(|adapter| adapter.keyspace.as_str());
         let net = world.encryption.of_clients(world.net.clone(), keyspace);
         let listener = bind(&*net, port.key, &port.address).await?;
+        // Refuses plaintext on a non-loopback address, unless `listen.insecure` allows it.
         let exposed = config.check_exposure(port.key, listener.local_address());
         exposed.map_err(|problem| StartError::System(problem.to_string()))?;
         let advertise = port.advertise.clone();

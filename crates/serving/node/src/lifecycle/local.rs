@@ -60,11 +60,13 @@ impl LocalNode for ThisNode {
     /// Checks that this node can serve requests.
     fn admit(&self) -> Result<(), ApiError> {
         match self.system.own.phase() {
+            // The disk has hung for so long that clients have to use other nodes.
             Phase::Serving if self.registry.is_disk_lost() => {
                 Err(ApiError::NotReady(format!("{DISK_HANGS} on this node; use another node")))
             }
             Phase::Serving => Ok(()),
             Phase::Empty => {
+                // Describes what the node waits for in order to join.
                 let reason = self.system.own.awaited().map(|reason| format!(": {reason}"));
                 let reason = reason.unwrap_or_default();
                 Err(ApiError::NotReady(format!(
@@ -93,6 +95,7 @@ impl LocalNode for ThisNode {
         self.system.health.availability_of(range)
     }
 
+    /// Whether this node has a replica of `range` that is corrupt or cannot run.
     fn has_failed(&self, range: RangeId) -> bool {
         self.registry.not_running().keys().any(|group| group.range == range)
     }
@@ -138,6 +141,7 @@ impl LocalNode for ThisNode {
         self.system.transfers.is_leaving_for_room(range)
     }
 
+    /// Whether `node` has too little disk space for the bulk import of a keyspace.
     fn refuses_imports(&self, node: NodeId) -> bool {
         if node == self.node() {
             self.registry.refuses_imports()
@@ -146,6 +150,7 @@ impl LocalNode for ThisNode {
         }
     }
 
+    /// Returns the error that lists the full disks for which `range` rejects writes that add data.
     fn full_disks(&self, range: RangeId) -> ApiError {
         self.system.fitness.full_disks(range)
     }

@@ -8,11 +8,12 @@ use holdfast_wire::peer::v1::KeyspacePort;
 use super::listen::BoundPort;
 use crate::config::Config;
 
-/// Returns the ports that serve other protocols, the one of section `[listen]` first. `main` is the
-/// address at which clients reach that one.
+/// Returns those of the ports in `clients` that serve another protocol. The first of `clients` is
+/// the *main* port, from section `[listen]`, and `main` is the address at which clients reach it.
 pub(super) fn advertised(config: &Config, main: &str, clients: &[BoundPort]) -> Vec<KeyspacePort> {
     let listens = clients.first().map(|port| port.listener.local_address());
     let ports = clients.iter().enumerate().filter_map(|(i, port)| {
+        // An *adapter* serves one keyspace over another protocol.
         let keyspace = port.adapters.first()?.keyspace.clone();
         let address = match (i, listens) {
             (0, _) => main.to_owned(),
@@ -29,7 +30,7 @@ pub(super) fn advertised(config: &Config, main: &str, clients: &[BoundPort]) -> 
 }
 
 /// Returns the address at which others reach the port `own`, if the main port listens on `listens`
-/// and is reached at `main`.
+/// and is reached at `main`. `is_advertised` says whether `main` was configured explicitly.
 fn reached_at(own: SocketAddr, listens: SocketAddr, main: &str, is_advertised: bool) -> String {
     let has_same_host = own.ip().is_unspecified() || own.ip() == listens.ip() && is_advertised;
     match main.rsplit_once(':') {

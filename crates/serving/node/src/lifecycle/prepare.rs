@@ -1,5 +1,8 @@
 //! The first half of a node's start: creates the threads, binds the sockets, and opens the data
 //! directory with the node's identity and its cached copy of the cluster map.
+//!
+//! The *identity* has the IDs of the node and its cluster. The *cluster map* lists the nodes and
+//! shards. *Reactors* are the async threads, and a `Pool` runs blocking work.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -146,6 +149,7 @@ fn open_directory(
     formats::check(&*environment.disk, data_dir)?;
     let identity =
         Identity::open(environment.disk.clone(), &*environment.entropy, data_dir.to_owned())?;
+    // The directory was refused earlier: it is outdated or a copy, or its node was removed.
     if let Some(reason) = identity.refusal() {
         return Err(StartError::Refused(with_remedy(&reason)));
     }

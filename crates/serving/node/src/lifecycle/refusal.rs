@@ -3,6 +3,10 @@
 //! A node that its peers have refused, as rolled back or as a clone, stores the refusal and does
 //! not start again. An operator who knows that the refusal is wrong can delete it.
 //!
+//! A node is *rolled back* if its disk was restored to an earlier state, and a *clone* if it runs
+//! on a copy of a data directory. `sealed` reads and writes the checksummed files of a data
+//! directory. The file `Identity` has the refusal, and in `known` the node's records of its peers.
+//!
 //! Invariant: no log and no replica changes. The other nodes check the next start like any other,
 //! so a command on one node cannot bring a rolled-back disk back into the cluster.
 

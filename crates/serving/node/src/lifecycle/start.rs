@@ -60,8 +60,10 @@ impl Node {
             Arc::new(self.system.clone()),
             Arc::new(self.gateway.clone()),
         );
+        // Trusts the advertised address, unless the cluster map has another one for this node.
         self.confirm_address_unless_moved();
         service.serve(peer, &self.tasks);
+        // Frees the disk space of removed replicas in the background.
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
         // Is this node a clone of one that still runs? Do its peers accept it? Can they reach it?
         self.check_original().await?;
@@ -136,7 +138,9 @@ async fn start_components(prepared: Prepared, single: bool) -> Result<Node, Star
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
     // Components that were built before the gateway get their references to it now.
     prepared.world.encryption.attach(gateway.roles().tenants());
+    // The newest revisions that clients have seen, for planning a disaster recovery.
     system.participant.attach(gateway.shown_revisions());
+    // The prepared transactions whose outcome this node cannot learn.
     system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests(), gateway.range_rates());
     let Prepared { config, lock, identity, reactors, pool, stopping, connection_permits, .. } =

@@ -1,4 +1,8 @@
 //! The graceful shutdown of a node.
+//!
+//! The `registry` has the node's replicas, `transport` its connections to peers, and `clients` the
+//! tasks of its client ports. *Reactors* are its single-threaded async runtimes. `stopping` is a
+//! thread for the blocking steps of the shutdown.
 
 use std::convert::Infallible;
 use std::time::Duration;

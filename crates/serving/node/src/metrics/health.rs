@@ -4,6 +4,9 @@
 //! the zones, that it can still lose. A *suspended* range rejects clients, for example during a
 //! restore. A *part* is one range's share of a transaction across ranges, and *claims* (locks) its
 //! keys.
+//!
+//! A transaction's *decision* is its commit record, for which its parts wait. A *recovery* rebuilds
+//! the ranges that have lost their majority. `Page` is the Prometheus text that is being written.
 
 use holdfast_cluster::{Health, RangeView};
 use holdfast_health::{RangeMargin, can_commit};

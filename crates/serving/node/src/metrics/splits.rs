@@ -2,6 +2,9 @@
 //!
 //! A split divides a range (a shard) into two. It is *published* once the cluster map shows both
 //! halves, and *void* if it was given up before it took effect.
+//!
+//! A split is *requested* by an operator, *planned* once it has begun, and *waiting* while it
+//! cannot begin or continue. `Page` is the response to a Prometheus scrape.
 
 use holdfast_cluster::SplitFigures;
 

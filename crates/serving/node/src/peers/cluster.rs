@@ -36,6 +36,7 @@ impl OtherNodes for Transport {
         self.clock().skew()
     }
 
+    /// The wall time on which the nodes agree; `None` while too few do.
     fn agreed_wall(&self) -> Option<Duration> {
         self.clock().agreed()
     }
@@ -56,6 +57,8 @@ impl OtherNodes for Transport {
         self.silence(node)
     }
 
+    /// The time since `node` last responded or was accepted, at most since this node started.
+    /// Unlike `silence`, it also covers nodes that the cluster map lacks.
     fn unheard_for(&self, node: NodeId) -> Duration {
         self.unheard_for(node)
     }
@@ -68,10 +71,12 @@ impl OtherNodes for Transport {
         self.free_slots()
     }
 
+    /// Whether `node` can accept leaderships: it is not about to stop, and its disk responds.
     fn can_lead_more(&self, node: NodeId) -> BoxFuture<'_, bool> {
         Box::pin(self.can_lead_more(node))
     }
 
+    /// Whether another node has reached this one since its start.
     fn is_reached(&self) -> bool {
         self.is_reached()
     }
@@ -88,6 +93,7 @@ impl OtherNodes for Transport {
         self.does_disk_hang(node)
     }
 
+    /// Whether `node` has reported that it cannot flush.
     fn do_flushes_fail(&self, node: NodeId) -> bool {
         self.do_flushes_fail(node)
     }
@@ -104,6 +110,7 @@ impl OtherNodes for Transport {
         self.delays()
     }
 
+    /// Sets the latencies of this node, which the peers get with its next ping.
     fn publish_delays(&self, delays: Delays) {
         self.inner.delays.store(delays.into());
     }
@@ -112,14 +119,17 @@ impl OtherNodes for Transport {
         self.sizes()
     }
 
+    /// Sets the sizes of the ranges (shards) led here, which peers get with their next request.
     fn publish_sizes(&self, sizes: Vec<RangeSize>) {
         self.publish_sizes(sizes);
     }
 
+    /// Asks the node at `address` for its identity, without joining its cluster.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<HandshakeResponse, String>> {
         Box::pin(self.probe(address))
     }
 
+    /// Like `probe`, but only the member `node` may respond.
     fn probe_member<'a>(
         &'a self,
         node: NodeId,

@@ -4,6 +4,9 @@
 //! shows whether the peer is reachable, and carries the state of the peer's disk.
 //! [`keep_connected`] reopens it with exponential backoff. All other streams open on demand
 //! (`lanes.rs`).
+//!
+//! A `Conn` is one open stream, and `Inner` is the state that the node's whole transport shares. A
+//! *range* is a shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -80,7 +83,7 @@ pub(super) struct PeerNode {
     pub(super) lacks_inodes: AtomicBool,
     /// Whether it has too little disk space for the bulk import of a keyspace, as last reported.
     pub(super) refuses_imports: AtomicBool,
-    /// Its level of free disk space, as last reported: a [`Room`].
+    /// Its level of free disk space, as last reported: a [`Room`] (enough, scarce or none).
     pub(super) room: AtomicI32,
     /// Whether its disk hangs, as last reported.
     pub(super) disk_hangs: AtomicBool,
@@ -88,7 +91,7 @@ pub(super) struct PeerNode {
     pub(super) flushes_fail: AtomicBool,
     /// The nodes that it cannot reach, as last reported; `None` from an earlier release.
     pub(super) reach: Mutex<Option<Reach>>,
-    /// Its client ports that serve other protocols, as last reported.
+    /// Its client ports that serve other protocols than the native one, as last reported.
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
     /// The sizes of the ranges it leads, of keyspaces with a quota, as last reported.
     pub(super) sizes: Mutex<Vec<RangeSize>>,
@@ -109,6 +112,7 @@ pub(super) struct PeerNode {
     pub(super) failures: AtomicU64,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
     pub(super) introduced: Notify,
+    /// The background tasks that serve this peer.
     pub(super) tasks: holdfast_runtime::Tasks,
 }
 

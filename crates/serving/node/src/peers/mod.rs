@@ -13,13 +13,13 @@
 //!    response.
 //! 4. `link` reads that frame, and `conn` delivers the response to the leader.
 //!
-//! Owns: the streams, the handshake between nodes, forwarding, snapshots, and the detection of
-//! unreachable nodes.
+//! Owns: the streams, the handshake between nodes, the forwarding of client requests, snapshots,
+//! and the detection of unreachable nodes.
 //! Must never know: openraft, what an entry or a command means, placement.
 //! Invariants:
 //! * No connection is made per request; messages that are ready together travel together.
-//! * Nothing is exchanged with a node of another cluster, with a wiped or a rolled-back one, or
-//!   before the peers have accepted this node ([`PeerVerdict`]).
+//! * Nothing is exchanged with a node of another cluster, with one whose data directory was wiped
+//!   or replaced by an older copy, or before the peers have accepted this node ([`PeerVerdict`]).
 //! * A replica that does not consume its requests delays no other replica's.
 //! * Every wait ends: with a response, at a timeout, or when its stream breaks.
 //! * A connection is closed when nothing arrives, never for being slow (`silence.rs`).

@@ -40,6 +40,7 @@ impl Inner {
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
         let probe =
             async { client.handshake(request).await.map_err(|status| silence::problem(&status)) };
+        // `step` applies the time limit for one response of a peer.
         let response = silence::step(probe).await;
         Ok(response.map_err(|problem| format!("{address}: {problem}"))?.into_inner())
     }
@@ -47,11 +48,13 @@ impl Inner {
     /// Returns the sender of `response`, if it has the cluster id of this node.
     pub(super) fn responder(&self, response: &HandshakeResponse) -> Option<Introduction> {
         let (cluster, _) = self.identity.membership()?;
+        // The random ID of its data directory.
         let store = StoreId::from_bytes(&response.store_id)?;
         let described = response.node.as_ref();
         (response.cluster_id == cluster.to_bytes().as_slice()).then(|| Introduction {
             node: NodeId(response.node_id),
             store,
+            // The sequence number and the random ID of its current start.
             boot_counter: response.boot_counter,
             boot_id: response.boot_id,
             peer_address: described.map(|node| node.peer_address.clone()).unwrap_or_default(),
@@ -62,6 +65,8 @@ impl Inner {
     /// Checks that `response` is not from another copy of the cluster.
     pub(super) fn check_responder(&self, response: &HandshakeResponse) -> Result<(), String> {
         let Some(responder) = self.responder(response) else { return Ok(()) };
+        // `check_witness` examines the responder's records of other nodes. `check_responder` checks
+        // that it is not a second process of a known node. `Diverged` means that it is a clone.
         match self.identity.check_witness(&responder, &response.known) {
             Err(error @ IdentityError::Diverged { .. }) => Err(error.to_string()),
             _ => self.identity.check_responder(&responder).map_err(|error| error.to_string()),

@@ -10,7 +10,7 @@ use holdfast_wire::peer::v1::{Message, Piece};
 use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// Size of a piece of a response, and of a frame of responses to reads.
+/// Size of a piece of a response, and of a *frame* (a batch of messages) of responses to reads.
 pub(super) const PIECE_BYTES: usize = 128 * 1024;
 /// Unsent bytes of large responses at which the requests of a stream pause.
 const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -1,7 +1,8 @@
 //! Accepts the HTTP/2 connections of the peer port.
 //!
 //! Each request carries its connection's [`Affinity`], with which the handler moves the connection
-//! to the reactor thread that runs the replicas it serves.
+//! to the thread that runs the replicas it serves. Each such thread is a *reactor*, with its own
+//! async runtime. The *peer port* is the one on which nodes talk to each other.
 
 use std::pin::pin;
 
@@ -48,6 +49,8 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         request.extensions_mut().insert(extension.clone());
         server.clone().call(request)
     });
+    // `following` moves the socket to the chosen reactor. `Monitored` fails the connection if its
+    // first byte takes longer than `OPENING_MAX`, or if nothing arrives for some seconds later on.
     let stream = Monitored::new(stream.following(affinity.clone()), net::OPENING_MAX);
     let connection = http2::Builder::new(Executor(affinity.clone()))
         .timer(TokioTimer::new())

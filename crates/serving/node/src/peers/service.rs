@@ -4,6 +4,11 @@
 //! then calls `exchange` to open the streams that carry Raft messages and forwarded operations. The
 //! other methods check the sender, and delegate to the replicas, the request router or the
 //! cluster's control loops. A *reactor* is a thread that runs replicas and connections.
+//!
+//! A *store id* identifies a data directory. A *start* is one run of a node's process, with a boot
+//! counter and a random boot id. Nodes remember each other's starts, to detect a data directory
+//! that was rolled back or copied. The *fence* is this node's record of the nodes that a disaster
+//! recovery has declared lost.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -126,6 +131,8 @@ impl PeerService {
         if let Some(reason) = lost.or_else(|| self.system.refusal(node)) {
             return Ok(reason);
         }
+        // Checks the peer against its known starts, and stores it unless it is refused. `known` are
+        // the peer's records of other nodes.
         match self.inner.meet(peer, request.known.clone()).await {
             Ok(()) => {
                 self.inner.note_arrival(node);

@@ -6,6 +6,10 @@
 //!
 //! A [`Window`] limits the bytes in flight, so that chunks do not queue in front of heartbeats on a
 //! slow link.
+//!
+//! `Pace` is the permitted rate of all transfers, and a `Schedule` tracks how much of it one
+//! direction has used. `Inner` is the shared state of the node's transport. `silence::step` limits
+//! the wait for one response of a peer to `STEP_MAX`.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -25,6 +25,7 @@ impl LocalReplicas for Registry {
         self.hosted()
     }
 
+    /// Returns the replicas that exist here but do not run, each with the reason.
     fn not_running(&self) -> BTreeMap<GroupId, String> {
         self.not_running()
     }
@@ -49,6 +50,7 @@ impl LocalReplicas for Registry {
         self.journal().groups()
     }
 
+    /// Returns a guard. Until it is dropped, replicas destroyed from now on are not created again.
     fn begin_creation(&self) -> Box<dyn Send + Sync> {
         Box::new(self.begin_creation())
     }
@@ -61,10 +63,12 @@ impl LocalReplicas for Registry {
         Box::pin(async move { self.destroy(group).await.map_err(|error| error.to_string()) })
     }
 
+    /// Returns the highest replica ID of `range` that was removed from this node.
     fn highest_removed(&self, range: RangeId) -> Option<ReplicaId> {
         self.highest_removed(range)
     }
 
+    /// Records durably that this replica, and lower IDs of its range, must never be created here.
     fn note_removed(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         let saved = self.note_removed(group);
         Box::pin(async move { saved.await.map_err(|error| error.to_string()) })
@@ -75,6 +79,9 @@ impl LocalReplicas for Registry {
         self.room()
     }
 
+    /// Returns the details of disk space and health. `room_bytes` can be written before the disk
+    /// counts as full. A *silent* disk has made no progress for a moment, and one that *hangs* for
+    /// some seconds. Logs *stand still* while the journal is full.
     fn space(&self) -> Space {
         Space {
             room_bytes: self.room_bytes(),
@@ -91,10 +98,12 @@ impl LocalReplicas for Registry {
         }
     }
 
+    /// Returns the recent latency of a journal sync.
     fn sync_time(&self) -> Option<Duration> {
         self.sync_time()
     }
 
+    /// Returns the journal's size and its limit.
     fn journal_bytes(&self) -> (u64, u64) {
         (self.journal().usage(), self.journal().limit())
     }
@@ -107,6 +116,7 @@ impl RecoveringReplicas for Registry {
         Box::pin(self.survey())
     }
 
+    /// Returns the highest removed replica of each range.
     fn removed(&self) -> Vec<RemovedReplica> {
         self.inner.tombstones.record().0.highest
     }
@@ -125,10 +135,12 @@ impl RecoveringReplicas for Registry {
         Box::pin(async move { self.force(&range).await.map_err(|error| error.to_string()) })
     }
 
+    /// Creates the only replica of a range that has no surviving one.
     fn create_empty(&self, range: EmptyRange) -> BoxFuture<'_, Result<EntryId, String>> {
         Box::pin(async move { self.create_empty(&range).await.map_err(|error| error.to_string()) })
     }
 
+    /// Destroys a replica of an isolated range and records it as removed, even if it is absent.
     fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.discard(group).await.map_err(|error| error.to_string()) })
     }

@@ -5,6 +5,8 @@
 //! Its files have the last copy of the writes that the range has lost, so they are kept for the
 //! operator. A *range* is a shard, and a [`GroupId`] identifies one replica of it.
 //!
+//! The *journal* is the write-ahead log that holds the Raft logs of all replicas of the node.
+//!
 //! Invariants:
 //! * A directory with the file `FORKED` is deleted only by the operator, not when its replica is
 //!   destroyed. The node reports it as a problem until then, also after a restart.
@@ -72,6 +74,7 @@ impl Registry {
             tracing::error!(%group, %error, "cannot save the last writes of a forked replica");
         }
         let store = &self.inner.store;
+        // Stops the flushes and compactions of its storage engine.
         store.jobs.remove(group);
         let disk = store.environment.disk.clone();
         let marker = store.replica_dir(group).join(MARKER);

@@ -7,6 +7,8 @@
 //! are called *remains*. Each step here frees 2 MiB, and then pauses for as long as it took, but at
 //! most 50 ms.
 //!
+//! The [`Registry`] holds the replicas of this node, and its `store` manages their directories.
+//!
 //! Invariants:
 //! * Only one step runs at a time on the whole node, without any lock of a range.
 //! * The directories on the disk are the only queue: the task finds there what a destruction, or
@@ -84,6 +86,7 @@ impl Registry {
         let mut remains = self.on_disk(move || Ok(Remains::find(disk, &name)?)).await?;
         loop {
             let step = self.on_disk(move || Ok((remains.shrink()?, remains)));
+            // `step_aside` runs the step and then pauses.
             let (is_left, rest) = holdfast_runtime::step_aside(&*environment.clock, step).await?;
             if !is_left {
                 return Ok(());

@@ -107,6 +107,7 @@ impl InboundHandler for Inbound {
         }
     }
 
+    /// Responds to the offer of a snapshot with the files that an earlier transfer has delivered.
     fn offer(
         &self,
         node: NodeId,
@@ -131,6 +132,7 @@ impl InboundHandler for Inbound {
         })
     }
 
+    /// Whether this node has too little disk space for the bulk import of a keyspace.
     fn refuses_imports(&self) -> bool {
         self.registry().is_some_and(|registry| registry.refuses_imports())
     }
@@ -144,6 +146,8 @@ impl InboundHandler for Inbound {
         self.registry().map(|registry| registry.room()).unwrap_or_default()
     }
 
+    /// Whether the disk hangs, or the logs have not advanced for seconds because the journal is
+    /// full.
     fn does_disk_hang(&self) -> bool {
         self.registry()
             .is_some_and(|registry| registry.does_disk_hang() || registry.do_logs_stand_still())

@@ -76,6 +76,7 @@ struct JobsShared {
     /// Time at which unused memtable memory was last freed, in milliseconds.
     memory_freed_at: AtomicU64,
     journal: Arc<Journal>,
+    /// The resources that all engines share, including the memtable budget.
     memory: Arc<Shared>,
     clock: Arc<dyn Clock>,
     /// Exits the process.
@@ -99,7 +100,7 @@ struct JobsShared {
 enum Duty {
     /// All jobs, flushes first.
     All,
-    /// Only flushes and cleaning.
+    /// Only flushes, and the deletion of files that nothing reads any more.
     Flushes,
 }
 
@@ -137,6 +138,7 @@ impl Jobs {
             busy_at: AtomicU64::new(0),
         });
         let (workers, count) = workers;
+        // Each worker has a `Shortlist`, which selects the engines that it polls for jobs.
         let start = |name: &str, duty| {
             let wakers = |waker| shared.wakers.lock().push(waker);
             // Threads that serve requests take precedence over these.

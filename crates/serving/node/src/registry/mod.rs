@@ -79,7 +79,8 @@ pub use totals::EngineTotals;
 /// Exits the process. Called when the disk can no longer be trusted.
 pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Interval of the replicas' maintenance: idle followers are parked, failed replicas removed.
+/// Interval of the replicas' maintenance, which stops the timers of idle followers, and removes
+/// failed replicas.
 const TEND_INTERVAL: Duration = Duration::from_millis(100);
 /// Replicas of idle ranges are maintained only once in this many intervals.
 const IDLE_TEND_TICKS: usize = 3;

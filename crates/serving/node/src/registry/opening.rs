@@ -34,7 +34,8 @@ impl Registry {
         &self,
         found: Vec<(GroupId, ReplicaDescriptor)>,
     ) -> Result<(), RegistryError> {
-        // The empty children of splits are recorded first, so that their parents wait for them.
+        // The new half of a split (the child) gets its data from the old one (the parent). Empty
+        // children are recorded first, so that their parents wait for them.
         found.iter().for_each(|(group, descriptor)| self.note_child(*group, descriptor));
         let opened = stream::iter(found)
             .map(|(group, descriptor)| async move {
@@ -59,7 +60,8 @@ impl Registry {
     ) -> Result<(), RegistryError> {
         match opened {
             Ok(hosted) => self.insert(hosted),
-            // The replica is intact, and the disk may accept writes again after a restart.
+            // Its files could not be synced, so the node fails. The replica is intact, and the disk
+            // may accept writes again after a restart.
             Err(error @ RegistryError::Engine(holdfast_lsm::Error::Unsynced { .. })) => {
                 return Err(error);
             }
@@ -100,6 +102,7 @@ impl Registry {
     async fn open_detached(self, group: GroupId) {
         let opening = holdfast_runtime::spawn(async move {
             if let Err(error) = self.open_again(group).await {
+                // Exits the process.
                 (self.inner.deps.fatal)(&error.to_string());
             }
         });

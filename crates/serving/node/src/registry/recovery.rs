@@ -70,6 +70,7 @@ impl Registry {
     async fn hold_one(&self, group: GroupId) -> Result<(), RegistryError> {
         let _lock = self.inner.range_locks.take(group.range).await;
         let Some(hosted) = self.running(group) else { return Ok(()) };
+        // `held` has the replicas that were restarted, each with its last contact with a leader.
         let is_known = self.inner.held.lock().contains_key(&group);
         if is_known && !hosted.replica.has_ended() {
             return Ok(());
@@ -114,12 +115,15 @@ impl Registry {
             return Ok(None);
         }
         self.stop_for_restart(&hosted).await?;
+        // Drops a `Split` from the log if no child can take the upper half.
         if let Err(error) = self.keep_upper_half(&hosted, forced).await {
             // The replica still has data that a backup can salvage.
             self.restart(&hosted, None).await?;
             return Err(error);
         }
         let mut commands = configuration(&hosted, forced);
+        // `Suspend` makes the range reject clients. `order` is a fencing number, and 0 always
+        // passes. With `outdates_leases`, existing leases and locks can no longer be renewed.
         commands.extend(forced.suspended.then(|| Command::single(Suspend { order: 0 })));
         let ForcedRange { floor, outdates_leases, .. } = *forced;
         commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));

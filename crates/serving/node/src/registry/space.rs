@@ -10,6 +10,10 @@
 //! 768 MiB it is `Scarce` again, and after 30 s there it has enough. No restart is needed.
 //!
 //! A disk has a [`Supply`] of bytes, and usually one of inodes. The scarcer one decides.
+//!
+//! A disk that writes nothing while data waits is *silent* after 2 s, *hangs* after 5 s (later if
+//! it is merely slow), and is *lost* after 30 s. `Registry` holds the node's replicas, an
+//! *engine* is the LSM tree of one of them, and a *reactor* is a thread that runs them.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;

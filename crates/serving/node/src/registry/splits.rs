@@ -6,7 +6,8 @@
 //!
 //! A *range* is a shard, and its *epoch* rises with each split. [`Seeding`] is one attempt to seed
 //! a child, and [`Heritage`] is the state besides data that the child inherits, such as its
-//! parent's clock. The *journal* holds the Raft logs of all replicas.
+//! parent's clock. The *journal* holds the Raft logs of all replicas. A `GroupId` identifies one
+//! replica, and a *retired* replica never runs again.
 //!
 //! `defect!(NAME)` is true only if a test enables that seeded bug, and `stall_point` pauses only in
 //! tests. The bugs are: a child that is still opening is skipped (`CLOSED_CHILD_SKIPPED`), a child
@@ -52,6 +53,7 @@ impl Family {
 }
 
 impl Relatives for Family {
+    /// Returns the epoch of `range` in this node's cluster map.
     fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch> {
         let map = self.0.upgrade()?.deps.map.load();
         map.ranges.get(&range).map(|range| range.epoch)
@@ -62,6 +64,7 @@ impl Relatives for Family {
         registry.parents_of_empty_children().contains(&parent) && !defect!(CLOSED_CHILD_SKIPPED)
     }
 
+    /// Whether the parent of `child` runs, and has not applied their split yet.
     fn expects_seed(&self, child: GroupId) -> bool {
         let is_before_split = || {
             let registry = self.registry()?;
@@ -86,9 +89,11 @@ impl Registry {
         }
     }
 
-    /// Prepares the parents of children that were just created; see [`Replica::prepare_split`].
+    /// Prepares the parents of children that were just created; [`Replica::prepare_split`] flushes
+    /// large memtables, so that the split pauses writes only briefly.
     pub(super) async fn prepare_parents(&self, parents: Vec<GroupId>) -> Result<(), RegistryError> {
         let parents: Vec<_> = parents.into_iter().filter_map(|group| self.running(group)).collect();
+        // Tries the disk operations of a seed first. A failure now only prevents the split.
         try_join_all(parents.iter().map(|parent| parent.replica.probe_seed())).await?;
         join_all(parents.iter().map(|parent| parent.replica.prepare_split())).await;
         Ok(())

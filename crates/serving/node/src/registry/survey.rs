@@ -1,6 +1,10 @@
 //! The survey of a disaster recovery: describes the log, membership and state of each local
 //! replica, so that the recovery's coordinator can choose the replicas to rebuild ranges (shards)
 //! from. The *journal* holds the Raft logs of all replicas, each under its [`GroupId`].
+//!
+//! A replica is *running*, *closed* (it exists but does not run now), or *retired* (it has lost
+//! data). It is *held* while the recovery isolates it, and *suspended* while its range rejects
+//! clients. `Hosted` is a running replica of this node.
 
 use std::collections::BTreeSet;
 

@@ -15,6 +15,7 @@ const CHECKS: usize = 7;
 pub(super) struct SyncTime {
     /// The number and the total time of the syncs that had finished at the last check.
     finished: (u64, Duration),
+    /// The latest samples.
     means: Recent<CHECKS>,
 }
 
@@ -34,6 +35,7 @@ impl SyncTime {
 
     /// Returns the median; `None` in the first seconds.
     pub(super) fn median(&self) -> Option<Duration> {
+        // The longest sample after the longer half is dropped.
         self.means.max_without(CHECKS / 2)
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A delayed request to create a replica may arrive after the replica was removed, destroyed, and
 //! deleted from the cluster's metadata. Replica ids only grow, so it suffices to store the highest
-//! removed id of each range (shard).
+//! removed id of each range (shard). A `GroupId` is a range's ID with a replica's ID, and `sealed`
+//! reads and atomically replaces small checksummed files.
 //!
 //! Owns: the file `REMOVED`.
 //! Invariant: an id is refused from the moment it is recorded, and permanently once that is saved.

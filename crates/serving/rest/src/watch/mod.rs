@@ -3,10 +3,11 @@
 //! With the parameter `wait`, the request is a long poll, which returns one JSON response
 //! ([`poll`]). Otherwise it is a stream of server-sent events ([`stream`]). Both read from a
 //! [`Source`], a watch of the gateway, and give the client IDs from which it can resume. An ID
-//! encodes a [`Cursor`].
+//! encodes a [`Cursor`], the position up to which events were delivered.
 //!
 //! The *gateway* routes the watch to the *ranges* (shards) that hold its keys. Each range has its
-//! own revisions and its own replicated clock.
+//! own revisions and its own replicated clock. `ahead_ms` is the offset that converts expiry times
+//! from that clock to wall time. A `Problem` is an error response.
 
 mod cursor;
 mod poll;

@@ -49,12 +49,16 @@ impl Events {
     }
 
     /// Adds the events of one span and advances `cursor` past each, until the response is full.
+    /// `next` is the cursor after all of `revisions`. `clock_ms` is the range's clock, and
+    /// `ahead_ms` how far the wall clock is ahead of it.
     fn add(
         &mut self,
         query: &WatchQuery,
         cursor: &mut Cursor,
         (revisions, next, clock_ms, ahead_ms): (Vec<RevisionEvents>, Cursor, u64, i64),
     ) -> Result<(), ApiError> {
+        // `at` is the index of the span, and a step is one of its events that was not delivered
+        // yet.
         let at = cursor.span_of(&revisions, &next).unwrap_or_default();
         for step in cursor.steps(at, revisions) {
             if self.is_full() {
@@ -70,6 +74,8 @@ impl Events {
             self.count += 1;
             cursor.pass(at, &step);
         }
+        // Everything fitted, so the span's revision is complete and the cursor can advance to
+        // `next`.
         cursor.finish(at);
         cursor.reach(next);
         Ok(())
@@ -128,6 +134,7 @@ pub(super) async fn serve(
     query: WatchQuery,
     wait: Duration,
 ) -> Result<Response, Problem> {
+    // Counts against the node's limit on requests that wait.
     let _permit = request.wait_permit()?;
     let until = Deadline::after(request.gateway.limits().deadline(Some(wait)));
     let gateway = &request.gateway;

@@ -39,6 +39,7 @@ const IDLE_MAX: Duration = Duration::from_secs(15);
 /// The time after which a browser reconnects.
 const RECONNECT_MS: u64 = 1_000;
 
+/// The error of a send to a client that has gone.
 struct Disconnected;
 
 /// Counts an open watch until it is dropped.
@@ -124,6 +125,7 @@ async fn open(request: &ApiRequest, query: &WatchQuery, start: &Start) -> Result
 /// Returns the last event of a stream that has failed.
 fn closed(error: &ApiError) -> Bytes {
     let mut text = Vec::new();
+    // `Effect::None`: the failed request has changed nothing.
     write(&mut text, "closed", None, &Problem::of(error, Effect::None));
     text.into()
 }

@@ -52,7 +52,8 @@ pub enum Level {
 }
 
 impl Level {
-    /// Whether steps of this kind are recorded if they are not refused.
+    /// Whether steps of this kind are recorded even if their caller is not rejected. A mere
+    /// permission check (`Class::Check`) is recorded only if it fails.
     pub fn records(self, class: Class) -> bool {
         match class {
             Class::Admin => self >= Self::Admin,

@@ -92,6 +92,7 @@ impl Records {
         let text = &mut self.text;
         text.push_str(&self.common);
         add_text(text, "method", step.method);
+        // The target is what the step acts on other than keys, such as `node 3`.
         add_text(text, "target", step.target);
         match step.keys {
             Keys::None => {}

@@ -5,7 +5,8 @@
 //! [`Claims`], in the format that etcd keyspaces use too, but with the cluster's signing key.
 //!
 //! [`Rules`] is a node's copy of the users and their keys. A [`Proof`] says which credential has
-//! authenticated a caller.
+//! authenticated a caller. A token carries the *revision* (version) of the users at which it was
+//! issued, so that a later password change can revoke it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,6 +14,9 @@
 //!      …     …  the tenants (`Tenant`), in the same way
 //! ```
 //! The backup that stores the content protects it with checksums. An import trusts nothing in it.
+//!
+//! The `portable` form of a user or tenant lacks the fields that mean nothing in another cluster,
+//! such as the state of its tokens. The `public` form of a tenant lacks its private key.
 
 use std::collections::BTreeSet;
 

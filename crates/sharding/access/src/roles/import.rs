@@ -62,6 +62,7 @@ impl ExportedUsers {
             return Ok(response);
         }
         if is_empty || mode == ImportMode::Replace || record.enabled != before.enabled {
+            // `true` revokes all existing tokens.
             renew_token_key(record, true, drawn);
         }
         record.revision += 1;
@@ -80,10 +81,11 @@ impl ExportedUsers {
             let known = named(&before, &saved.name, |one| &one.name);
             add_tenant(record, saved, known, has_owners);
         }
+        // Records the CAs that tenants had before, and that none has now.
         tenants::retire_cas(record, &before, has_owners);
     }
 
-    /// Describes the users and tenants that only `record` has.
+    /// Describes the users and tenants that only `record` has, which a replacement deletes.
     fn lacking(&self, record: &AuthRecord) -> Vec<String> {
         let users = record.users.iter().map(|user| &user.name);
         let users = users.filter(|name| named(&self.users, name, |one| &one.name).is_none());

@@ -7,6 +7,21 @@
 //!
 //! The third column is documentation. In it, "as long as it lasts" means that an open stream is
 //! checked again when permissions change, and "as Map" refers to the row of `Cluster/Map`.
+//!
+//! `Verb::Any` is satisfied by any permission. "Those of the lease" are the keys attached to it.
+//!
+//! Methods whose names are project terms (a *range* is a shard):
+//! * `Cut` captures all ranges at one instant, for a backup. `ReleaseMarks` lets them drop the old
+//!   versions that they retain for it.
+//! * `Backup/Suspend`, `Import`, `Advance` and `Resume` restore a range: they block its clients,
+//!   load data, raise its revision, and unblock it.
+//! * `BackupSchedules/Claim` acquires the right to run a series of backups, and `Forget` deletes
+//!   its record.
+//! * `Cluster/Map` lists the nodes, keyspaces and ranges. `Moves` lists the replicas that are
+//!   moving to other nodes.
+//! * `Peer/Found` makes an empty node a member of a new cluster. `Exchange` carries Raft messages,
+//!   `Digest` hashes a replica for comparison, and `Report` returns a node's state for placing
+//!   replicas.
 
 use crate::auth::Verb;
 

@@ -3,6 +3,9 @@
 //! A tenant is an etcd keyspace with its own CA, server names and server certificate. Its *owner*
 //! is an identity that survives a change of its CA. `has_owners` tells whether the cluster version
 //! stores owners, and the hashes of the CAs that tenants no longer use ("retired" CAs).
+//!
+//! The cluster map records the owner of a keyspace. `requires_address` means that a tenant's
+//! clients must connect through its server name or its port; the server sets it for new tenants.
 
 use std::collections::BTreeSet;
 

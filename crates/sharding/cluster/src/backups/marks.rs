@@ -38,10 +38,12 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         assert!(!request.holder.is_empty(), "an empty holder would release all marks");
+        // A client that can send commands to any range.
         let store = self.context.system_range.store()?;
         let mut records = self.current_records(deadline).await?;
         let release = ReleaseMarks {
             holder: request.holder.clone().into(),
+            // The marks of this cut are kept; 0 keeps none.
             retain_cut: request.retain_cut_id,
         };
         let mut left = spans_of(&records, &request.keyspaces)?;

@@ -3,7 +3,7 @@
 //! The cluster takes no backups itself. It records them in the system range (range 0), so that it
 //! can report a late one. The *runner* of a schedule is the client process that takes its backups.
 //! A process becomes the runner by *claiming* the schedule, and must keep renewing that claim. A
-//! *mark* is a revision whose data a range retains for a backup.
+//! *mark* is a revision whose data a range (shard) retains for a backup.
 //!
 //! A schedule's *condition* is its detailed status: the last failure, known damage of its backups,
 //! and the requests for further backups. A backup's *cut* is the consistent state that it copies.
@@ -86,8 +86,11 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
+        // For each recent disaster recovery, the highest revision of range 0 that it knew of.
         let lineage = records.lineage.clone();
         let store = self.context.system_range.store()?;
+        // A bound on the time of deleted schedules' backups, which distinguishes them from lost
+        // ones.
         let deleted = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
             deleted_cut_wall_ms: deleted.map_or(0, |deleted| deleted.value),
@@ -134,6 +137,7 @@ impl BackupSchedules {
         for _ in 0..ATTEMPTS_MAX {
             let stored = self.read(name, deadline).await?;
             let Some(old) = &stored.schedule else { return Ok(None) };
+            // `owned` checks that the schedule is the user's, and `reported` updates its condition.
             let new = reported(&owned(name, Some(&old.value), user)?, request.clone());
             let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
             if new == old.value || self.write(name, &stored, steps, deadline).await? {

@@ -3,8 +3,10 @@
 //! A job that backs up into a new directory on each run leaves one schedule behind per run. Without
 //! this cleanup, such a job would reach the limit of schedules.
 //!
-//! A schedule is *idle* if no process has claimed it as its runner. With an `interval_ms` of 0, it
-//! expects no further backup.
+//! A *schedule* is a named series of backups, and its *runner* is the process that takes them. It
+//! is *idle* if it has no runner. With an `interval_ms` of 0, it expects no further backup. Its
+//! `owner` is the user who created it, or empty if that user may back up all keyspaces. `Records`
+//! is a copy of the cluster's metadata.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::BackupScheduleRecord;

@@ -6,6 +6,8 @@
 //!
 //! The schedule's *condition* is its detailed status: the last failure, known damage, and the
 //! numbered requests for an extra backup.
+//!
+//! The *store* is the directory or bucket that holds the backups. A *range* is a shard.
 
 use std::time::Duration;
 
@@ -73,6 +75,10 @@ pub(super) fn reported(
     // The number of the last accepted, served or failed request only rises, and never exceeds that
     // of the last request.
     let raised = |old: u64, new: u64| old.max(new.min(was.requested));
+    // `accepted` is the last request that a runner has seen. `served` and `failed` are the last
+    // ones after which a backup began and succeeded or failed. `begun_cut_wall_ms` is the time of
+    // the latest backup that was begun, and `forgotten_cut_wall_ms` that of a backup of which the
+    // cluster was found to have lost its record.
     let condition = v1::ScheduleCondition {
         store: request.store.unwrap_or(was.store),
         failure: request.failure.unwrap_or(was.failure),

@@ -5,6 +5,9 @@
 //! ids and the first ranges (shards). *Range 0* stores the cluster's metadata, and a node's cluster
 //! map has revision 0 until the node has read that range.
 //!
+//! A node is *empty* until it is a member of a cluster. `Awaited` is the reason for waiting that
+//! it reports. A bootstrap is *stuck* if it cannot finish, so that the operator has to start over.
+//!
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its
 //!   store id (the id of its data directory), so the spelling of its address does not matter.
@@ -55,6 +58,7 @@ impl Founder {
 impl ControlLoop for Founder {
     fn first_trigger(&self) -> Trigger {
         let is_member = self.bootstrap.context.own.membership().is_some();
+        // The loop has no work on an empty node that does not wait for founders.
         if self.bootstrap.follows_founders() || is_member { Trigger::Now } else { Trigger::Exit }
     }
 

@@ -4,6 +4,10 @@
 //! The member first looks for a node with that store id, so a retry returns the same node id, even
 //! through another member. The node may crash at any moment. It is a member once its stored
 //! identity names the cluster, and it retries until then.
+//!
+//! The *map* lists the cluster's nodes, keyspaces and shards. The *cluster version* determines
+//! which formats and features are enabled, and each node stores it durably (`raise`). A
+//! `FoundingPlan` is the stored plan of a bootstrap.
 
 use std::time::Duration;
 

@@ -38,6 +38,7 @@ impl Bootstrap {
         if self.context.founders.is_empty() {
             return Ok(lost);
         }
+        // A store id is the random ID of a data directory, so it changes if the data is lost.
         let own_store = self.context.files.store().to_bytes();
         let mut others = Vec::new();
         for ((node, store), address) in

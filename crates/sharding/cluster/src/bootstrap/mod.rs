@@ -7,6 +7,8 @@
 //!
 //! * The *founders* are the initial nodes. One of them coordinates the bootstrap.
 //! * The *plan* ([`FoundingPlan`]) has the cluster id, the node ids, and the first ranges.
+//! * A *range* is a shard with its own Raft group. Range 0 stores the cluster's metadata, which
+//!   each node caches as the *cluster map*.
 //! * A *store id* identifies a data directory, so a wiped node has a new one.
 //! * A *seed* is a configured peer that an empty node probes for an existing cluster.
 //!
@@ -110,6 +112,8 @@ impl Bootstrap {
     pub fn configure(&self, settings: BootstrapSettings) {
         let _ = self.settings.set(settings);
         if self.context.own.membership().is_none() {
+            // `expected` is the only cluster that this node may join, if one is configured.
+            // `set_awaited` records what the empty node is waiting for.
             let is_alone = settings.expected.is_none() && self.context.seeds.is_empty();
             self.context.own.set_awaited(if is_alone {
                 seeds::NO_CLUSTER

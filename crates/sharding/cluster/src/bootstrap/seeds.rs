@@ -118,7 +118,10 @@ impl Joiner {
             tracing::warn!(problem, "no node in cluster.seeds is reachable; check the addresses");
         }
         let mut found: Vec<Seed> = responses.into_iter().flatten().flatten().collect();
+        // The only cluster that this node may belong to, if one is configured.
         let expected = self.bootstrap.settings().expected;
+        // Record what this node is waiting for, unless it waits for the founders to bootstrap, or
+        // already belongs to a cluster (`membership`).
         if !self.bootstrap.follows_founders() && self.context.own.membership().is_none() {
             let reason = awaited(expected, &found, &unreachable);
             if self.context.own.set_awaited(&*reason) && expected.is_some() {

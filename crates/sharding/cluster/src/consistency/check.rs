@@ -8,6 +8,9 @@
 //!
 //! A check is periodic, or *manual* if an operator requested it. Before a replica is replaced, a
 //! manual check searches for the records that differ.
+//!
+//! A *range* is a shard. A member's `Content` is its digests, with the version of the binary that
+//! computed them. `Digests` is the stream of responses from its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

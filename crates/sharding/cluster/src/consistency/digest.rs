@@ -68,14 +68,17 @@ impl ReservationSlot {
 
 /// The progress of one request.
 enum Stage {
+    /// The request has not been examined yet.
     Received(Arc<DigestReader>, DigestRequest),
     /// The leader requests an entry as soon as the nodes of all members are reserved.
     Reserved(Arc<Reservation>),
     /// The replica has not applied the entry yet.
     Waiting(Reading, BoxFuture<'static, Option<Digester>>),
+    /// The captured state is being hashed.
     Reading(Reading, Box<Digester>),
     /// The digests are sent, and the leader may request levels.
     Holding(Reading, Arc<MerkleTree>),
+    /// One level of the held Merkle tree is being read, to locate the records that differ.
     Descending(Reading, Box<LevelReader>),
     Finished,
 }
@@ -88,7 +91,8 @@ struct Reading {
     reservation: Arc<Reservation>,
     /// Whether the state is held after its digests are sent.
     holds: bool,
-    /// A number that changes whenever the replica's data may have been copied from another one.
+    /// A number that changes whenever the replica's data may have been copied from another replica,
+    /// as by a Raft snapshot.
     lineage: u64,
     /// The monotonic time at which the request began.
     since: Duration,

@@ -6,7 +6,8 @@
 //!
 //! A check compares the data of a range's replicas. If they differ, it records a *verdict* in the
 //! cluster's metadata (`system_range`). A child is *published*, and can be checked, once that
-//! metadata lists it.
+//! metadata lists it. `divergences` has the verdicts by range. An *obstacle* is the reason why a
+//! range could not be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +60,7 @@ impl CheckScheduler {
         }
         let led = hosted.values().filter(|one| one.leads() && !is_unpublished(one, &records));
         let new = led.filter_map(|child| {
+            // `birth` is the split that created the range.
             let (range, birth) = (child.group.range, child.replica.reader().lineage().birth?);
             let verdict = records.divergences.get(&birth.parent)?.revision;
             (self.suspects.insert(range, verdict) != Some(verdict)).then_some(range)
@@ -89,6 +91,7 @@ impl ControlLoop for CheckScheduler {
         due.dedup();
         for range in due {
             let progress = Progress::default();
+            // `false`: no operator has requested this check.
             let obstacle = match self.checker.check_range(range, false, &progress).await {
                 Ok(result) => result.obstacle,
                 Err(error) => error.to_string(),

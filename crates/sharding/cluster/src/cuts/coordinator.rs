@@ -7,6 +7,9 @@
 //! every range, which holds back writes. Once all gates are closed, it opens them, and each range
 //! first commits a *mark* command, whose revision is that range's share of the cut. The parent
 //! module has an example.
+//!
+//! The *steps* of an attempt are the requests to the ranges' leaders that prepare, close and open
+//! the gates. `Context` gives access to this node's replicas and the cluster's metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,7 +6,8 @@
 //! * *Prepare* drains each range: it holds back new commit decisions of cross-range transactions,
 //!   and waits for the decided transactions to finish.
 //! * *Close* queues a *mark* command behind a closed *gate*, so that all later commands wait.
-//! * *Open* commits the marks, and returns their revisions.
+//! * *Open* commits the marks, and returns their revisions. A mark's revision is that of its range
+//!   in the cut, and the range can retain the data of that revision for a backup.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -66,6 +67,7 @@ impl Participant {
             Step::Prepare(prepare) => self.prepare(&prepare, deadline).await,
             Step::Close(close) => self.close(close, deadline).await,
             Step::Open(open) => self.open(open, deadline).await,
+            // Requests to the coordinator for a whole cut, not steps of a participant.
             Step::Coordinate(_) | Step::Share(_) => CutStepResponse::default(),
         }
     }
@@ -82,6 +84,7 @@ impl Participant {
             self.context.cut_pause.begin();
         }
         self.context.cut_pause.await_transfers(&prepare.range_ids, deadline).await;
+        // A `Hosted` is a replica on this node.
         let led: Vec<_> = wanted().filter(|hosted| hosted.leads()).collect();
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;

@@ -37,7 +37,8 @@ pub(super) struct Scope {
     ranges: BTreeMap<u64, usize>,
     /// The children of planned splits among them. They take part once their parents have split.
     children: BTreeSet<u64>,
-    /// The ranges that only an export to etcd can have suspended, which leaves their data complete.
+    /// The ranges whose suspension can only be due to an export to etcd. Their data is complete, so
+    /// the cut accepts them even while they are suspended.
     exportable: BTreeSet<u64>,
 }
 
@@ -56,8 +57,9 @@ impl Scope {
         let existing = records.keyspaces.values().map(|record| &record.value);
         let existing = existing.filter(|record| !record.creating && !record.dropping);
         let is_selected = |keyspace: &v1::Keyspace| match names.is_empty() {
-            // A suspended keyspace can count only if a replacement has renamed it
-            // (`original_name`). The others have never served clients, and may be partial copies.
+            // Suspended keyspaces are left out. `all_available` adds those that have lost their
+            // name to a restored one (`original_name`). The others have never served clients, and
+            // may be partial copies.
             true => {
                 !keyspace.suspended || request.all_available && !keyspace.original_name.is_empty()
             }
@@ -117,6 +119,7 @@ impl Scope {
         state: impl Fn(u64) -> Option<&'a CutRange>,
     ) -> BTreeSet<u64> {
         let reports = self.ranges.keys().filter_map(|id| state(*id));
+        // `check_service` fails for a suspended range of a keyspace that should be serving.
         let suspended = reports.filter(|range| self.check_service(range).is_err());
         let ranges = suspended.map(|range| range.range_id).chain(self.leaderless(&state));
         let ids: Option<BTreeSet<_>> = ranges.map(|id| Some(self.keyspace_of(id)?.id)).collect();

@@ -46,7 +46,7 @@ pub(super) struct Responses {
     pub(super) ranges: Vec<CutRange>,
     /// Empty if and only if the step succeeded in all ranges.
     pub(super) failures: Vec<CutFailure>,
-    /// The longest time for which a gate was closed.
+    /// The longest time for which a gate was closed, in microseconds.
     pub(super) paused_us: u64,
 }
 
@@ -69,7 +69,8 @@ impl Steps {
     ) -> Leaders {
         let mut leaders = Leaders::default();
         self.find_leaders(scope, prepare.clone(), &mut leaders, deadline).await;
-        // A range that was being transferred may have reached its new leader after the step did.
+        // A leadership that was being transferred may have reached its new node after the step did.
+        // So ask once more if a range still has no known leader.
         if !scope.leaderless(|id| leaders.state(id)).is_empty() && !deadline.has_passed() {
             self.find_leaders(scope, prepare, &mut leaders, deadline).await;
         }

@@ -9,6 +9,9 @@
 //! stays without a leader makes its parent unavailable.
 //!
 //! A parent that cannot seed its child is a problem of its node, whether or not it leads.
+//!
+//! A *range* is a shard, and its *span* is the interval of key hashes that it owns. `Hosted` is a
+//! replica that runs on this node, and the `registry` lists them.
 
 use std::time::Duration;
 

@@ -2,7 +2,9 @@
 //! the cluster's machines would allow.
 //!
 //! The *margin* of a range is how many voters, and which zones, it can still lose without losing
-//! its quorum.
+//! its quorum. A *zone* is a failure domain, and a *machine* is a peer address. `fitness.view()` is
+//! this node's view of all nodes' disks and connections. A range is *unpublished* if a split has
+//! created it and the cluster map does not list it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +25,7 @@ pub(super) struct Goals {
     /// The zones of the machines that take replicas or are about to, by peer address. It does not
     /// matter whether they respond now.
     pub(super) zones: BTreeMap<String, String>,
-    /// The nodes that were removed. After a recovery, they still have voters.
+    /// The nodes that were removed. After a disaster recovery, they may still be listed as voters.
     removed: BTreeSet<u64>,
     /// The replication factors, by keyspace.
     factors: BTreeMap<u64, usize>,
@@ -114,7 +116,8 @@ impl Health {
         let connected = self.context.transport.connected().into_iter().collect();
         let goals = Goals::of(&self.context.system_range.load());
         let mut margins = BTreeMap::<_, Vec<_>>::new();
-        // A leader whose disk hangs does not learn that it was deposed.
+        // A leader whose disk hangs does not learn that it was deposed. So it counts only if a
+        // quorum has acknowledged it lately (`is_led`).
         let is_stalled = view.stalled.contains(&view.own);
         let leads = |one: &Hosted| one.leads() && (!is_stalled || one.replica.is_led());
         for (range, hosted) in

@@ -4,6 +4,10 @@
 //!   caught up, so that it is safe to stop the next node (`settling.rs`).
 //! * A *problem* keeps the node from doing part of its work, as a full disk does.
 //! * A *warning* needs attention but does no harm yet, like a certificate that expires soon.
+//!
+//! In the shared `Context`, `own` is this node's membership and phase, `registry` has its replicas,
+//! and `fitness` is the state of all nodes' disks and connections. `system_range` is its copy of
+//! the cluster's metadata. A *move* relocates a replica, and a *split* divides a range (shard).
 
 mod certificates;
 mod halves;
@@ -142,11 +146,13 @@ impl Health {
     fn replicas(&self) -> Vec<v1::ReplicaStatus> {
         let connected = self.context.transport.connected().into_iter().collect();
         let view = self.context.fitness.view();
+        // The numbers of voters that keyspaces request, and the machines that can hold them.
         let goals = Goals::of(&self.context.system_range.load());
         let hosted = self.context.registry.hosted();
         let map = self.context.map.load();
         let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
         let running = hosted.iter().map(|(range, hosted)| {
+            // The reason why the range rejects clients although its keyspace is in service.
             let suspension = self.suspension(hosted);
             v1::ReplicaStatus {
                 // A replica knows only the name that its keyspace had at first.

@@ -4,8 +4,8 @@
 //! cluster map and by what its nodes report about their connections and disks.
 //!
 //! A range is a shard, and range 0 stores the cluster's metadata. `Hosted` is a replica on this
-//! node. A `View` has the state of the connections and disks of all nodes. *Room* is free disk
-//! space.
+//! node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state at
+//! one moment. `Room` is the level of a node's free disk space.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +76,7 @@ impl Health {
     /// Returns the requests that the range of a replica can serve.
     pub(super) fn availability(&self, view: &View, hosted: &Hosted) -> Availability {
         let replica = &hosted.replica;
+        // `is_led` counts only a leader that has been in contact lately.
         let Some(leader) = leader(hosted).filter(|_| replica.is_led()) else {
             return Availability::NoQuorum;
         };
@@ -83,6 +84,7 @@ impl Health {
             // The range has split, and its new half has no leader.
             return Availability::NoQuorum;
         }
+        // `led_by` checks that the leader reaches a majority of voters that can append.
         match view.led_by(leader, &voter_nodes(hosted)) {
             Availability::Writable if replica.is_commit_stalled() => Availability::Stalled,
             // The system range accepts writes in any case, since they may be needed to free space.
@@ -121,6 +123,7 @@ impl Health {
         {
             Availability::DiskFull
         } else if !hosted.replica.reader().alarms().is_empty() {
+            // An alarm, as in etcd, is raised on the keyspace.
             Availability::Alarm
         } else {
             Availability::Writable
@@ -142,7 +145,8 @@ impl Health {
     /// Returns why clients should use other nodes, if this one is cut off from the cluster.
     pub(super) fn isolation(&self) -> Option<String> {
         let mut view = self.context.fitness.view();
-        // A load balancer should not drop a node because of a transient failure.
+        // A load balancer should not drop a node because of a transient failure, so only nodes that
+        // have been unreachable for longer (`is_away`) count.
         if let Some(unreachable) = view.unreachable.get_mut(&view.own) {
             unreachable.retain(|node| self.context.transport.is_away(*node));
         }

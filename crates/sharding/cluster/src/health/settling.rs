@@ -9,6 +9,10 @@
 //! Later, a voter *lapses* if its log stalls, it is cut off from its range, or it is damaged. The
 //! node then waits in the same way, but only for that range.
 //!
+//! A *range* is a shard. `stall` returns the reason why no voter of this node can append to its
+//! log, if there is one. A *retired* replica is a damaged one, and a node is *away* if it has been
+//! unreachable for more than a moment.
+//!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
 //!   everything that was committed before the start.
@@ -142,6 +146,7 @@ impl Health {
         let mut is_newcomer =
             !matches!(self.context.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
         self.update(|progress| progress.is_newcomer = is_newcomer);
+        // The shared signal that wakes the control loops.
         let mut rounds = self.context.rounds.follow();
         loop {
             let began = self.context.clock.monotonic();

@@ -5,6 +5,9 @@
 //! ranges that have lost their majority, and *fills* those that it has recreated with data from a
 //! backup. In a *replacement*, a restored keyspace takes the name of another. Range 0 stores the
 //! cluster's metadata.
+//!
+//! A keyspace is *in service* unless the cluster map marks it as suspended as a whole. `Hosted` is
+//! a replica on this node.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
@@ -83,6 +86,7 @@ impl Health {
         // filled.
         Some(if self.awaits_fill() {
             Suspension::Recovery
+        // It is taking another keyspace's name, or its successor is taking its own.
         } else if record.replacement.is_some() || record.successor_id != 0 {
             Suspension::Replacement
         } else if keyspace.kind == KeyspaceKind::Etcd {

@@ -2,6 +2,10 @@
 //!
 //! A request can arrive late, so the node first checks that the system range (range 0) still wants
 //! the replicas.
+//!
+//! Range 0 stores the cluster's metadata. `system_range.store()` is a client that reads range 0
+//! itself, while `load()` and `peek()` return this node's copy (`Records`), which may lag. The
+//! `registry` holds the replicas of this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

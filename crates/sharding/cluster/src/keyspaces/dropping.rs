@@ -14,6 +14,9 @@
 //! The child of a planned split (its new range) may serve requests before it is in the map. It
 //! counts as a range in all steps, so the record of its split stays until the last step.
 //!
+//! A *range* is a shard, and range 0 stores the cluster's metadata as `Records`. The *map* is each
+//! node's routing table, derived from them. A *tenant* is an etcd keyspace with its own CA.
+//!
 //! Invariants:
 //! * Only a forced drop frees the name of a keyspace with a range that is not closed.
 //! * The record of a destroyed replica is not written again, so a closed range stays closed.
@@ -78,6 +81,7 @@ impl Keyspaces {
                 "the system range (range 0) cannot be dropped".into(),
             ));
         }
+        // Fails while this node's disk hangs, because its copy of range 0 would not advance.
         self.can_see_changes()?;
         let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
@@ -89,6 +93,7 @@ impl Keyspaces {
         };
         until_gone(deadline, is_known, || still_dropping(&self.context.system_range.peek(), name))
             .await?;
+        // Waits briefly until the maps of the other nodes are as new as this one.
         self.context.follower.await_others(deadline).await;
         Ok(())
     }
@@ -123,6 +128,7 @@ impl Keyspaces {
             let compares = vec![at_revision(key.clone(), entry.revision.0), has_no_tenant];
             let next = KeyspaceRecord { dropping: true, ..known };
             let steps = vec![put_step(key, next.encode_to_vec())];
+            // Writes only if the compares hold and the cluster's record is still at `revision`.
             if store.decide((&cluster, revision), compares, steps, deadline).await? {
                 return Ok(id);
             }

@@ -4,6 +4,9 @@
 //! disk before it contacted the others, or its disk may hang. Several replicas may safely bootstrap
 //! the same range: all of them begin with the same members, and nothing is committed before a
 //! majority has elected one of them.
+//!
+//! A *range* is a shard. `Records` is a decoded copy of the cluster's metadata. There, the record
+//! of a new keyspace lists its *planned* ranges, each with its founder in `leader_node_id`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;

@@ -80,6 +80,7 @@ impl Keyspaces {
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
             if self.context.map.peek().keyspaces.contains_key(&keyspace.name) {
+                // Wait briefly for the other nodes' maps, so that the client finds it on each.
                 self.context.follower.await_others(deadline).await;
                 return Ok(keyspace);
             }
@@ -109,9 +110,12 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
+        // So check here that at least half of the reachable nodes have free disk space.
         self.context.fitness.check_room()?;
         let store = self.context.system_range.store()?;
         let mut reports = NodeReports::default();
+        // If the cluster version can move replicas, placement also uses the nodes' reports on their
+        // disks and load.
         let known = self.context.system_range.records_for_version(MOVES, deadline).await?;
         if known.allows_moves() {
             self.context.reporter.gather(&known, &mut reports).await;
@@ -141,9 +145,11 @@ impl Keyspaces {
                 .system_range
                 .current_records(attempt > 0 || may_be_old, deadline)
                 .await?;
+            // Refuse a name that a replacement is giving to another keyspace.
             replacement::check_unreserved(&records, &request.name)?;
-            // This node may have been cut off until it could read range 0. If all others still
-            // counted as unreachable, it would get the only replica of each range.
+            // Refresh which nodes are unreachable. This node may have been cut off until it could
+            // read range 0. If all others still counted as unreachable, it would get the only
+            // replica of each range.
             self.context.reporter.update_silences(&records, &mut reports);
             let mut transaction = Transaction::new(&records);
             let record =

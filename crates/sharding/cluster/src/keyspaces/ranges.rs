@@ -3,6 +3,10 @@
 //! *Suspend* makes a range reject all clients, and *resume* undoes that. *Advance* raises its
 //! revision to a *floor*. Each command carries an *order*, a revision of the system range
 //! (range 0), by which ranges ignore delayed commands.
+//!
+//! Range 0 stores the cluster's metadata, and `Records` is a copy of it. `SystemStore` is its
+//! client, which also sends commands to other ranges (shards). `unfilled` lists the ranges whose
+//! data a recovery has yet to restore.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;

@@ -1,7 +1,9 @@
 //! Completes the creations, replacements and drops of keyspaces.
 //!
 //! Requests only record their intent in the system range (range 0). This loop runs on the leader of
-//! range 0, and takes the steps that each record still needs.
+//! range 0, and takes the steps that each record still needs. `Records` is a copy of the cluster's
+//! metadata in range 0. A *range* is a shard, and is *bootstrapped* once its Raft group has its
+//! first members. In a *replacement*, as in a restore, one keyspace takes the name of another.
 //!
 //! Invariants:
 //! * Every step of every keyspace proceeds independently: a node whose disk hangs delays only its
@@ -66,6 +68,7 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
     if record.dropping {
         return vec![KeyspaceStep::Drop];
     }
+    // `planned` has the ranges chosen at the creation. Their leaders record themselves in range 0.
     let is_bootstrapped = record.planned.iter().all(|range| has_published_leader(records, range));
     let mut steps = Vec::new();
     if record.creating && is_bootstrapped {
@@ -74,6 +77,7 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
     if record.replacement.is_some() {
         steps.push(KeyspaceStep::Replace);
     }
+    // Planned replicas whose creation their nodes have not confirmed yet.
     if !record.unconfirmed_replicas.is_empty() {
         steps.push(KeyspaceStep::Create);
     }
@@ -141,6 +145,7 @@ impl KeyspaceReconciler {
         let taken = match step {
             KeyspaceStep::Create => self.finish_creation(&records, record).await,
             KeyspaceStep::Bootstrap => {
+                // Lets other replicas bootstrap the ranges that have long been without a leader.
                 self.bootstrap_elsewhere(&records, &record.value).await;
                 Ok(())
             }

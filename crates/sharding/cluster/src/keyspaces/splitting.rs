@@ -3,6 +3,9 @@
 //! A split divides a range (shard) in two. The setting `splits` allows that never, on request
 //! (`manual`) or automatically (`auto`), for example above the size `range_bytes`. An operator can
 //! also request a number of `ranges`, which the keyspace then reaches by splitting.
+//!
+//! `Records` is a copy of the cluster's metadata. A keyspace *was replaced* if another has taken
+//! its name, as in a restore. It then stays *suspended*: it rejects all clients.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
@@ -37,6 +40,7 @@ pub(super) fn at_creation(
     version: u32,
 ) -> Result<(Splits, u64), ApiError> {
     let splits = Splits::from(request.splits());
+    // With `splits_optional`, the setting is a preference, and is dropped where it is not allowed.
     let is_optional = request.splits_optional && request.range_bytes == 0;
     match check_splittable(&request.name, request.kind(), version) {
         Ok(()) => Ok((splits, request.range_bytes)),

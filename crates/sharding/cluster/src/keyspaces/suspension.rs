@@ -2,6 +2,10 @@
 //! migration from etcd.
 //!
 //! Backups leave such a keyspace out, and the cluster map shows it as suspended.
+//!
+//! The flag is in the keyspace's record in the system range, the shard with the cluster's metadata.
+//! The *cluster map* is each node's cached copy of that. `follower.catch_up` refreshes this node's
+//! copy, and `await_others` waits briefly for those of the other nodes.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::KeyspaceId;
@@ -39,6 +43,7 @@ impl Keyspaces {
             }
             let mark = &mut record.keyspace.get_or_insert_default().suspended;
             let is_unchanged = std::mem::replace(mark, is_suspended) == is_suspended;
+            // `check_settled` fails during a replacement.
             if is_unchanged || check_settled(&record).is_err() {
                 return Ok(());
             }

@@ -8,6 +8,8 @@
 //! operator's preference. A node's *strain* is the set of its obstacles, by which the `Ranking`
 //! orders the nodes. A *round* is one call of [`Balancer::balance`]. `Hosted` is a replica on this
 //! node.
+//! `Records` is this node's copy of the cluster's metadata, and `fitness` is its knowledge of the
+//! disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,6 +65,7 @@ impl Balancer {
         }
         let (now, hosted) = (self.context.clock.monotonic(), self.context.registry.hosted());
         self.targets.follow(LeaderRule::of(records), now);
+        // `agreed` is the ranking that all nodes share, including those of older releases.
         self.targets.update(&self.context.map.load(), &ranking.agreed(), now);
         let led: Vec<&Hosted> = hosted.values().map(Arc::as_ref).filter(|h| h.leads()).collect();
         self.note_tenures(&led, now);
@@ -118,6 +121,7 @@ impl Balancer {
         let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
         let voters = all_voters(hosted);
         let (here, there) = (ranking.strain(own, &voters), ranking.strain(target, &voters));
+        // The obstacle that makes this node a worse leader than the target, if there is one.
         let obstacle = here.beyond(&there);
         let stays = there > here
             || !self.context.balance_leaders && obstacle.is_none()

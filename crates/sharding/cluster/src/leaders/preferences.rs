@@ -4,6 +4,9 @@
 //! (range 0). A *pin* keeps the balancer from undoing a manual transfer. Only a leader transfers
 //! its range, so the pin is kept in the leader's memory. It expires with the leader's term, or with
 //! the next change of the preferences.
+//!
+//! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
+//! that transfers leaderships. The *ranking* orders nodes by their faults and by the preferences.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +38,7 @@ impl Transfers {
         deadline: Deadline,
     ) -> Result<LeaderPreferences, ApiError> {
         for _ in 0..ATTEMPTS_MAX {
+            // A copy of range 0. With `true`, it includes all acknowledged writes.
             let records = self.context.system_range.current_records(true, deadline).await?;
             if records.cluster_version() < LEADER_PREFERENCES {
                 return Err(ApiError::FailedPrecondition(format!(

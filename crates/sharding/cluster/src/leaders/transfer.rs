@@ -4,13 +4,18 @@
 //! A node that does not lead responds with a *referral* to the node that it believes to lead. After
 //! the transfer, the new leader *pins* its leadership, so that the balancer does not undo it.
 //!
+//! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
+//! that transfers leaderships. In its `context`, `own` is this node's identity, and `registry`
+//! lists its replicas.
+//!
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the request. A
 //!   node's cached leader only determines where the request is sent.
 //! * A leader's refusal to transfer to the requested node is returned only if a quorum confirms
 //!   that it still leads.
 //!
-//! A leader of the first release does not consult a quorum, and is trusted in both cases.
+//! A leader that runs Holdfast's first release does not consult a quorum, and is trusted in both
+//! cases.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
 //! Fakes of a node without replicas: its files in memory, and two peers that respond at once.
+//!
+//! They serve the unit tests of the cluster's control loops. The *map* lists the cluster's nodes
+//! and shards. The *store id* identifies a data directory. `founding` is the plan of an unfinished
+//! bootstrap, and `recovery` the record of disaster recoveries. A *newcomer* is a node that has
+//! joined and has not been ready since. `Room` is a level of free disk space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,6 +74,7 @@ impl NodeFiles for Files {
         Ok(None)
     }
 
+    /// Logs that the node has switched to this cluster version, which selects the data formats.
     fn raise(&self, version: u32) -> Result<(), String> {
         self.writes.lock().push(format!("version {version}"));
         Ok(())
@@ -100,7 +106,8 @@ pub(super) struct Network {
     pub(super) nodes: Mutex<Vec<NodeId>>,
     /// The newest version of each member that responds.
     pub(super) newest: Mutex<BTreeMap<NodeId, u32>>,
-    /// The disk space of each connected node. As in earlier releases, they report no links.
+    /// The disk space of each connected node. As in earlier releases, they do not report which
+    /// peers they reach.
     pub(super) rooms: Mutex<BTreeMap<NodeId, wire::Room>>,
 }
 

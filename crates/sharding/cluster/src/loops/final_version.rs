@@ -1,4 +1,9 @@
 //! A node that has not read range 0 yet does not mistake its cluster for one in an upgrade.
+//!
+//! Range 0 stores the cluster's metadata, including the *cluster version*, which enables features
+//! and is raised at the end of an upgrade. Each node keeps a *copy* of range 0, which may lag.
+//! `RangeZero` and `Files` are fakes of that range and of the node's files, and `System` is the
+//! node's control plane. A `FoundRequest` is the request of a bootstrap.
 
 use std::sync::Arc;
 
@@ -59,6 +64,7 @@ async fn a_node_without_a_copy_of_range_0_accepts_what_the_cluster_version_allow
 #[tokio::test(start_paused = true)]
 async fn changes_are_refused_until_the_upgrade_and_accepted_before_the_copy_shows_it() {
     let (range, system) = unread(OLDEST);
+    // Brings the node's copy up to date. It does not follow the later change of the version.
     system.context.follower.publish(&range.records());
     for result in gated_changes(&system).await {
         assert!(result.unwrap_err().contains("finish the upgrade first"));
@@ -85,6 +91,7 @@ async fn a_node_reaches_the_first_version_of_its_cluster_during_the_bootstrap() 
         let answer = system.bootstrap.on_bootstrap_request(bootstrap_of(CLUSTER, version)).await;
         assert!(!answer.refused, "{answer:?}");
         assert_eq!(*files.writes.lock(), ["map 0", "node 1", &format!("version {version}")]);
+        // The version that all nodes are known to have reached.
         assert_eq!(system.context.versions.common(), common);
     }
 }

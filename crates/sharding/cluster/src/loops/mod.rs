@@ -1,4 +1,10 @@
 //! The loops of [`System`] on fakes of its traits: without sockets and disks, in paused time.
+//!
+//! `System` is a node's control plane, and its *loops* are its background tasks. *Seeds* are the
+//! addresses through which an empty node joins. The *map* lists the cluster's nodes and ranges
+//! (shards), and range 0 stores it.
+//! The fake `Network` has the seeds, at cluster version 3; the first has revision 9 of the map.
+//! `Files` logs each write, as in `map 9`. `Room` is a node's level of free disk space.
 
 mod fakes;
 mod final_version;

@@ -1,4 +1,11 @@
-//! The ranges of keyspaces in memory, as far as the cluster's own commands affect them.
+//! A test fake of the ranges (shards) that hold the data of keyspaces, unlike range 0 with the
+//! cluster's metadata. It implements only the commands that the control plane sends, as in a
+//! restore:
+//! * `Suspend` makes a range reject clients, and `Resume` ends that.
+//! * `Advance` raises its revision to at least `floor`.
+//! * `DigestLeases` returns a page of its leases, here always empty.
+//!
+//! The first three return the range's state as `Outcome::Filled`.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +20,8 @@ pub(super) struct RangeState {
     pub(super) has_keys: bool,
     pub(super) is_unavailable: bool,
     pub(super) revision: u64,
+    /// The highest `order` of any command so far. A command with a lower one is late, and is
+    /// ignored.
     pub(super) order: u64,
 }
 

@@ -1,4 +1,8 @@
-//! Range 0 in memory, with the means to stall or interrupt the nodes that write to it.
+//! A test fake of range 0, the shard that stores the cluster's metadata (`Records`). Tests can
+//! stall or interrupt the nodes that write to it.
+//!
+//! A `System` is the control plane of one node. To *follow* range 0 is to watch it and keep a
+//! cached copy. A *version* is a cluster version, which determines the formats that the nodes use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +48,7 @@ pub(super) struct RangeZero {
     pub(super) writes_left: Mutex<usize>,
     /// Bytes of keys and values that were written, and that scans and gets have returned.
     pub(super) traffic_bytes: Mutex<usize>,
-    /// The ranges of keyspaces.
+    /// The fakes of all other ranges, which hold the data of keyspaces.
     pub(super) others: Mutex<OtherRanges>,
     /// The other nodes.
     pub(super) network: Arc<Network>,

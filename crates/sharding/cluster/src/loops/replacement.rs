@@ -1,4 +1,13 @@
-//! Replacements of keyspaces whose coordinator stops, or whose ranges fail.
+//! Tests replacements of keyspaces whose coordinator stops, or whose ranges (shards) fail.
+//!
+//! In a *replacement*, as in a restore, one keyspace (`copy`) takes the name of another (`shop`).
+//! The leader of range 0, which stores the cluster's metadata, coordinates it. It *suspends* the
+//! ranges of both, so that they reject clients, raises the revisions of `copy`, resumes its ranges,
+//! and swaps the names.
+//!
+//! `RangeZero` is an in-memory range 0, and `others` simulates all other ranges. After
+//! `writes_left` transactions and range commands, all further ones fail. `deliver` waits until the
+//! node (a `System`) has received all changes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,15 @@
-//! Finalizing an upgrade while a node of the older release is admitted, and recording its end.
+//! Tests races between finalizing an upgrade and admitting a node of the older release.
+//!
+//! To *finalize* is to raise the cluster version, which every node must support. The version is
+//! stored in range 0, the shard with the cluster's metadata. Its field `reached` is set once all
+//! nodes have adopted it.
+//!
+//! `RangeZero` is an in-memory fake of range 0. Its hook `meanwhile` runs after the next
+//! transaction was sent and before it is applied. `follower` starts a node (`System`) that caches
+//! range 0, and `deliver` waits until that cache is current.
+//!
+//! A *decision* is a transaction that compares and rewrites the record `Cluster`, so that only one
+//! of two concurrent decisions succeeds.
 
 use std::sync::Arc;
 

@@ -1,4 +1,12 @@
-//! Changes of users in both formats, and the migration between the formats.
+//! Tests changes of users in both storage formats, and the migration between the formats.
+//!
+//! At cluster version 4 (`USERS`), all users and roles are in the single record `AUTH`. From
+//! version 5 (`USER_RECORDS`) on, each has its own record.
+//!
+//! `RangeZero` is an in-memory range 0, the cluster's metadata. `follower(common)` starts a node (a
+//! `System`) that has seen all nodes reach version `common`. After `writes_left` transactions, all
+//! further ones fail. `Drawn` has the inputs of a change that come from outside it, such as random
+//! keys and the time.
 
 use std::sync::Arc;
 

@@ -1,4 +1,12 @@
-//! Verdicts of comparisons that reach range 0 late.
+//! Tests that a late result of a consistency check does not overwrite a newer one.
+//!
+//! The leader of a range (shard) compares its replicas, and records the *verdict* in range 0, the
+//! cluster's metadata. A replica that differs is *distrusted*, and gets replaced. The `Baseline` is
+//! the verdict that was recorded when a comparison began. If another one has been recorded since,
+//! the comparison is `Superseded`, and writes nothing.
+//!
+//! `RangeZero` is an in-memory range 0 at a given cluster version. Its `follower` starts a node (a
+//! `System`), and `deliver` waits until that node has received all changes.
 
 use std::sync::Arc;
 
@@ -52,6 +60,7 @@ impl Leader {
         self.system.verdicts.report_difference(divergence, baseline).await.map(drop)
     }
 
+    /// Runs a whole comparison, and asserts that its verdict is recorded.
     async fn check(&self, differing: Option<u64>) {
         assert_eq!(self.finish(self.begin().await, differing).await, Ok(()));
         assert_eq!(self.distrusted(), differing);

@@ -3,6 +3,10 @@
 //! After a replica's removal, its range's leader writes *evidence* to the replica's record in the
 //! system range (range 0): the log index of a membership without that replica.
 //!
+//! A *range* is a shard with its own Raft group, and a `GroupId` is a range ID with a replica ID.
+//! The `registry` holds this node's replicas. A *verdict* is `Keep`, `Destroy`, or `Alarm` if the
+//! evidence contradicts a newer membership. A replica with the verdict `Destroy` is *condemned*.
+//!
 //! Invariants:
 //! * A replica is destroyed only on evidence that was read from range 0 itself. This node's cached
 //!   copy of range 0 only selects the candidates.
@@ -58,6 +62,7 @@ impl ReplicaCleanup {
     async fn destroy_removed(&self, records: &Records, contradictions: &mut BTreeSet<GroupId>) {
         // `defect!` is a seeded bug that only tests enable: a missing record counts as evidence.
         if defect!(REPLICA_DELETED_ON_NEGATIVE_EVIDENCE) {
+            // All replicas that have a log on this node.
             let groups = self.context.registry.logged();
             for group in groups.iter().filter(|g| !records.replicas.contains_key(&g.replica)) {
                 // The result does not matter: the next pass comes soon.

@@ -1,7 +1,9 @@
 //! Operator commands that move a replica, and that drain, remove or maintain a node.
 //!
 //! Any node can serve them. Each command is one *decision*: a transaction on the system range
-//! (range 0) that fails if another decision was made since the records were read.
+//! (range 0) that fails if another decision was made since the records were read. `Records` is a
+//! copy of the cluster's metadata in range 0, and a `ClusterView` is the form in which the
+//! `placement` crate plans on it. The *planner* is the loop that moves replicas automatically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +59,7 @@ impl MoveCommands {
                 Decision::Move { planned_move, .. } => {
                     status::describe_move(records, range, planned_move)
                 }
+                // These only delete a planned move or a replica's record.
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
             // The new replica is *pinned*: the planner will not move it to spread keyspaces or
@@ -143,7 +146,9 @@ impl MoveCommands {
         deadline: Deadline,
         plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
     ) -> Result<T, ApiError> {
+        // `false`: this node's copy suffices if it has the latest decision.
         let known = self.context.system_range.current_records(false, deadline).await?;
+        // Moves need a cluster version at which every node supports them.
         if !known.allows_moves() {
             return Err(refused(format!(
                 "the cluster's nodes cannot be changed yet: {OLD_VERSION}"

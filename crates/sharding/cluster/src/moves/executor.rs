@@ -4,6 +4,9 @@
 //! compares it with the range's membership and chooses the next step, and this module executes that
 //! step on a [`LocalRange`]. The progress of a move is not stored: a step that fails is simply
 //! chosen again.
+//!
+//! A range's *records* (`RangeRecords`) are its planned move, and the node and state of each of its
+//! replicas. The steps `Rest` (nothing to do) and `Wait` (blocked for now) change nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! A *move* adds and removes replicas of one range (shard). The leader of range 0, which stores the
 //! cluster's metadata, plans the moves, and each range's leader executes them. `Waits` collects the
 //! reasons why moves cannot proceed.
+//!
+//! A `Reason` says why one range's move waits. `Records` is a decoded copy of range 0.
+//! `Trigger::Round` runs the loop's next step when the node's shared timer next wakes its control
+//! loops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,6 +121,9 @@ impl MoveStatus {
     pub fn move_figures(&self) -> MoveFigures {
         let records = self.context.system_range.load();
         let hosted = self.context.registry.hosted();
+        // `moving` has the reasons of the ranges led here, and `planned` those of the planner,
+        // which are empty on other nodes. `logged` lists all replicas with a log here, running or
+        // not.
         let waiting = self.waits.moving();
         let mut figures = MoveFigures {
             waiting: stuck(&records, &self.waits.planned()),

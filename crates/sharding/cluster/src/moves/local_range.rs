@@ -5,8 +5,14 @@
 //! remembers about its range ([`MoveMemory`]) is only a cache: the next leader asks the nodes
 //! again.
 //!
-//! A *move* adds and removes replicas of the range, in steps such as adding a learner. The range's
-//! `ReplicaProgress` is its leader and its last applied log index.
+//! Terms:
+//! * A *range* is a shard. A *move* adds and removes its replicas, in *steps* such as adding a
+//!   learner. The *executor* is the loop that runs these steps.
+//! * The range's *records* (`RangeRecords`) are its planned move and one record for each replica.
+//!   Variables called `copy` hold them as of this node's cached copy of range 0.
+//! * Its *progress* (`ReplicaProgress`) is its leader and its last applied log index.
+//! * A `Reason` says why the move cannot take its next step yet, such as a node without disk space.
+//!   Reasons and failed steps are *reported* to the operator in the status of moves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};

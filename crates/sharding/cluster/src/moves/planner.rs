@@ -1,7 +1,9 @@
 //! The planner of moves: decides which replicas are added, moved and removed.
 //!
 //! It runs on the leader of the system range (range 0). Each round gathers the reports of all
-//! nodes, plans on them and on the records of range 0, and writes the resulting *decisions*.
+//! nodes, plans on them and on `Records`, a copy of the cluster's metadata in range 0, and writes
+//! the resulting *decisions*. The `placement` crate computes the plan. A *move* changes the nodes
+//! on which a range (shard) has its replicas.
 //!
 //! Invariants:
 //! * A decision allocates ids or changes a node's state. It is planned from one copy of range 0 and
@@ -62,6 +64,7 @@ impl PlannerState {
     /// been in the connections of the previous planner, or of this node.
     fn plans_for(&mut self, now: Duration) -> Duration {
         let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
+        // A node's *silence* is the time for which it has been unreachable.
         let silences = self.heard.silences.values_mut();
         silences.for_each(|silence| *silence = (*silence).min(planned_for));
         planned_for
@@ -108,6 +111,7 @@ impl MovePlanner {
     fn is_planner(&self) -> bool {
         let hosted = self.context.registry.hosted();
         self.context.own.phase() == Phase::Serving
+            // `recoveries()` is `None` during a recovery from a lost majority.
             && self.context.own.recoveries().is_some()
             && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
@@ -118,10 +122,12 @@ impl MovePlanner {
             .gather(&self.context.system_range.load(), &mut planner_state.heard)
             .await;
         self.record_traffic(planner_state).await;
+        // Load figures differ in each report, so an idle cluster would never count as settled.
         planner_state.heard.forget_measurements();
         // Load the records again: reports can be slow, and a plan on outdated members is invalid.
         let records = self.context.system_range.load();
         let now = self.context.clock.monotonic();
+        // Prunes the list of recently cancelled moves, which operators can see.
         self.waits.cancelled.lock().forget(&records, now);
         let planned_for = planner_state.plans_for(now);
         if planned_for < FIRST_REPORTS_TIMEOUT && !has_all_reports(&records, &planner_state.heard) {

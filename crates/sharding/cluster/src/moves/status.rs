@@ -3,6 +3,9 @@
 //!
 //! A *move* adds and removes replicas of one range (shard). The *published* replicas of a range are
 //! those that its leader has written to range 0.
+//!
+//! `Records` is that copy. `Waits` has the reasons why moves cannot proceed, and the recently
+//! cancelled moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,6 +99,7 @@ fn replicas_of(records: &Records, node: NodeId) -> u32 {
     };
     let active = records.replicas.iter().filter(holds).map(|(id, _)| id.0);
     let copies = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+    // A range without a leader ID is only planned: its first leader has not published it yet.
     let published = copies.filter(|range| range.leader_node_id != 0).flat_map(|r| &r.replicas);
     let published = published.filter(|replica| replica.node_id == node.0).map(|replica| replica.id);
     let held: BTreeSet<u64> = active.chain(published).collect();

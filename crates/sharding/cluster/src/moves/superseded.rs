@@ -22,9 +22,11 @@ pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(No
     heard.superseded.iter().find_map(|id| {
         let known = &records.nodes.get(&id.0)?.value;
         let is_maintained = heard.now < Duration::from_millis(known.maintained_until_ms);
+        // `is_named`: a record of range 0 still refers to the node.
         if known.state() == node_record::State::Removed || is_maintained || is_named(records, *id) {
             return None;
         }
+        // The nodes and ranges in the form that the placement logic reads.
         let mut view = cluster_view(records, heard)?;
         // `can_remove` accepts only draining nodes. A lost node gets no new replicas either, so it
         // can be treated as one.

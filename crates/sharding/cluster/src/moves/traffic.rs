@@ -25,6 +25,7 @@ pub(super) fn next_record(
     now: Duration,
 ) -> Option<Transaction> {
     let reachable = heard.reports.iter().filter(|(node, _)| !heard.silences.contains_key(node));
+    // Each node reports the part of the cluster's requests that it has served.
     let parts: Option<Vec<_>> = reachable.map(|(_, report)| report.traffic.as_ref()).collect();
     // Older cluster versions do not balance by request rates.
     let measured = convert::traffic(&parts.filter(|_| records.allows_spreading())?);

@@ -1,7 +1,11 @@
-//! The reasons why ranges that should get or lose replicas have to wait, for `cluster status`.
+//! The reasons why a change of a range's replicas is delayed, which `cluster status` shows.
 //!
 //! Such a change of a range (shard) is a *move*. The *planner* decides on moves, on the leader of
 //! range 0, which stores the cluster's metadata. Each range's own leader executes its move.
+//!
+//! A `Reason` is one cause of a delay, such as `Queued`, `NoSuccessor` (no other replica could lead
+//! now) or `ThirdNodeIsMissing`. It `asks_for_a_node` if the remedy is to add one. The *steps* of a
+//! move are the leader's actions, such as adding a learner or changing the voters.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +26,7 @@ pub(crate) struct Waits {
     moving: Mutex<BTreeMap<RangeId, Reason>>,
     /// The errors of ranges led here whose steps keep failing.
     failing: Mutex<BTreeMap<RangeId, String>>,
-    /// The ranges led here whose members are changing.
+    /// The ranges led here that are in joint consensus, and since when.
     pub(super) joint: Mutex<Joint>,
     /// The moves that were cancelled while this node was the planner.
     pub(super) cancelled: Mutex<Cancelled>,

@@ -3,6 +3,10 @@
 //! An empty node sends a join request with its *store id*, the id of its data directory. The member
 //! that receives the request allocates a node id in the system range (range 0). A retry with the
 //! same store id gets the same node id.
+//!
+//! That member is the node's *seed*. Range 0 stores the cluster's metadata, and `Records` is a copy
+//! of it. The *cluster's record* has the next ids to allocate, and a commit fails if it has
+//! changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +100,7 @@ impl NodeAdmission {
             return Err(Refused::temporary("the seed node does not belong to a cluster"));
         }
         for attempt in 0..ATTEMPTS_MAX {
+            // After the first attempt, the copy must include every write to range 0.
             let records = self.context.system_range.current_records(attempt > 0, deadline).await?;
             match admit(&records, request, self.context.clock.wall())? {
                 Admission::Known(node) => return join_response(&records, node),

@@ -52,6 +52,7 @@ impl RecordUpdater {
             ..self.context.description.clone()
         };
         let listens = &self.context.description.client_address;
+        // The address that the record will have, which differs if an advertised one is kept.
         let stays = &node.client_address;
         if is_settled && stays != listens {
             tracing::warn!(
@@ -96,11 +97,14 @@ impl RecordUpdater {
         }
         let (is_known_right, is_given_right) =
             join(self.reaches_this_node(known), self.reaches_this_node(given)).await;
+        // Whether another node has reached this one since its start.
         let is_reached = self.context.transport.is_reached();
         working_address((known, is_known_right), (given, is_given_right), is_reached)
             .map(str::to_owned)
     }
 
+    /// Whether the node at `address` responds with this node's *store ID*, the random number that
+    /// identifies its data directory.
     async fn reaches_this_node(&self, address: &str) -> bool {
         let store = self.context.files.store().to_bytes();
         let response = self.context.transport.probe(address).await;

@@ -9,6 +9,9 @@
 //!
 //! `Hosted` is a replica on this node. `Room` is the level of free disk space: `Unspecified` means
 //! enough, and `None` a full disk.
+//!
+//! `Trigger::Round` runs the loop's next step when the node's shared timer next wakes its control
+//! loops. `request_more` keeps that timer going on an idle node, for a retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +47,8 @@ impl LiveDataCounter {
             // Whether a keyspace has a quota is not known before it is in the map.
             let has_quota = map.keyspace_with_id(hosted.range.keyspace)?.has_quota();
             let reader = hosted.replica.reader();
+            // `lacks_count`: the exact size is unknown, or would be after a split. `counted`
+            // returns any count, even an estimate, and `live` only an exact one.
             let is_wrong =
                 if has_quota { reader.lacks_count() } else { reader.counted().is_some() };
             // The new range of a split is empty until it gets the data of its parent.
@@ -77,6 +82,7 @@ impl LiveDataCounter {
     async fn read_all(&self, mut count: LiveCount) -> Result<LiveCount, String> {
         // Reading from memtables would pin them until the end, and new writes need that memory.
         let flushed = Deadline::after(FLUSH_MAX);
+        // `leave_memory` releases the memtables once they are flushed, and returns whether it has.
         while !count.leave_memory() && !flushed.has_passed() {
             holdfast_runtime::sleep(STEP).await;
         }
@@ -86,6 +92,7 @@ impl LiveDataCounter {
                 return Err("not enough free disk space to count the keyspace's usage".into());
             }
             let step = move || {
+                // Returns whether all keys are counted.
                 let read = count.read_on(bytes);
                 (count, read)
             };

@@ -1,6 +1,7 @@
 //! Releases the history that backups retain in a range whose disks are short of space.
 //!
 //! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
+//! Without marks, the range discards the history before its *compacted* revision.
 //!
 //! A range is a shard, and `Hosted` is its replica on this node.
 
@@ -24,6 +25,7 @@ impl Quotas {
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
             return;
         };
+        // `fitness` has the reported state of all nodes' disks.
         let Some(node) = self.context.fitness.voter_short_of_space(hosted) else { return };
         // The marks may begin to retain data later, when history is compacted. That would not wake
         // the control loop, so ask it to call this again.

@@ -9,6 +9,9 @@
 //!
 //! A range is one shard of a keyspace, and its *live data* is its current keys and values. To have
 //! *room* is to be below the quota, or to have free disk space.
+//!
+//! `Sources` are the inputs of one measurement, and `Local` is the size of a replica on this node.
+//! A *round* is one pass of the control loop that measures the keyspaces.
 
 mod count;
 mod marks;

@@ -11,6 +11,16 @@
 //! continue from its survivor alone, or recreates it, for the caller to *fill* from a backup. Range
 //! 0 stores the cluster's metadata. `Surveys` has the nodes' reports on their replicas, and the
 //! offered backups. `Listed` is a keyspace with its ranges.
+//!
+//! Terms:
+//! * `Records` is a decoded copy of range 0. That range is *rolled back* if this recovery forces
+//!   it, so it may have forgotten changes.
+//! * A range's `Fate` is `Force` if it is to continue from its survivor, which is *lossless* if its
+//!   log certainly has every acknowledged write.
+//! * A keyspace's `Source` is where the recovery has learned of it, such as a record of range 0 or
+//!   a backup. Its *owner* is the tenant that it belongs to.
+//! * A *span* is an interval of key hashes. A `Sound` replica runs and is not known to be wrong,
+//!   and a `Retired` one is unusable.
 
 use std::collections::BTreeMap;
 
@@ -110,6 +120,7 @@ pub(super) fn fill_settings(
 /// older one must not serve clients until then, since their writes would vanish with it.
 pub(super) fn is_superseded(listed: &Listed, surveys: &Surveys, inventory: &Inventory) -> bool {
     let own = &listed.keyspace;
+    // A recovery names a keyspace `NAME-ID` if its own name is taken.
     let awaits_name = |newer: &Listed| {
         !matches!(newer.source, Source::Record { .. })
             || newer.keyspace.name.ends_with(&format!("-{}", newer.keyspace.id))

@@ -9,6 +9,10 @@
 //!
 //! `Surveys` has the remaining nodes' reports on their replicas and maps. In a split, a `Split` log
 //! entry gives half of a range's *span* (arc of the hash ring) to a new range, the *child*.
+//!
+//! A *range* is a shard. Range 0 stores the cluster's metadata (`Records`), and the *cluster map*
+//! is each node's cached list of keyspaces and ranges. A *descriptor* is the description of its
+//! range that a replica was created from. The *remains* of a range are its remaining replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +55,7 @@ pub(super) struct Listed {
     pub(super) source: Source,
     /// Whether any range has split or begun to, so that its replicas can have different spans.
     pub(super) has_split: bool,
-    /// The ranges that take back spans which had been split from them.
+    /// The ranges whose splits the recovery undoes, so that they take back their children's spans.
     pub(super) rejoined: BTreeSet<RangeId>,
     /// The children of splits that are removed: those of splits that can never be applied, and
     /// those of the rejoined ranges.
@@ -95,6 +99,7 @@ impl Inventory {
         inventory.abandoned.values_mut().for_each(|listed| evidence.add_leftovers(listed));
         for (id, mut listed) in std::mem::take(&mut inventory.kept) {
             if !evidence.settle(&mut listed, &mut remains) {
+                // The spans of its ranges contradict each other.
                 return Err(listed.uncovered());
             }
             let of_range = |id: &RangeId| (*id, remains.remove(id).unwrap_or_default());
@@ -138,8 +143,8 @@ impl Inventory {
     /// new keyspace, so the first one that is created fixes the IDs of the others.
     fn add_backed_up(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
-        // Skip two margins of IDs. Those after the first margin are reserved for the children of
-        // splits that no remaining node knows.
+        // The lost nodes may have used IDs that no remaining node knows, so skip `MARGIN` of them.
+        // A second margin is reserved for the children of unknown splits.
         let mut next_id = surveys.highest_ids().range_id + 2 * MARGIN;
         for keyspace in surveys.later_keyspaces().filter(|one| Some(one.id) >= counter) {
             match self.kept.get_mut(&keyspace.id) {

@@ -1,8 +1,10 @@
 //! The last step of a recovery, *mending*: the writes that make the system range (range 0) agree
 //! with the remaining nodes and their replicas.
 //!
-//! A *survey* is a node's report on its replicas. A *forced* range was rebuilt from a single
-//! replica, and may have lost writes. That can include range 0 itself.
+//! A *survey* is a node's report on its replicas, and the *remains* of a range (shard) are its
+//! replicas in all surveys. A *forced* range was rebuilt from a single replica, and may have lost
+//! writes. That can include range 0 itself. `Records` is a copy of the cluster's metadata in range
+//! 0. A *span* is the arc of the hash ring that a range owns.
 //!
 //! The writes do not fit one transaction. The coordinator commits a prefix of them, and computes
 //! them again from a new read of range 0 and new surveys, until none is left.
@@ -74,6 +76,7 @@ pub(super) struct Mending<'a> {
     surveys: &'a Surveys,
     /// The nodes that this recovery or an earlier one has lost.
     gone: BTreeSet<NodeId>,
+    /// The replicas and the planned move that range 0 records for each range.
     by_range: BTreeMap<RangeId, RangeRecords>,
     writes: Vec<Write>,
     /// The writes that finish or undo splits. They follow the others.
@@ -98,6 +101,8 @@ impl<'a> Mending<'a> {
         mending.lineage();
         mending.nodes();
         let remains = surveys.remains();
+        // Each `listed` is a keyspace with all its ranges. The *abandoned* ones were being dropped,
+        // or are incomplete and never had data.
         inventory.abandoned.values().for_each(|listed| mending.abandon(listed, &remains));
         for listed in inventory.kept.values() {
             // Children first: if the writes do not fit together, spans overlap and leave no gap.

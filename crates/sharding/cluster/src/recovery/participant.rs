@@ -9,6 +9,10 @@
 //! A *survey* is this node's report on its replicas. Each run of a coordinator is a numbered
 //! *attempt*.
 //!
+//! The *coordinator* is the node that plans and directs the recovery. A *range* is a shard with its
+//! own Raft group. If none of its replicas remains, an *empty* one is created. To *discard* a
+//! replica is to destroy it.
+//!
 //! Owns: the rules by which a fence is accepted and released.
 //! Must never know: how the plan is made.
 //! Invariants:
@@ -134,6 +138,8 @@ impl Participant {
         let mut replicas = self.context.recovering.survey().await;
         let records = self.context.system_range.load();
         for replica in &mut replicas {
+            // A replica is distrusted if a consistency check has found that it differs from the
+            // others.
             let distrusted = records.distrusted(RangeId(replica.range_id));
             replica.distrusted = distrusted == Some(ReplicaId(replica.replica_id));
         }

@@ -3,6 +3,16 @@
 //! The plan lists each range that has lost its majority, and its action. The range is *forced*
 //! (rebuilt from its newest remaining replica, the *survivor*), or recreated and possibly *filled*
 //! from a backup. The plan is computed from *surveys*, the nodes' reports on their replicas.
+//!
+//! Terms:
+//! * `Records` is a decoded copy of the cluster's metadata.
+//! * The `Inventory` has each keyspace with its ranges (`listed`), and the remaining replicas of
+//!   each range (`remains`).
+//! * A range's `Fate` follows from those replicas. It is `Healthy` (they have a quorum), `Force`
+//!   (still to be forced), `Forced` (already done), `NoSurvivor`, or `Undecided` (it depends on a
+//!   replica that is not running).
+//! * A survivor is *lossless* if its log certainly has every acknowledged write.
+//! * A *span* is a range's interval of key hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

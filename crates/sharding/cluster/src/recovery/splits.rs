@@ -15,7 +15,10 @@
 //!
 //! A range's *epoch* increases with each split. A child is *published* once range 0 or a map lists
 //! it. The *remains* of a range are its replicas on the remaining nodes. To *hold* a range is to
-//! pause it, so that it will be forced. `Listed` is a keyspace with its ranges.
+//! pause it, so that it will be forced. A *survey* is a node's report of its replicas, and a
+//! range's `Holding` is the data that remains of it. `Listed` is a keyspace with its ranges. Its
+//! *leftovers* are the children that the recovery removes, and a *rejoined* range takes back the
+//! span of such a child.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
@@ -60,6 +63,7 @@ impl<'a> Evidence<'a> {
             parents: BTreeMap::new(),
             published: BTreeSet::new(),
             is_system_range_rebuilt: is_rebuilt(remains, SYSTEM_RANGE),
+            // `MARGIN` skips the IDs that the lost nodes may have used.
             next_id: surveys.highest_ids().range_id + MARGIN + 1,
         };
         let recorded = records.ranges.values().filter_map(|record| record.value.range.as_ref());
@@ -121,6 +125,7 @@ impl<'a> Evidence<'a> {
             ..*range
         };
         let mut ranges: Vec<_> = known.values().map(with_holding).collect();
+        // Ignores children that were seeded by a deposed leader's `Split`, which never took effect.
         disregard_void_seeds(&mut ranges, remains);
         let Some(portions) = divide_ring(ranges) else { return false };
         listed.ranges.clear();
@@ -141,9 +146,11 @@ impl<'a> Evidence<'a> {
             !replicas.is_empty() && replicas.iter().all(|one| one.last.is_none())
         };
         let parents = known.keys().filter(is_empty).filter_map(|child| self.parents.get(child));
+        // The parents whose logs may still hold a `Split` that would seed an empty child.
         listed.splitting = parents.copied().collect();
         let absorbed = known.keys().filter(|child| !listed.ranges.contains_key(child));
         let doubtful = absorbed.filter_map(|child| self.parent_of_corrupt(*child, remains));
+        // The parents that may have to drop a `Split`, because its child is corrupt.
         listed.doubtful = doubtful.collect();
         listed.has_split = true;
         listed.keyspace.ranges = u32::try_from(listed.ranges.len()).unwrap_or(u32::MAX);

@@ -34,8 +34,8 @@ pub(super) struct Surveys {
     pub(super) nodes: BTreeMap<NodeId, NodeSurvey>,
     /// The backups from which the caller can restore the data of ranges.
     pub(super) backups: v1::RecoveryBackups,
-    /// The data that coordinators have saved in the fences, merged. It includes the cluster map
-    /// from before range 0 was forced.
+    /// The data that coordinators (the nodes that run a recovery) have saved in the fences, merged.
+    /// It includes the cluster map from before range 0 was forced.
     notes: RecoveryNotes,
 }
 
@@ -52,6 +52,7 @@ impl Surveys {
             let maps = self.notes.map.take().into_iter().chain(notes.map);
             self.notes.map = maps.max_by_key(|map| map.revision);
             self.notes.nodes.extend(notes.nodes);
+            // Ranges that were held when a further node was lost, and may have been forced there.
             self.notes.doubtful_range_ids.extend(notes.doubtful_range_ids);
         }
         self.nodes.insert(NodeId(survey.node_id), survey);
@@ -109,7 +110,8 @@ impl Surveys {
         let mapped = || self.best_map().into_iter().chain(self.newest_map()).flat_map(|m| &m.nodes);
         let recorded = mapped().map(|node| node.id).chain(records.nodes.keys().copied());
         let highest = recorded.max().unwrap_or(0);
-        // These have joined since any map was made.
+        // These have joined since any map was made. A survey's `known` are the peers that its node
+        // has met or heard of.
         let met = self.nodes.values().flat_map(|survey| &survey.known);
         let met = met.filter(|node| node.node_id > highest);
         let mut members: BTreeMap<_, _> =

@@ -2,6 +2,9 @@
 //! the system range (range 0) and the reports of the nodes.
 //!
 //! A node is *silent* while this node cannot reach it, and its *silence* is for how long.
+//! `Records` is that copy of range 0, which stores the cluster's metadata. A *report* lists a
+//! node's disk space, connections and the ranges (shards) that it leads. A node is *stalled* while
+//! its write-ahead log is full. A range is `unfounded` until it has had its first leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //! [`Room`] is a node's level of free disk space, where `None` is a full disk. An `Obstacle` is a
 //! reason why a node should rather not lead, and its [`Strain`] is the set of its obstacles. A
 //! node's *delays* are the times of its disk syncs and of its round trips to the other nodes.
+//!
+//! A *range* is a shard, and `system_range` holds this node's copy of the cluster's metadata. In
+//! `deps`, the `registry` holds the local replicas and monitors their disk. The `transport` has
+//! what the other nodes report, including the *reach*: which nodes each of them cannot connect to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,7 +90,8 @@ impl Fitness {
     fn faults(&self, node: NodeId) -> Strain {
         let (hangs, do_flushes_fail) = if node == self.own.id() {
             let space = self.deps.registry.space();
-            // The same as this node reports, so that all nodes rank it alike.
+            // The disk does not respond, or the Raft logs do not advance because the write-ahead
+            // log is full. Other nodes get this as one flag, and all must rank this node alike.
             (space.does_disk_hang || space.do_logs_stand_still, space.do_flushes_fail)
         } else {
             (self.deps.transport.does_disk_hang(node), self.deps.transport.do_flushes_fail(node))
@@ -103,6 +108,7 @@ impl Fitness {
     pub(crate) fn ranking(&self) -> Ranking {
         let (map, records) = (self.deps.map.load(), self.system_range.load());
         let preferences = records.leader_preferences();
+        // The nodes of the zone in which the operator wants the leaders.
         let wanted = map.nodes.values().filter(|node| node.zone == preferences.zone);
         let wanted: BTreeSet<NodeId> =
             wanted.filter(|node| !node.zone.is_empty()).map(|node| node.id).collect();
@@ -131,6 +137,7 @@ impl Fitness {
     pub(crate) fn repels_leaderships(&self) -> bool {
         let ranking = self.ranking();
         let strain = ranking.strain(self.own.id(), &ranking.nodes);
+        // Whether a peer runs a release before 0.3, which does not report unreachable nodes.
         let is_before_0_3 = || self.deps.transport.reach().reported.values().any(Option::is_none);
         let is_unseen = strain.has(Obstacle::Slow)
             || (strain.has(Obstacle::PoorConnection) || strain.has(Obstacle::FailingFlushes))

@@ -20,6 +20,10 @@
 //!
 //! A node of an older version reports no links, and is assumed to reach the same nodes as this one.
 //! A leader that only such nodes cannot reach keeps its leaderships.
+//!
+//! `Reach` has the nodes that this node cannot reach (`unreachable`), and the same set for each
+//! other node (`reported`; `None` for an older version). `Fitness` is this node's knowledge of
+//! the disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

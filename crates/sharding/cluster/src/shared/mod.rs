@@ -1,5 +1,16 @@
 //! The [`Context`], and the services and pure functions that several parts (features) of this crate
 //! use.
+//!
+//! The modules, by subject (a *range* is a shard with its own Raft group):
+//! * Choosing leaders: `ranking` orders the voters, `preferences` computes the desired leader, and
+//!   `cut_pause` pauses balancing. `fitness`, `links` and `delays` find the nodes with bad disks,
+//!   poor connections and slow commits.
+//! * Placing replicas: `first_placement` plans new ranges, `reports` gathers the state of the
+//!   nodes, and `cluster_view` combines it for the planners. `succession` tracks new nodes at the
+//!   address of a member, and `voters` lists a range's voters.
+//! * Splitting ranges: `samples` holds sampled keys, `rewrites` times the table rewrites after a
+//!   split, and `splits` cancels those that can never happen.
+//! * `rounds` decides when the background control loops run.
 
 pub(crate) mod cluster_view;
 pub(crate) mod cut_pause;
@@ -41,13 +52,13 @@ use crate::system_range::follow::Follower;
 pub(crate) struct Context {
     /// The node's clock, files, replicas, connections and settings.
     pub(crate) deps: Arc<SystemDeps>,
-    /// This node's identity and phase.
+    /// This node's identity, and its phase: starting, without a cluster, serving or stopping.
     pub(crate) own: Arc<OwnNode>,
     /// The range that stores the cluster's metadata, and this node's copy of it.
     pub(crate) system_range: Arc<SystemRange>,
     /// This node's copy of the users and their permissions.
     pub(crate) roles: Arc<Roles>,
-    /// Keeps those copies and the cluster map current.
+    /// Keeps those copies and the cluster map current. It is unrelated to a Raft follower.
     pub(crate) follower: Arc<Follower>,
     /// The shared signal that wakes the control loops.
     pub(crate) rounds: Arc<Rounds>,

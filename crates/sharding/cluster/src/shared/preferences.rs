@@ -3,7 +3,8 @@
 //! Every node computes the same result from the cluster map, so leader balancing needs no plan.
 //!
 //! A `Placement` lists the nodes of each range (shard), the preferred leader first. The `Ranking`
-//! orders nodes by their faults and by the operator's preferences.
+//! orders nodes by their faults and by the operator's preferences. `Records` is this node's copy of
+//! the cluster's metadata.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,7 @@ impl LeaderRule {
         let healthy: &BTreeSet<NodeId> = &placement.values().flatten().copied().collect();
         let Self::Spread(traffic) = self else { return leaders(placement, healthy) };
         let mut leaders = leaders_by_keyspace(placement, &keyspaces(map), healthy);
+        // Moves leaders to nodes with markedly lower request rates.
         traffic.relieve(&mut leaders, placement, healthy);
         leaders
     }
@@ -80,6 +82,8 @@ pub(crate) fn leader_preferences(map: &ClusterMap) -> Placement {
         let (_, index) = range.membership_log;
         if index > 0 {
             // The membership is no longer the initial one.
+            // Requests unlimited replicas, to get all nodes in the order in which the ring prefers
+            // them.
             let all = ring.place(&[(range.id, u32::MAX)]).remove(&range.id).unwrap_or_default();
             let place = |node: &NodeId| all.iter().position(|other| other == node);
             nodes.sort_by_key(|node| place(node).unwrap_or(usize::MAX));

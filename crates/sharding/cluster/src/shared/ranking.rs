@@ -17,10 +17,14 @@ use super::delays::Delays;
 /// nothing. The first three variants are the operator's choices, and yield to all faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Obstacle {
+    /// It is not in the zone that the operator prefers for leaders.
     OutsideZone,
+    /// The operator has asked to keep leaders off it.
     Avoided,
+    /// Its replicas are being moved to other nodes.
     Draining,
     LowSpace,
+    /// By its sync and round-trip times, it would commit much more slowly than another node.
     Slow,
     FailingFlushes,
     PoorConnection,

@@ -64,6 +64,7 @@ impl Reporter {
             self.deps.registry.unreadable().into_keys().partition(|group| {
                 hosted.get(&group.range).is_some_and(|hosted| hosted.replica.failure().is_some())
             });
+        // A *retired* replica was found corrupt, and is permanently out of service.
         let damaged = self.deps.registry.retired().into_iter().chain(stopped);
         let loads = LazyCell::new(|| self.deps.loads.ranges());
         let led = leading.map(|hosted| {
@@ -80,6 +81,7 @@ impl Reporter {
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,
+            // These ranges must count their halves for the quota before they can split.
             counting_range_ids: self.counting_ranges(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
@@ -118,6 +120,7 @@ impl Reporter {
                 // *Loose*: uses keys that a split could put into different ranges.
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
+                // The shares of sampled keys and requests in one half: how even a split is.
                 upper_keys_milli: self.samples.smaller_half_milli(hosted.group.range, config.epoch),
                 upper_requests_milli: load.parted_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,
@@ -128,6 +131,7 @@ impl Reporter {
             range_id: status.range_id,
             term: status.term,
             bytes: status.data_bytes,
+            // The data of the other half of a split that a snapshot would also carry.
             excess_bytes: match status.foreign_bytes {
                 0 => 0,
                 _ => hosted.stored_bytes().saturating_sub(status.data_bytes),

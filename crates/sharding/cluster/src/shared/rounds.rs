@@ -10,6 +10,10 @@
 //!
 //! Client writes are not such a change, unless their keyspace has a quota, because a round over a
 //! thousand ranges delays the requests on its thread by several milliseconds.
+//!
+//! A *range* is a shard with its own Raft group. `Hosted` is its replica on this node, which a
+//! `GroupId` identifies. A node's `Strain` is the set of reasons why it should not lead, such as a
+//! full disk. Its `Phase` says whether it is starting, without a cluster, serving or stopping.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +36,7 @@ const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
 /// Longest pause between two rounds.
 pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
+// Leader balancing waits until nothing has changed for `SETTLED`, and needs a round after that.
 const _: () = assert!(ACTIVE_PERIOD.as_secs() > SETTLED.as_secs());
 
 /// The progress of a replica. Its members, its settings and its leader change only with an entry or

@@ -3,6 +3,9 @@
 //!
 //! The old node is then unlikely to return, so its replicas are repaired without the usual wait.
 //!
+//! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it. *Placement*
+//! decides which nodes hold replicas.
+//!
 //! Invariants:
 //! * A succession is recorded only with the admission of the new node, which has just responded at
 //!   the address. A member that takes over an address is never a successor.

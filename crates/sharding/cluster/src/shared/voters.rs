@@ -6,6 +6,11 @@
 //! `Hosted` is a replica on this node. Its Raft membership has one set of voters, or the old and
 //! the new set during a joint change. The membership's `position` is its log index, and is `None`
 //! in a replica that is still empty.
+//!
+//! A *range* is a shard with its own Raft group. `hosted.descriptor` and `hosted.range` describe it
+//! as it was when the replica was created, and a `parent_range_id` other than 0 means that a split
+//! created it. The *map* is the cluster's published list of ranges, which may lag behind their
+//! memberships.
 
 use std::collections::BTreeSet;
 

@@ -7,6 +7,10 @@
 //! The range that splits is the *parent*, and the new range its *child*. A range is *published*
 //! once range 0 lists it. A planned split is *void*, and is cancelled, if the parent's members
 //! change first.
+//!
+//! `Records` is a decoded copy of range 0. A `Transaction` on it applies its `steps` (writes) only
+//! if its `compares` hold: `put` and `require` each demand that a record still has the given
+//! revision.
 
 use std::sync::Arc;
 
@@ -54,6 +58,7 @@ impl SplitCommands {
         let (range, mut epoch) = (RangeId(request.range_id), request.epoch);
         let now_ms = millis(self.context.clock.wall());
         for _ in 0..ATTEMPTS_MAX {
+            // `true`: the copy must include all acknowledged writes to range 0.
             let records = self.context.system_range.current_records(true, deadline).await?;
             let (transaction, split) = record_request(&records, range, epoch, now_ms)?;
             // If the range splits before the next attempt, the request is fulfilled.
@@ -93,6 +98,7 @@ pub(super) fn record_request(
         return Err(refused(OLD_VERSION.into()));
     }
     let range = records.published(id).ok_or_else(unknown)?;
+    // The keyspace of the range.
     let owner = records.keyspace_with_id(range.keyspace_id);
     let owner = owner.filter(|(record, _)| !record.value.creating && !record.value.dropping);
     let (record, keyspace) = owner.ok_or_else(unknown)?;

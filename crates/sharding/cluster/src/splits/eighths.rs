@@ -8,7 +8,9 @@
 use holdfast_kv::Reader;
 use holdfast_placement::split::SplitWait;
 
-/// Refuses a split that could separate such keys. `reader` reads the state of the range.
+/// Refuses to split a range (shard) that has a loose attachment, that is, a key or lock that could
+/// be separated from its lease. An automatic split is also refused after a loose transaction.
+/// `reader` reads the state of the range, and the error is the reason to wait that operators see.
 pub(super) fn check(reader: &Reader, is_automatic: bool) -> Result<(), SplitWait> {
     match reader.loose_attachments() {
         // Only transactions from before version 4 of the range's state machine count as loose.

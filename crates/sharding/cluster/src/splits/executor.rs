@@ -6,6 +6,9 @@
 //!
 //! [`parent_step`] chooses the next step, and a step that fails is simply chosen again. What a
 //! leader remembers about a split is only a cache: the next leader asks the nodes again.
+//!
+//! A *range* is a shard. `Records` is this node's copy of the cluster's metadata, where the planner
+//! stores each planned split. `Hosted` is a replica on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -49,6 +49,7 @@ pub(super) struct FailedSplits {
 impl FailedSplits {
     /// Notes the planned splits that have ended without a new epoch since the last call.
     pub(super) fn observe(&mut self, records: &Records, now: Duration) {
+        // `published` returns the range as the metadata in `records` lists it.
         let is_at = |id, epoch| records.published(id).is_some_and(|range| range.epoch == epoch);
         self.failed.retain(|id, one| is_at(*id, one.epoch) && now < one.paused_until + PAUSE_MAX);
         let planned = records.splits.iter().filter_map(|(id, known)| {

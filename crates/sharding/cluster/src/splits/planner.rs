@@ -1,10 +1,10 @@
-//! The planner of splits: decides which ranges split. It runs on the leader of the system range
-//! (range 0).
+//! The planner of splits: decides which ranges (shards) split. It runs on the leader of the system
+//! range (range 0), which stores the cluster's metadata as `Records`.
 //!
 //! It requests reports from the nodes only while a split is requested or planned, or after the
-//! reports that the planner of moves gathers anyway have shown a large or busy range. So it costs
-//! an idle cluster of small ranges nothing. If such a range turns out not to be due, the planner
-//! checks again a minute later, or when the cluster map changes.
+//! reports that the planner of replica moves gathers anyway have shown a large or busy range. So it
+//! costs an idle cluster of small ranges nothing. If such a range turns out not to be due, the
+//! planner checks again a minute later, or when the cluster map changes.
 //!
 //! Automatic splits happen in *rounds*: after one, a keyspace pauses for [`ROUND_PAUSE`].
 
@@ -94,7 +94,7 @@ impl SplitPlanner {
     }
 
     /// Whether this node leads range 0, as far as it knows, the cluster version allows splits, and
-    /// no recovery is in progress.
+    /// no disaster recovery is in progress. `recoveries()` is `None` during one.
     fn is_planner(&self) -> bool {
         self.context.own.phase() == Phase::Serving
             && self.context.own.recoveries().is_some()
@@ -105,6 +105,7 @@ impl SplitPlanner {
     /// Whether a split is requested or planned, or a keyspace lacks requested ranges.
     fn has_requests(&self) -> bool {
         let lacks = |one: &KeyspaceDescriptor| {
+            // A restore has swapped this keyspace out, and it no longer serves clients.
             let was_replaced = one.suspended && one.original_name.is_some();
             one.splits.may_split() && one.ranges < one.ranges_requested && !was_replaced
         };

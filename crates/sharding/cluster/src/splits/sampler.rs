@@ -5,6 +5,10 @@
 //!
 //! A range is a shard, and `Hosted` is its replica on this node. The range's *epoch* increases with
 //! each split, which outdates a sample.
+//!
+//! The *planner* decides which ranges split. The `registry` holds this node's replicas. This is a
+//! background loop, and `Trigger::Round` runs its next step in the node's next pass over such
+//! loops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,6 +45,7 @@ impl KeySampler {
         let samples = &self.context.reporter.samples;
         samples.retain(|range| large.contains_key(&range));
         for (range, (hosted, (epoch, stored_bytes))) in large {
+            // The sample is the share of the smaller half in the keys, in thousandths.
             if !samples.is_current(range, epoch, stored_bytes)
                 && let Some(smaller_half_milli) = hosted.parted_keys_milli().await
             {

@@ -3,6 +3,9 @@
 //!
 //! In `heard`, each node reports on its disk and on the ranges (shards) that it leads. A range's
 //! *span* is its arc of the hash ring, and its *epoch* increases with each split.
+//!
+//! Range 0 stores the cluster's metadata (`Records`). Names that end in `_milli` are in
+//! thousandths. A *reactor* is a thread that runs replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +57,7 @@ pub(super) fn plan(
         };
         keyspace.ranges.insert(id, candidate);
     }
+    // The utilization of the least busy reactor of the cluster.
     let idlest = heard.reports.values().filter_map(|report| report.idlest_busy_milli).min();
     plan_splits(&view, &keyspaces.into_values().collect::<Vec<_>>(), idlest)
 }
@@ -62,6 +66,7 @@ pub(super) fn plan(
 fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Keyspace)> {
     let settings =
         record.keyspace.as_ref().filter(|_| !record.dropping && !was_replaced(record))?;
+    // Whether it takes part in a swap of keyspace names, as in a restore.
     let is_replaced = record.replacement.is_some() || record.successor_id != 0;
     let keyspace = Keyspace {
         splits: Splits::from(settings.splits()),
@@ -88,8 +93,11 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         stored_bytes: report.stored_bytes,
         behind: report.behind_node_ids.iter().copied().map(NodeId).chain(unknown).collect(),
         counting: range.replicas.iter().map(|replica| NodeId(replica.node_id)).find(is_counting),
+        // *Loose* keys are those that the split could separate from their lease, or from other keys
+        // of a transaction.
         loose_attachments: report.loose_attachments,
         has_loose_transactions: report.has_loose_transactions,
+        // The share of one half of the split in a sample of keys, and in one of requests.
         parted_keys_milli: report.upper_keys_milli,
         parted_requests_milli: report.upper_requests_milli,
         reactor_busy_milli: report.reactor_busy_milli,

@@ -5,6 +5,15 @@
 //!
 //! Each transaction is conditional on every record that it was derived from. So it is safe to build
 //! it from an old copy of range 0, on a node that no longer leads, and to send it repeatedly.
+//!
+//! Terms:
+//! * A *range* is a shard that owns a *span* of key hashes. Its *epoch* increases with each split.
+//! * `Records` is a copy of range 0. The *cluster's record* holds the next range and replica IDs.
+//! * `planned_on` is the log index of the parent's Raft membership for which the split is planned.
+//! * A split is *void* if it can never be applied. `condemn_child` marks the replicas of its child
+//!   as removed, and `void` also deletes its record.
+//! * `require` makes a transaction conditional on the revision of a record; 0 means that it is
+//!   absent.
 
 use std::collections::BTreeSet;
 
@@ -85,8 +94,10 @@ fn plan_one(
 fn recorded(cause: SplitCause) -> Cause {
     match cause {
         SplitCause::Manual => Cause::Manual,
+        // The keyspace has fewer ranges than were requested.
         SplitCause::Ranges => Cause::Ranges,
         SplitCause::Size => Cause::Size,
+        // The range is too large to spread evenly over the nodes.
         SplitCause::Nodes => Cause::Nodes,
         SplitCause::Load => Cause::Load,
     }

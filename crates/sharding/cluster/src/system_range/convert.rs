@@ -5,6 +5,12 @@
 //!
 //! A replica's `planned_on` and `removed_at` are log indexes of Raft memberships of its range: the
 //! one to which it may be added, and one that no longer has it.
+//!
+//! A *range* is a shard, and range 0 stores the cluster's metadata. `placement` is the crate that
+//! decides where replicas live. A *move* adds and removes replicas of one range, and `RangeRecords`
+//! is a range's planned move with the records of its replicas. The `Cause` of a move is a damaged
+//! replica, a lost or draining node, too few (`Missing`) or too many (`Surplus`) replicas, an
+//! uneven spread over zones, or load (`Balance`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,6 +58,7 @@ pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
         state: state.into(),
         planned_on: replica.planned_on.map(|index| index.0),
         removed_at: replica.removed_at.filter(|index| *index != NEVER_AGAIN).map(|index| index.0),
+        // The caller sets this if an operator has requested the move that adds the replica.
         is_pinned: false,
     }
 }

@@ -30,6 +30,9 @@
 //! The *head* has the authentication settings without the users and roles. A *published* copy is
 //! written by the range's leader. To *fill* a range is to restore its data from a backup, and a
 //! backup's *cut* is the consistent state that it copies.
+//!
+//! A *range* is a shard, and *placement* decides which nodes hold its replicas. A *recovery*
+//! rebuilds ranges that have lost their majority. A *check* compares the replicas of a range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

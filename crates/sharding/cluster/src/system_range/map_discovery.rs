@@ -3,6 +3,10 @@
 //! A node that was down knows where the replicas of range 0 were when it stopped. If all of them
 //! have moved since, the nodes that it contacts no longer host the range, and do not forward its
 //! requests. But each has a map that shows where the replicas are now.
+//!
+//! Range 0 is the shard that stores the cluster's metadata, including the *cluster map*, which
+//! lists all nodes, ranges and replicas. The `Follower` (unrelated to a Raft follower) keeps this
+//! node's map current by watching range 0. *Seeds* are the peer addresses in the configuration.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //!
 //! A keyspace without a recorded owner belongs to the tenant of its name, as in version 0.3.0. That
 //! is recorded as soon as the cluster version allows, and before the name or the tenant goes away.
+//!
+//! `Records` is a decoded copy of the cluster's metadata, and `Versioned` is one record with the
+//! revision of its last write. A `Transaction` writes a record only if it still has that revision.
+//! A *suspended* keyspace rejects all clients.
 
 use holdfast_wire::system::v1::{AuthRecord, KeyspaceRecord};
 use holdfast_wire::v1::{Keyspace, KeyspaceKind, Tenant};

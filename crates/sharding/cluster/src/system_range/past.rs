@@ -1,5 +1,7 @@
 //! Reads the records of the system range (range 0) as of an earlier revision, from a replica on
 //! this node.
+//!
+//! Range 0 is the shard that stores the cluster's metadata, and `Records` is all of it, decoded.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::{At, Reader, ScanRequest};

@@ -6,6 +6,9 @@
 //!
 //! The *parent* is the range that splits, and gives the child the upper half of its span (arc of
 //! the hash ring). A range is *published* once it has its own record in range 0.
+//!
+//! A *range* is a shard. `Records` is a decoded copy of range 0, which holds the cluster's
+//! metadata, and `Versioned` is one record (`value`) with the revision of its last write.
 
 use std::collections::BTreeMap;
 

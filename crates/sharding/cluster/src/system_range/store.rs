@@ -3,6 +3,9 @@
 //!
 //! Its requests are routed, forwarded and retried like those of any other keyspace, but under the
 //! cluster's own identity.
+//!
+//! A *revision* is the version number that a write gives to its keys. The *cluster's record*
+//! (`sys/cluster`) has the cluster's ID and the next IDs to allocate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +83,7 @@ pub(crate) fn delete_step(key: Bytes) -> TxnStep {
 
 /// Makes a transaction a *decision*: it compares and rewrites the cluster's record, so that only
 /// one decision can follow from each value of that record.
+/// `next` is the record's new value, and `planned_on` the revision at which it was read.
 pub(super) fn as_decision(
     (next, planned_on): (&Cluster, u64),
     mut compares: Vec<Compare>,

@@ -3,6 +3,11 @@
 //! A transaction is derived from one copy of range 0, and applies only if the records that it uses
 //! have not changed since. One that is committed as a *decision* also rewrites the cluster's own
 //! record, and so fails after any other decision.
+//!
+//! Range 0 stores the cluster's metadata as *records*, and `Records` is a decoded copy of all of
+//! them. The *cluster's own record* allocates the IDs of nodes, ranges (shards) and replicas. A
+//! `Decision` comes from the *planner* of replica moves: `Move` writes a planned move, `Withdraw`
+//! deletes one, and `Forget` deletes the record of a replica whose node was removed.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, TxnStep};

@@ -16,6 +16,9 @@
 //! single record without users. A change of more records than one transaction holds is written as a
 //! single record, and migrated again.
 //!
+//! The versions are cluster versions. A *tenant* is a CA whose clients can access one etcd
+//! keyspace. `Records` is a decoded copy of range 0.
+//!
 //! Invariants:
 //! * Every write to these keys compares the revision of `sys/auth`, and every change of the users
 //!   rewrites `sys/auth`. That revision therefore identifies one state of all users.

@@ -2,6 +2,11 @@
 //!
 //! It also records the owners of etcd keyspaces. Older versions only implied them: a keyspace
 //! belonged to the tenant of the same name. Both steps become due after an upgrade.
+//!
+//! Range 0 is the shard with the cluster's metadata. A *tenant* is a group of etcd clients with a
+//! CA of its own, and an *owner* is a tenant's identity, which survives a change of that CA. This
+//! is a background loop, and `Trigger::Round` runs its next step in the node's next pass over such
+//! loops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +38,7 @@ impl UserMigration {
             (self.context.system_range.load(), Deadline::after(MIGRATION_MAX));
         // A single record without users may belong to an import that is in progress.
         let has_users = records.auth.as_ref().is_some_and(|auth| !auth.value.users.is_empty());
+        // Separate records are allowed once all nodes can read them.
         if has_users && self.users.allows_separate_users() {
             return self.users.separate_users(&records, deadline).await;
         }

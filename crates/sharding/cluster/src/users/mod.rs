@@ -51,6 +51,8 @@ const DELIVERY_MAX: Duration = Duration::from_millis(500);
 const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
 
 /// Reads and changes the users of the cluster.
+/// In its `context`, `own` is this node's identity, `system_range` has this node's copy of range 0
+/// (`Records`), and `follower` keeps that copy current.
 pub struct Users {
     context: Arc<Context>,
 }

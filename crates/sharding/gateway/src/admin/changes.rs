@@ -3,6 +3,10 @@
 //! Range 0 stores the cluster's metadata. An etcd keyspace can have its own users. A *tenant* is an
 //! etcd keyspace with its own CA, and is recorded as the keyspace's *owner*. A *suspended* keyspace
 //! rejects all clients, for example during a restore.
+//!
+//! `authorizer.administer` requires an administrator of the cluster. `own_keyspace` checks that a
+//! name is valid and not that of the system keyspace. `require_backups` checks that all nodes have
+//! reached the cluster version with backups.
 
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 
@@ -98,6 +102,7 @@ impl AdminService {
         valid
     }
 
+    /// Refuses a tenant's own clients, which must not change their keyspace's settings or replicas.
     fn exclude_tenants(&self, call: &Call, scope: Scope<'_>) -> Result<(), ApiError> {
         let exclude = |keyspace: &str| self.authorizer.exclude_tenants(&call.identity, keyspace);
         match scope {

@@ -4,6 +4,10 @@
 //! range retain the data of that revision for a backup, and is kept under the name of a *holder*. A
 //! *schedule* describes recurring backups, and the process that takes them, its *runner*, *claims*
 //! it for a limited time.
+//!
+//! Each request passes up to three checks: the node accepts requests (`admit`), the caller has the
+//! permission (`permit`, or `administer` for administrators), and all nodes have reached the
+//! cluster version with backups (`require_backups`).
 
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::millis;
@@ -135,6 +139,7 @@ impl AdminService {
             return permit("*");
         }
         at_most("number of keyspaces", KEYSPACES_MAX, keyspaces.len())?;
+        // `own_keyspace` rejects an invalid name, and the reserved system keyspace.
         keyspaces.iter().try_for_each(|name| own_keyspace(name).and_then(|()| permit(name)))
     }
 }

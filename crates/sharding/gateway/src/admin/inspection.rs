@@ -1,7 +1,8 @@
 //! Read-only administrative requests: the cluster map, node status, moves, hot keys and hashes.
 //!
 //! Each response is filtered to the keyspaces that the caller may know of. The *cluster map* lists
-//! all nodes, keyspaces and ranges, and range 0 stores it.
+//! all nodes, keyspaces and ranges (shards), and range 0 stores it. `Access::Observe` is the
+//! permission to inspect the cluster, and `sees` says whether a caller may know of a keyspace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,10 +56,13 @@ impl AdminService {
         call: &Call,
         with_differences: bool,
     ) -> Items<MapUpdate> {
+        // Limits the map streams of each tenant (an etcd keyspace with its own CA).
         let job_permit = match self.jobs.map_stream(call.identity.tenant()) {
             Ok(job_permit) => job_permit,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
+        // The feed yields the whole map and then its changes. It restarts when the roles change,
+        // since the caller may then see other keyspaces.
         let sources = (self.topology.map.feed(with_differences), self.authorizer.roles.changes());
         let updates = stream::unfold(sources, |(mut feed, mut roles)| async move {
             let update = loop {
@@ -117,12 +121,14 @@ impl AdminService {
     /// Returns the part of a status that a caller may know of.
     fn status_for(&self, who: &Identity, mut status: v1::StatusResponse) -> v1::StatusResponse {
         status.replicas.retain(|replica| self.authorizer.sees(who, &replica.keyspace));
+        // `waits` lists the ranges that cannot yet split, or gain or lose replicas.
         status.waits.retain(|wait| {
             self.topology
                 .keyspace_of_range(RangeId(wait.range_id))
                 .is_none_or(|name| self.authorizer.sees(who, &name))
         });
         if let Some(leadership) = &mut status.leadership {
+            // *Pinned* ranges are those that the node leads because of a manual transfer.
             let is_shown = |id: &u64| status.replicas.iter().any(|shown| shown.range_id == *id);
             leadership.pinned_range_ids.retain(is_shown);
         }
@@ -136,6 +142,7 @@ impl AdminService {
 
     /// Serves [`crate::api::Gateway::known_status`].
     pub(crate) fn known_status(&self) -> v1::StatusResponse {
+        // The node's disk usage, and its counters since it started.
         let figures = self.observer.figures();
         let ports = self.topology.local.ports(self.topology.local.node()).into_iter().flatten();
         let ports =

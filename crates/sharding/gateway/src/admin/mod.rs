@@ -33,11 +33,16 @@ pub(crate) struct AdminService {
     pub jobs: Arc<TenantJobs>,
     /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
+    /// This node and its view of the cluster.
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
+    /// Writes the audit log.
     pub auditor: Arc<Auditor>,
+    /// Runs reads on threads that may wait for the disk.
     pub disk: Arc<DiskReader>,
+    /// Counts this node's requests by key.
     pub hot_keys: Arc<HotKeyCounter>,
+    /// Executes the requests; the `cluster` crate implements it.
     pub cluster: Arc<dyn ClusterAdmin>,
     /// Supplies the node's metrics.
     pub observer: Arc<dyn Observer>,

@@ -38,9 +38,11 @@ impl AdminService {
 
     /// Checks a tenant without its keyspace, which a restore may create later.
     pub(super) fn check_tenant(&self, tenant: &Tenant) -> Result<(), ApiError> {
+        // Rejects an invalid name, and the reserved system keyspace.
         own_keyspace(&tenant.name)?;
         check_tenant_size(tenant)?;
         self.topology.require_version(TENANTS_VERSION, "a tenant")?;
+        // The part of the tenant that TLS handshakes need, including its server names.
         let settings = settings_of(tenant);
         let invalid = |problem| ApiError::Invalid(format!("tenant {:?}: {problem}", tenant.name));
         for node in self.topology.map.peek().nodes.values() {
@@ -51,6 +53,7 @@ impl AdminService {
             }
         }
         let tenants = self.authorizer.roles.tenants();
+        // The node must have TLS, and the tenant must use neither its CAs nor its names.
         tenants.check_against_node(&settings).map_err(|error| invalid(error.to_string()))
     }
 }

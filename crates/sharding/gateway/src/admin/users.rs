@@ -1,6 +1,11 @@
 //! Manages the users and roles of the cluster: login, changes, export and import.
 //!
 //! Range 0, the system range, stores them. The *rules of the cluster* are this node's copy.
+//!
+//! The `authorizer` checks callers against those rules: `permit` checks one access, and
+//! `administer` requires an administrator of the cluster. A caller's *proof* is the kind of its
+//! credential, and it is *proven* while that credential is valid. A *tenant* is an etcd keyspace
+//! with its own CA. `NODE_USER` is the name under which nodes call each other.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -68,6 +73,7 @@ impl AdminService {
     pub(crate) fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
+        // `Observe` is the permission to view the cluster's map and status.
         let is_authenticated = self.authorizer.permit(who, Access::Observe).is_ok();
         let user = match who.client_of_tenant().map_or(who.name(), |client| client.user) {
             NODE_USER => "a node",

@@ -1,4 +1,9 @@
 //! Validates the fields of administrative requests.
+//!
+//! A keyspace is sharded into *ranges*, each of which owns a *span* of key hashes. Its *owner* is
+//! the tenant whose CA gives access to it, and `disown` clears that. A *recovery* rebuilds the
+//! ranges that have lost their majority, and `without_survivor` says what to do with those that
+//! have no replica left.
 
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, Span, limits};
 use holdfast_wire::v1;
@@ -43,6 +48,7 @@ pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(),
         request.owner.len(),
     )?;
     let may_split = splits_of(request.splits)?;
+    // With `splits_optional`, a keyspace that cannot split ignores the setting.
     if may_split && !request.splits_optional && request.kind() == v1::KeyspaceKind::Etcd {
         let text = "an etcd keyspace always has exactly 1 range; set splits to never";
         return Err(ApiError::Invalid(text.into()));
@@ -91,7 +97,9 @@ fn request_limits(given: Option<v1::KeyspaceLimits>) -> Result<(), ApiError> {
 }
 
 /// Checks a request in which the keyspace `with` takes over the name of the keyspace `name`. A
-/// built-in keyspace can be replaced, but cannot be the replacement.
+/// built-in keyspace can be replaced, but cannot be the replacement. `with_id` is the ID of `with`,
+/// so that a retry does not swap the two back. A nonzero `discard_id` is the ID of `name`, which is
+/// then dropped with its data.
 pub(crate) fn replace_keyspace(request: &v1::ReplaceKeyspaceRequest) -> Result<(), ApiError> {
     let v1::ReplaceKeyspaceRequest { name, with, with_id, above, .. } = request;
     let text = if name == with {

@@ -1,4 +1,8 @@
 //! Exports the users and roles of an etcd keyspace as one message, read as a page of a backup.
+//!
+//! An *etcd keyspace* has a single range (shard), whose replicas also store its users. A *page* is
+//! the response to one backup read. `topology` is this node's view of the ranges and their
+//! replicas, and a *suspended* keyspace rejects all clients.
 
 use holdfast_wire::v1;
 
@@ -26,12 +30,14 @@ impl BackupService {
             part: v1::BackupPart::EtcdAuth.into(),
             ..v1::BackupReadRequest::default()
         })?;
+        // The caller is authorized by now, so read with the node's own identity.
         let system = Call { identity: Identity::system(), ..call.clone() };
         let page = if self.topology.hosted(range).is_ok() {
             // Epoch 0 accepts the replica however often its range has split.
             let any = holdfast_model::RangeEpoch(0);
             self.router.page_here(range, any, &system.identity, &query, call.deadline).await?
         } else {
+            // Forwarding requires that all nodes have reached the cluster version with backups.
             self.topology.require_backups("a snapshot from a node without a replica")?;
             self.router.read_page(&system, &query).await?
         };

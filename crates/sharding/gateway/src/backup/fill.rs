@@ -43,6 +43,7 @@ impl BackupService {
             self.mark_keyspace(call, range, false).await?;
         }
         let is_suspension = matches!(fill, Fill::Suspend);
+        // `order` is a fencing number against delayed commands; 0 means that it is not checked.
         let operation: kv::Operation = match fill {
             Fill::Suspend => Suspend { order: 0 }.into(),
             Fill::Import(request) => {

@@ -2,6 +2,10 @@
 //!
 //! Requests identify keyspaces and ranges by ID, because a restore can give the name of a keyspace
 //! to another one. Range 0, the system range, stores the cluster's metadata, and is excluded.
+//!
+//! A *range* is a shard, and a *page* is the response to one read. To *fill* a range is to import
+//! data into it. `admission` and `authorizer` check the caller, `topology` is this node's view of
+//! the cluster, and `router` sends a request to a replica.
 
 mod etcd_auth;
 mod fill;
@@ -55,9 +59,9 @@ impl BackupService {
             return Err(system_range());
         }
         self.admission.check_access(call, &keyspace).await?;
-        // A read stores nothing, so this node's own view of the cluster version is enough. The
-        // stricter check needs the version of all nodes, which a node that restarts after a loss of
-        // nodes can no longer learn.
+        // A read stores nothing, so it is enough that this node has reached the cluster version
+        // with backups. `require_backups` demands that of all nodes, which a node that restarts
+        // after a loss of nodes can no longer learn. Here it only produces the error.
         if self.topology.local.version() < BACKUPS_VERSION {
             self.topology.require_backups("reading a backup")?;
         }
@@ -66,6 +70,7 @@ impl BackupService {
         let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
         let page = self.router.read_page(call, &query).await?;
         backup_messages::check_sendable(&page)?;
+        // Reserve memory until the response is sent. `""`: it counts against no tenant's share.
         let held = self.memory.hold_answer("", page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }

@@ -3,6 +3,9 @@
 //! The upper 32 bits of a lease ID are a *position* on the hash ring, which determines its range.
 //! They are taken from the key in the request, so that the lease and that key are in the same
 //! range. A request may have a *session*, with which the range recognizes a retry.
+//!
+//! A *range* is a shard, its *span* is its arc of the ring, and its *epoch* starts at 1 and
+//! increases with each split. To *draw* an ID is to choose one pseudo-randomly.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -89,6 +92,7 @@ impl CoordinationService {
         };
         let locator = Locator::Position { keyspace, position: at };
         let grant = GrantCommand::new(id.0, request.ttl_ms).into();
+        // `recall` looks up the session's stored result, and executes nothing.
         match self.router.recall(call, locator, session, grant).await? {
             Some((header, kv::Outcome::Lease(value))) => Ok(Some(ApiResponse { header, value })),
             Some((_, other)) => Err(ApiError::unexpected("lease", &other)),

@@ -3,6 +3,10 @@
 //! Every range holds its own leases and locks, and returns its next ones up to a limit. If a range
 //! may have more than it returned, the merged page ends with its last one, so that nothing is
 //! skipped. The rest is left for the next request.
+//!
+//! A *range* is one shard. `read_in` reads it linearizably, and returns two responses if it has
+//! split meanwhile. `of_later_release` explains the error of an older node that does not know the
+//! query. `plain_header` is the header of a response that comes from no single range.
 
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -1,8 +1,13 @@
-//! Acquires, renews, releases and reads locks. A lock is in the range that its name hashes to.
+//! Acquires, renews, releases and reads locks. A lock is in the range (shard) that its name hashes
+//! to.
 //!
 //! The *owner* is a secret that identifies the client that holds a lock. It is stored with a
 //! *mark*, a hash of the user's name, and `shown` reveals it only to that user; see
 //! [`crate::lock_owners`].
+//!
+//! A *locator* is the address from which the router finds that range. A lock's *standing* says
+//! whether this owner holds it, waits for it, or neither. A `token` is a fencing token, which grows
+//! with every grant.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -45,6 +50,7 @@ impl CoordinationService {
     ) -> Result<ApiResponse<LockAcquired>, ApiError> {
         // The wait for the lock may be unlimited, but the access check has a normal deadline.
         let step = Call { deadline: step_of(call.deadline), ..call.clone() };
+        // `check_access` checks that the keyspace exists, and that the caller may use it.
         self.admission.check_access(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
         let locator = self.locator_of_lock(call, &request.lock)?;
@@ -135,7 +141,7 @@ impl CoordinationService {
         }
     }
 
-    /// Serves [`crate::api::Gateway::hidden_owner`].
+    /// Returns the owner for a secret that no caller may see, because it is marked for no user.
     pub(crate) fn hidden_owner(&self, secret: Bytes) -> Bytes {
         self.stored_owner(secret, NOBODY)
     }

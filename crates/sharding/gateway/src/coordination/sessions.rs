@@ -1,4 +1,8 @@
 //! Opens, renews and closes *sessions*: the state with which a range recognizes a retried write.
+//!
+//! A *range* is a shard, which owns an interval of key hashes (*positions*). A `Locator` addresses
+//! it by its ID, or by positions that it must own. A *suspended* keyspace rejects clients, for
+//! example because a restore has replaced it.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;

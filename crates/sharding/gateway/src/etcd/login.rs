@@ -2,6 +2,11 @@
 //!
 //! An etcd keyspace can have its own users, which its replicas store. A *tenant* is an etcd
 //! keyspace with its own CA, and its clients cannot log in as users of the cluster.
+//!
+//! A *keyspace* is a named set of keys, which etcd clients see as one etcd cluster. It has a single
+//! shard, whose address `etcd_range` returns. `check_access` checks that a keyspace exists and that
+//! the caller may use it. An error `is_about_caller` if the caller was rejected, and `is_elsewhere`
+//! if the replica did nothing and another one might serve the request.
 
 use std::time::Duration;
 

@@ -1,6 +1,10 @@
 //! The requests that only *etcd keyspaces* have: reads with etcd's semantics, status and hashes.
 //!
 //! An etcd keyspace has exactly one range, so that one revision orders all its changes.
+//!
+//! A *range* is a shard, replicated by one Raft group. The `Topology` is this node's view of the
+//! cluster, and its `local` part has the node's own replicas. A *monotonic* read may use any
+//! replica, but returns nothing older than this node has returned before.
 
 mod login;
 
@@ -66,6 +70,7 @@ impl EtcdService {
         let [range] = ranges.as_slice() else {
             return KeyspaceStatus { has_leader: true, ..KeyspaceStatus::default() };
         };
+        // The size of the keyspace's data, if it has a quota.
         let usage = self.topology.local.usage(range.keyspace);
         let Some(replica) = self.topology.voter(range.id) else {
             let has_leader = range.leader.is_some() && !self.router.is_leaderless(range);
@@ -74,6 +79,7 @@ impl EtcdService {
         KeyspaceStatus {
             header: Some(self.monotonic_header(&replica)),
             oldest: replica.reader().compacted(),
+            // Counts only a leader that has been in contact lately.
             has_leader: replica.is_led(),
             alarms: replica.reader().alarms(),
             usage,
@@ -101,6 +107,7 @@ impl EtcdService {
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
+        // The hash reads the whole range, so it counts as a long-running job of the tenant.
         let permit = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
         let hash = move |reader: &kv::Reader| {
             let _held_until_the_end = &permit;

@@ -1,8 +1,9 @@
 //! The methods of [`Gateway`] that inspect and change the cluster and its users.
 //!
-//! The *map* lists all nodes, keyspaces and ranges, and is stored in range 0. `auditor.note…`
-//! describes a request for the audit log, and `recorded` writes the records when it completes. A
-//! [`Scope`] is the subject of a change.
+//! The *map* lists all nodes, keyspaces and ranges (shards), and is stored in range 0. A [`Change`]
+//! is any request that alters the cluster, and its [`Scope`] is its subject, which decides who may
+//! make it. `auditor.note…` and `audited` describe a request for the audit log. `recorded` writes
+//! the records when it completes, and `done` supplies their outcome.
 
 use std::sync::Arc;
 
@@ -41,6 +42,7 @@ impl Gateway {
         let auditor = &self.shared.auditor;
         let noted = match scope(&change) {
             Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
+            // The preferences for where leaders run.
             Scope::Preferences(request) => auditor.note_cluster(call, method, changes_of(request)),
             Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
             Scope::LostNodes(ids) => {
@@ -50,9 +52,11 @@ impl Gateway {
             Scope::Range(id) | Scope::Leader(id) => {
                 auditor.note_cluster(call, method, format_args!("range {id}"))
             }
+            // `Owner` clears the record of the tenant to which a keyspace belongs.
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) | Scope::Owner(name) => {
                 auditor.note_keyspace(call, method, name)
             }
+            // The keyspace `with` takes the name `name`, as in a restore.
             Scope::Replacement { name, with } => auditor.note_replacement(call, method, name, with),
         };
         async move {

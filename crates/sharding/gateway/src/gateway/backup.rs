@@ -3,6 +3,11 @@
 //!
 //! `auditor.note` describes a request for the audit log, as `Steps`. `recorded` writes the records
 //! when it completes, with a function that summarizes the response.
+//!
+//! `Steps::Whole` is one audited step with a description of its target, and `Steps::Scoped` also
+//! has an interval of keys. `has_changed: true` records the outcome as OK, also for a read. To
+//! *advance* a suspended range (shard) is to raise its revision above all that clients may have
+//! seen.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};

@@ -2,6 +2,11 @@
 //!
 //! Most of them describe the request for the audit log (`note…`), pass it to
 //! [`crate::coordination`], and write the audit records when it completes (`recorded`).
+//!
+//! The `Gateway` is the node's request router. `done_at` gives a successful request the revision of
+//! its response in the audit record. `Steps::Whole` describes a request whose target is not a key,
+//! and its `Class` selects the audit level. A session belongs to one range (shard), and its
+//! `watermark` is the lowest sequence number that the client may still retry.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -37,6 +42,7 @@ impl types::Session for Gateway {
             .recorded(noted, done_at)
     }
 
+    /// Like `open`, but finds the range from a key or a lease.
     fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
         let noted = self.shared.auditor.note(call, keyspace, || {
@@ -106,6 +112,7 @@ impl types::Lease for Gateway {
             .recorded(noted, done_at)
     }
 
+    /// Returns the state of a lease, with its attached keys if `keys` is set.
     fn look<'a>(
         &'a self,
         call: &'a Call,
@@ -128,6 +135,7 @@ impl types::Lease for Gateway {
         self.services.coordination.lease_list(call, keyspace, after, limit).recorded(noted, done_at)
     }
 
+    /// Lists leases with their remaining time, and returns whether there may be more.
     fn remaining<'a>(
         &'a self,
         call: &'a Call,

@@ -1,10 +1,13 @@
 //! The methods of [`Gateway`] that coordinate backups.
 //!
-//! A *cut* is a revision for each range, which together form a consistent state. A *mark* makes a
-//! range retain the data of that revision, under the name of a *holder*. A *schedule* describes
-//! recurring backups. One process, its *runner*, takes them, while *standbys* wait to take over.
+//! A *cut* is a revision for each range (shard), which together form a consistent state. A *mark*
+//! makes a range retain the data of that revision, under the name of a *holder*. A *schedule*
+//! describes recurring backups. One process, its *runner*, takes them, while *standbys* wait to
+//! take over.
 //!
-//! `auditor.note…` describes a request for the audit log, and `recorded` writes the records.
+//! `auditor.note…` describes a request for the audit log, and `recorded` writes the records, with
+//! the outcome `done` after a success. A request of `Class::Check` is recorded only if it is
+//! denied. The `Gateway` is the node's request router.
 
 use holdfast_wire::v1;
 

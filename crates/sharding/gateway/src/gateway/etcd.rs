@@ -3,6 +3,11 @@
 //!
 //! `auditor.note` describes a request for the audit log, and `recorded` writes the records when it
 //! completes. `measured` counts it in the keyspace's metrics.
+//!
+//! `Steps` is that description: `Operations` lists operations on keys, and `Whole` is one action
+//! with its class, name and target. The last argument of `recorded` (`done`, `done_at`, `ran_read`,
+//! `logged_in`) derives the logged outcome from the response. The gateway routes a node's requests,
+//! a *range* is a shard, and a `Call` is the caller's identity with the deadline.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -1,7 +1,12 @@
 //! The methods of [`Gateway`] for keys and values: reads, writes, scans and watches.
 //!
 //! Most of them pass the request to a service, and wrap it twice. `measured` counts it in the
-//! keyspace's metrics. `recorded` writes the audit records that `auditor.note` has prepared.
+//! keyspace's metrics. `recorded` writes the audit records that `auditor.note` has prepared from
+//! `Steps`, the request's operations and keys. Its second argument (`done_at`, `ran`, `each_found`
+//! and so on) extracts the outcome for those records from the response.
+//!
+//! A *range* is a shard of a keyspace. A *session* is the state with which a range recognizes a
+//! retried write.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +58,8 @@ impl Gateway {
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
-        // If a key and its lease may be in different ranges, "lease not found" gets a better error.
+        // A `DistantLease` may be in another range than its key. If the write fails with "lease not
+        // found" although the lease is live, `write_explained` replaces that error.
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write(call, request).boxed();
             return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);

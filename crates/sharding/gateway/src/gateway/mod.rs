@@ -75,13 +75,16 @@ pub struct Gateway {
 pub(crate) struct Shared {
     /// The dependencies that the node has injected.
     pub parts: GatewayParts,
+    /// This node's view of the cluster: its nodes, keyspaces and ranges (shards).
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     pub auditor: Arc<Auditor>,
     validator: Arc<Validator>,
     disk: Arc<DiskReader>,
+    /// The memory budget for large responses.
     memory: Arc<ResponseMemory>,
     timer: Arc<RequestTimer>,
+    /// The request metrics of each keyspace.
     meter: Arc<Meter>,
     pub hot_keys: Arc<HotKeyCounter>,
     /// The memory budget for requests that are still being received.
@@ -105,6 +108,7 @@ pub(crate) struct Shared {
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
 pub(crate) struct Services {
     pub router: Arc<Router>,
+    /// Checks that a keyspace exists, and that the caller may use it.
     admission: Arc<Admission>,
     pub kv: Arc<KvService>,
     watches: Arc<WatchService>,
@@ -112,6 +116,7 @@ pub(crate) struct Services {
     etcd: EtcdService,
     backup: BackupService,
     admin: Arc<AdminService>,
+    /// Counts the keys of a keyspace on demand.
     counter: Arc<KeyCounter>,
 }
 

@@ -3,6 +3,10 @@
 //! A *tenant* is an etcd keyspace with its own CA, whose metrics are private. The cluster map
 //! records the tenant as the *owner* of its keyspace. A keyspace that has lost its tenant is an
 //! *orphan*.
+//!
+//! The *gateway* is the part of a node that routes requests to *ranges* (shards). In
+//! `shared.parts`, `local` is this node with its replicas, and `map` is its copy of the cluster
+//! map. `roles()` is its copy of the users and tenants.
 
 use std::collections::BTreeMap;
 
@@ -32,13 +36,14 @@ impl Gateway {
         move || counter.rates()
     }
 
-    /// Returns the newest revisions that clients have seen, which a disaster recovery plans with.
+    /// Returns the highest revision of each range that this node has returned to clients. A
+    /// recovery from a lost majority uses them in its plan.
     pub fn shown_revisions(&self) -> ShownRevisions {
         self.services.router.shown_revisions()
     }
 
-    /// Returns the counters for a request; `None` if this node does not know the keyspace. `caller`
-    /// is evaluated only if the cluster has users.
+    /// Returns the metric counters to which a request is charged; `None` if this node does not know
+    /// the keyspace. `caller` is evaluated only if the cluster has users.
     pub fn attribute(
         &self,
         keyspace: &str,
@@ -47,7 +52,7 @@ impl Gateway {
         self.shared.meter.attribute(keyspace, caller)
     }
 
-    /// The counters of all keyspaces.
+    /// The request counters of all keyspaces.
     pub fn activities(&self) -> &Activities {
         &self.shared.meter.activities
     }

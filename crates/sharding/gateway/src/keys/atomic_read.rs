@@ -4,8 +4,10 @@
 //! values existed at one moment; see [`super::snapshot`]. This needs no log entry and no lock.
 //!
 //! A transaction that meets repeated changes, or the limit on the size of results, falls back to
-//! two-phase commit. So only the state machine applies that limit. The *home* is the range of the
-//! first key. A [`Part`] is a range with its span of the hash ring.
+//! two-phase commit. So only the state machine applies that limit.
+//!
+//! A *range* is a shard, and a [`Part`] is a range with its span of the hash ring. The *home* is
+//! the range of the first key. A *point* is the revision and time at which a range was read.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +57,7 @@ impl KvService {
         keyspace: &str,
         txn: &Txn,
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
+        // The client can request all ranges. In a keyspace that may split, that is always the case.
         let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
         let Some(reads) = Reads::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
@@ -83,7 +86,8 @@ impl KvService {
         is_admitted: bool,
     ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
-        // The reads of all ranges share the size budget in `spec`.
+        // The reads of all ranges share the size budget in `spec`. With `is_one_of_many`, each
+        // waits only for the transactions that have locked its keys when it begins.
         let spec = &ReadSpec { is_one_of_many: true, ..ReadSpec::default() };
         let read = |(part, keys): (Part, kv::KeySet)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.

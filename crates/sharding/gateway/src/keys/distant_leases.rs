@@ -1,7 +1,10 @@
 //! Explains why a key cannot be attached to a live lease: the two are too far apart on the ring.
 //!
-//! Keys and leases both have positions on the hash ring, and a key can only use a lease near it.
-//! The key's range cannot distinguish a distant lease from an expired one. So the gateway looks the
+//! Keys and leases both have positions on the hash ring, which is divided among *ranges* (shards).
+//! A key can only use a lease of its own range. If ranges may split, both must also be in the same
+//! eighth of the ring. Keys with the same `{tag}` have the same position.
+//!
+//! The key's range cannot distinguish a distant lease from an expired one. So this node looks the
 //! lease up after the write was rejected, and improves the error.
 
 use std::collections::BTreeSet;

@@ -2,6 +2,10 @@
 //!
 //! The lock and the key may be in different ranges. So the write runs as a transaction whose first
 //! compare is the guard, and its result is converted back into that of a plain write.
+//!
+//! A *range* is a shard, and owns a *span* of the key hashes. A response's `Header` names one range
+//! and its revision. A transaction across ranges reports a *point*, a revision and a time, for each
+//! of them.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, CompareTarget, Condition, Get, Put, Txn, TxnOperation};
@@ -112,6 +116,7 @@ fn outcome(
             Mutation { count, previous: previous.pop(), ..done }
         }
         Some(TxnResult::Increment(number)) => Mutation { number, ..done },
+        // The write ran in an earlier attempt, and the history with its results was compacted.
         None if ran.results_lost => {
             let (revision, succeeded) = (ran.revision.0, ran.succeeded);
             return Err(ApiError::ResultsLost { revision, succeeded });

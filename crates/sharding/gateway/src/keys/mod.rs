@@ -1,5 +1,7 @@
 //! The key-value service: validates and authorizes reads, writes, scans and transactions, divides
 //! them by range, and passes them to the router.
+//!
+//! A *range* is one shard of a keyspace.
 
 mod atomic_read;
 mod distant_leases;
@@ -30,14 +32,21 @@ pub(crate) use distant_leases::DistantLease;
 pub(crate) struct KvService {
     /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
+    /// Sends an operation to a replica of its range, on this node or another.
     pub router: Arc<Router>,
     pub transactions: Arc<TxnService>,
+    /// Finds the range of a key.
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
+    /// Checks the size limits of requests.
     pub validator: Arc<Validator>,
+    /// The memory budget that large responses share.
     pub memory: Arc<ResponseMemory>,
     pub timer: Arc<RequestTimer>,
+    /// The cluster's control plane.
     pub cluster: Arc<dyn ClusterAdmin>,
+    /// Receives every finished request, for the metrics.
     pub observer: Arc<dyn Observer>,
+    /// Finds the counters to which a request is charged.
     pub meter: Arc<Meter>,
 }

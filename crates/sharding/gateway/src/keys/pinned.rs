@@ -3,6 +3,9 @@
 //! Revisions start again when a keyspace is dropped and recreated, so an old revision could match
 //! by accident. Range IDs are never reused, so the client also sends the range. A range that a
 //! split has created continues the revisions of its parent, so conditions carry over to it.
+//!
+//! A range (shard) *continues* another if it is the same range, or may have been split off from it.
+//! A key's *position* is its hash, and a `part` is a range with the span of positions that it owns.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -25,6 +28,7 @@ impl KvService {
         let keyspace = keyspace.as_str();
         self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
+        // Rejects features that the cluster version lacks, and per-key TTLs in an etcd keyspace.
         self.topology.fits_kind(keyspace, &operation)?;
         let key = key_of(&operation)?;
         if let Some(failed) = self.fails_outside(call, keyspace, key, range).await? {

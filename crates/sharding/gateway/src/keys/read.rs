@@ -2,6 +2,10 @@
 //!
 //! A large response must reserve memory from the node's budget. If none is free, the result is
 //! dropped, and the request waits for a reservation and reads again.
+//!
+//! A key hashes to a *position*, which determines its range (shard). A `Locator` states which
+//! positions a read addresses, a `ReadSpec` has its options, and the router takes it to a replica.
+//! `held` is the reservation, which travels with the response.
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
@@ -142,8 +146,11 @@ impl KvService {
         let one = |members: Vec<usize>| {
             let points = || members.iter().map(|index| positions[*index]);
             let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
+            // One range must own `low..=high`. It checks each key itself, so a split since the
+            // lookup need not fail the read (`is_planned: false`).
             let locator = Locator::Together { keyspace, low, high, is_planned: false };
             let spec = self.topology.spec_at_level(locator, read, level, None);
+            // Such a read waits only for the transactions that have locked its keys when it begins.
             let is_one_of_many = members.len() < keys.len();
             let spec = ReadSpec { size_budget: size_budget.clone(), is_one_of_many, ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());

@@ -1,12 +1,16 @@
 //! Serves scans as streams of pages, each with a token from which the client can resume.
 //!
-//! A scan shows each range at one *read point* (a revision and a time), however long the client
-//! takes. In a *snapshot scan*, the points of all ranges also belong to the same moment. A *cursor*
-//! is the state of the scan in one range, and [`crate::merge`] merges the cursors in key order.
+//! A scan shows each range (shard) at one *read point* (a revision and a time), however long the
+//! client takes. In a *snapshot scan*, the points of all ranges also belong to the same moment. A
+//! *cursor* is the state of the scan in one range, and [`crate::merge`] merges the cursors in key
+//! order.
 //!
 //! The token of a page holds the last key and the read points. For example, if a page ends at `m`
 //! and range 1 was read at revision 40, any node can continue after `m` at revision 40, until that
 //! history is compacted.
+//!
+//! `timer` records latencies and slow requests, and `meter` the metrics of each keyspace. A
+//! `Source` is what a merge needs to read from the ranges.
 
 use std::sync::Arc;
 
@@ -140,6 +144,8 @@ impl Paging {
             service.admission.find_range(call, keyspace, range, ApiError::Invalid).await?;
         }
         let (fingerprint, token) = token_of(service, &request, &interval)?;
+        // If the prefix contains a whole `{tag}`, all its keys hash to `at`, and one range has
+        // them.
         let (keyspace, at) = (&request.keyspace, position_of_prefix(&request.prefix));
         let ranges = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
         // With a delimiter, keys with a common prefix are listed as one entry, like a directory.

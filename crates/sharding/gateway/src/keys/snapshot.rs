@@ -1,4 +1,5 @@
-//! Finds *read points* (a revision and a time for each range) that together show one moment.
+//! Finds *read points* (a revision and a time for each range, or shard) that together show one
+//! moment.
 //!
 //! Round 1 reads every range and pins its point. Round 2 begins when round 1 is complete, and
 //! checks linearizably in every range whether the keys have changed since. If none has, the points
@@ -7,6 +8,11 @@
 //!
 //! A scan whose keys keep changing uses a *cut* instead: consistent points that the cluster obtains
 //! by briefly holding back the commands of all ranges.
+//!
+//! A `Merge` combines one `Cursor` per range in key order. A cursor's `part` is its range with the
+//! interval of key hashes (*span*) that it owns, and `pinned` is its read point. A `Filling` is a
+//! page of results. `is_admitted`, the last argument of `pin` and `fill`, means that the request
+//! has passed its rate limit and is not rejected again.
 
 use holdfast_access::Interval;
 use holdfast_env::{defect, sometimes};

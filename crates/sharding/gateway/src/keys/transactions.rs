@@ -1,7 +1,10 @@
 //! Chooses how a transaction runs, on the node that received it.
 //!
-//! If one range holds all its keys, it is a single Raft command. Otherwise a read-only transaction
-//! first tries a lock-free read, and everything else uses two-phase commit.
+//! If one range (shard) holds all its keys, it is a single Raft command. Otherwise a read-only
+//! transaction first tries a lock-free read, and everything else uses two-phase commit.
+//!
+//! Keys hash to *positions* on a ring, of which each range owns an arc. A *session* deduplicates
+//! retried writes. The *cluster version* is the feature level that all nodes support.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::Txn;
@@ -33,6 +36,7 @@ impl KvService {
         }
         // The section of the hash ring that holds all keys. It is first tried as a single range.
         let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
+        // Routing to that section fails with a split error if it lies in several ranges.
         let locator = extent.together(keyspace);
         let is_apart = || self.topology.resolve(locator).is_err_and(|error| error.is_split());
         match self.router.execute_operation(call, locator, session, txn.clone()).await {
@@ -52,6 +56,7 @@ impl KvService {
         home: u64,
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
+        // Refuses the forms that cannot be divided among ranges. No public API has them.
         check_flat(txn)?;
         // A retry in a session must return the same results, and only two-phase commit stores them.
         if session.is_none() {

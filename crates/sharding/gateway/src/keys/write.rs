@@ -1,6 +1,10 @@
 //! Serves single writes, deletions by prefix, and batches of writes.
 //!
 //! The last two send a command to each range that is involved, and are not atomic across ranges.
+//!
+//! Keys are hashed to a *position*, which determines their *range* (shard). A `Locator` addresses a
+//! range, and a `Part` is one range's share of a request. A *session* lets a range recognize a
+//! retried write. `fan_out` runs requests concurrently, and `sum_up` combines their responses.
 
 use std::time::Duration;
 
@@ -51,6 +55,7 @@ impl KvService {
         self.admission.check_access(call, &request.keyspace).await?;
         let Write { keyspace, operation, session } = request;
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
+        // Rejects operations that would leave gaps in the revisions of an etcd keyspace.
         self.topology.fits_kind(&keyspace, &operation)?;
         let locator = match &operation {
             // In a box, so that the state of a put stays small.

@@ -2,6 +2,10 @@
 //!
 //! A backup reads a range in *pages*. A restore *fills* a range: it suspends the range so that
 //! clients are rejected, imports the data, advances the revision, and resumes the range.
+//!
+//! A *range* is a shard, and `Executor` runs requests on this node's replicas. A *kept mark*
+//! retains a range's history from one revision on for a backup, even below the compacted revision.
+//! A *time mark* is unrelated: it bounds the wall times of the deletions around a revision.
 
 use std::time::Duration;
 
@@ -54,6 +58,7 @@ impl Executor {
             uses_kept_marks: access == PageAccess::Everything,
             ..query.request.clone()
         };
+        // `pace` throttles the backup reads of this node; `pay` charges the page to it.
         let permit = self.pace.acquire(deadline).await?;
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
         let page = self.disk.read_disk(Effort::Backup, deadline, reader, read).await?;
@@ -129,7 +134,9 @@ impl Executor {
     }
 }
 
-/// Whether a command is one for [`Executor::fill`].
+/// Whether a command is one for [`Executor::fill`]. Besides the steps of a fill, these create and
+/// release kept marks, list leases with a hash of their keys, and make leases renewable after a
+/// restore.
 pub(super) fn is_fill(command: &kv::Command) -> bool {
     use kv::Operation as O;
     matches!(

@@ -4,6 +4,9 @@
 //! the default limit. If the state machine rejects it, which changes nothing, the leader proposes
 //! it again with the limit of the keyspace. So replicas take the limit from the log and not from
 //! their cluster maps, and only transactions that need a bulk thread wait for one.
+//!
+//! A *range* is a shard, and `Executor` runs operations on this node's replicas. A range's
+//! `apply_version` is the version of the state machine's rules that all of its replicas follow.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::BULK_APPLY_VERSION;

@@ -3,6 +3,10 @@
 //! A claim is the lock that a transaction across ranges holds between its vote and its completion.
 //! The transaction may already have committed in another range, so a read of the newest state must
 //! wait for it. Follower reads and reads at a fixed *point* (a revision and a time) do not wait.
+//!
+//! A *range* is a shard, and the `Executor` runs requests on this node's replicas. A `ReadSpec` has
+//! the options of a read, such as its consistency level. `Claims::reading` takes the keys and the
+//! key intervals that are read.
 
 use std::slice;
 use std::time::Duration;
@@ -39,12 +43,15 @@ impl Executor {
             Query::Lease { id, .. } => Claims::of(&LeaseRevoke { id: id.0 }.into()),
             _ => Claims::reading(&[], &[]),
         };
-        // These reads wait only for the claims that exist when they begin, not for later ones.
+        // One read of a request to several ranges, a check that keys are unchanged, and a read of a
+        // lease wait only for the claims that exist when they begin (`FoundFirst`), not for later
+        // ones.
         let is_weak =
             spec.is_one_of_many || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
         let mode = if is_weak { ClaimWait::FoundFirst } else { ClaimWait::All };
         let mut waited = Duration::ZERO;
         let point = replica.unclaimed_point(claims, mode, deadline, &mut waited);
+        // `during` attributes the wait to a stage in the log of slow requests.
         let point = during(Stage::Claim, point).await;
         self.note_wait(waited);
         point.map_err(|error| self.read_error(replica.options().range, error, spec))

@@ -4,6 +4,10 @@
 //! arrive before it is resumed, and some give up at the first error. So during the cut-over they
 //! can log in, and their reads and writes wait. While etcd is shutting down, they can also renew
 //! leases.
+//!
+//! An etcd keyspace has one *range* (Raft group), whose replicated clock is *range time*. The
+//! `Executor` runs operations on this node's replicas, and `Proposed` is the result of a command. A
+//! `Switch` describes a cut-over in progress.
 
 use std::time::Duration;
 
@@ -38,7 +42,8 @@ impl Executor {
         wait(replica, deadline, || leases.is_some() && renews(replica)).await;
         if let Some(leases) = leases.filter(|_| renews(replica)) {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
-            // Another leader may have resumed the range, and started the TTLs.
+            // Another leader may have resumed the range, and started the TTLs. So wait until this
+            // replica has applied all acknowledged writes.
             self.catch_up(replica, deadline).await?;
             if renews(replica) {
                 return self.confirm(replica, leases, deadline).await.map(Some);
@@ -59,6 +64,7 @@ impl Executor {
             let renewal = |id: &LeaseId| {
                 let ttl_ms = reader.lease(*id)?.map_or(0, |lease| lease.ttl_ms);
                 let expires_at_ms = if ttl_ms == 0 { 0 } else { clock_ms.saturating_add(ttl_ms) };
+                // A TTL of 0 reports a missing lease. A *foreign* one belongs to another range.
                 Ok(kv::Renewal { id: *id, ttl_ms, expires_at_ms, is_foreign: false })
             };
             leases.iter().map(renewal).collect()

@@ -1,9 +1,9 @@
 //! Checks that a replica serves a request only at the epoch that it was planned for.
 //!
-//! A range's *epoch* increases when it splits, and a new *child* range takes its upper half. A
-//! request for an interval is *planned* for the ranges that the cluster map shows. At a later
-//! epoch, the response would lack the upper half. At an earlier one, it would include keys that the
-//! request also gets from the child.
+//! A *range* is a shard. Its *epoch* increases when it splits, and a new *child* range takes its
+//! upper half. A request for an interval is *planned* for the ranges that the cluster map shows. At
+//! a later epoch, the response would lack the upper half. At an earlier one, it would include keys
+//! that the request also gets from the child.
 
 use std::time::Duration;
 
@@ -55,7 +55,8 @@ pub(crate) fn compare_epochs(
     Ok(())
 }
 
-/// Returns the epoch to write into a command while this node's cluster version has no splits.
+/// Returns the epoch to write into a command, or 0 for none. It is used while this node's cluster
+/// version (the feature level of the cluster) does not allow splits.
 pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
     let config = replica.reader().range_config();
     let applied = config.map(|config| (config.epoch, config.apply_version));
@@ -65,8 +66,9 @@ pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<Ran
 /// Does the same from the replica's `applied` epoch and apply version, which selects the behavior
 /// of the state machine.
 ///
-/// Earlier nodes would apply a command without comparing its epoch, so it gets none unless the
-/// range shows that no such node is left. This node may learn of the cluster version after that.
+/// Nodes of earlier releases would apply a command without comparing its epoch. So the command gets
+/// an epoch only if the range's apply version shows that no such node is left. That can happen
+/// before this node learns of the new cluster version.
 fn epoch_for_log(
     range: RangeId,
     applied: Option<(RangeEpoch, u32)>,

@@ -3,6 +3,8 @@
 //! Every client operation on keys passes here once, whichever protocol and node it arrived through.
 //! Leases and locks are not keys, and count only towards the load by which ranges split. Sessions
 //! and the cluster's own work do not count.
+//!
+//! A `Touch` is the kind of an access. `is_sampled` decides whether the next one is counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +109,9 @@ impl HotKeyCounter {
         }
     }
 
-    /// Serves [`crate::api::Gateway::range_requests`].
+    /// Returns, for each range (shard), its sampled requests of the last minute, and the
+    /// thousandths of them that the smaller half would get in a split. `spans` has each range's key
+    /// hashes.
     pub(crate) fn requests(
         &self,
         spans: &BTreeMap<RangeId, Span>,
@@ -115,7 +119,7 @@ impl HotKeyCounter {
         self.counts.lock().requests(self.clock.monotonic(), spans)
     }
 
-    /// Serves [`crate::api::Gateway::range_rates`].
+    /// Returns each range's requests per second on this node in the last minute.
     pub(crate) fn rates(&self) -> BTreeMap<RangeId, u32> {
         self.counts.lock().rates(self.clock.monotonic())
     }

@@ -8,6 +8,10 @@
 //!
 //! A node that is cut off from the others fails the wait, however much time is left. Another leader
 //! may have the queue by now, and the caller may be able to reach it when this node cannot.
+//!
+//! A *range* is a shard. The `Executor` runs operations on this node's replicas, and `Proposed` is
+//! the result of an executed command, with one outcome for each of its operations (*items*). A
+//! grant's `token` is its fencing token, the revision at which it was granted.
 
 use std::time::Duration;
 

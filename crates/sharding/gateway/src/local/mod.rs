@@ -3,6 +3,9 @@
 //!
 //! Each operation is authorized, checked against the rate limit of its keyspace, executed and
 //! counted. Nothing here can reach another node, so a forwarded operation is never forwarded again.
+//!
+//! A *range* is one shard of a keyspace, and a *command* is a write that is proposed to its Raft
+//! log. [`GatewayParts`] holds the dependencies that the node provides.
 
 mod backup;
 mod bulk;
@@ -44,8 +47,10 @@ const AUTHORIZATIONS_MAX: usize = 3;
 /// Executes operations on the replicas of this node. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Executor {
+    /// Finds ranges, and their replicas on this node.
     topology: Arc<Topology>,
     authorizer: Arc<Authorizer>,
+    /// Runs reads on the threads that may wait for the disk.
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
     /// Throttles the reads of backups.
@@ -54,6 +59,7 @@ pub(crate) struct Executor {
     bulk: Arc<BulkQueue>,
     clock: Arc<dyn Clock>,
     hot_keys: Arc<HotKeyCounter>,
+    /// Receives the measurements for the metrics.
     observer: Arc<dyn Observer>,
     /// The batches of reads that share one check that their replica is up to date; `None` if reads
     /// are not batched.

@@ -3,6 +3,10 @@
 //! An operation is *admitted* before it runs, unless the keyspace's *budget* is used up. It is
 //! *charged* afterwards, when its size is known. The budgets are in `access` (`rates.rs`).
 //!
+//! A *command* is a write, and a *query* is a read, with its requirements in a `ReadSpec`. There,
+//! `is_admitted` means that the read continues a request that has already passed the limit, so it
+//! is charged but not rejected. A *range* is a shard of a keyspace.
+//!
 //! Invariants:
 //! * Deletions, releases, renewals and session operations are never rejected. They are charged, but
 //!   never more than what is left.

@@ -6,7 +6,12 @@
 //! else is read on a thread that may block on the disk.
 //!
 //! A read may require an *epoch*, the split counter of its range. During the *cut-over* of a
-//! migration from etcd, it waits for the suspended range to be resumed.
+//! migration from etcd, which is the final switch of the clients, it waits for the *suspended*
+//! range (a shard that rejects clients) to be resumed. `check_served` fails while it is suspended.
+//!
+//! A `budget` is the rate limit of a keyspace. A *list* is an etcd read that may return many keys,
+//! and a *walk* is any read that iterates over keys. A *tenant* is an etcd keyspace with its own
+//! CA, whose concurrent walks are limited. `stages` times a request for the log of slow requests.
 
 use std::time::Duration;
 

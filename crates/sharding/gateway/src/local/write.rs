@@ -2,6 +2,10 @@
 //!
 //! A command is first authorized, and checked against its keyspace's rate limit. A range that is
 //! *suspended*, for example during a restore, rejects it before it reaches the log.
+//!
+//! A *range* is a shard, and the `Executor` runs requests on this node's replicas. A *command* is
+//! one write request, with one *item* per operation. A *fill* is a command of a backup or restore.
+//! A key is *claimed* while a transaction across ranges has locked it.
 
 use std::time::Duration;
 
@@ -109,6 +113,8 @@ impl Executor {
             // A deletion frees quota at once, not only when sizes are next compared.
             proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         }
+        // If it needs a higher limit of keys, and its keyspace has one, retry it as a bulk
+        // transaction.
         if let Ok(first) = &proposed
             && let Some(bulk) = self.as_bulk(replica, command, &first.outcomes)
         {
@@ -123,6 +129,7 @@ impl Executor {
             (_, kv::Outcome::Refused(kv::Refusal::TooManyKeys { limit })) if is_etcd(command) => {
                 Err(self.too_many_keys(replica, limit))
             }
+            // `sorted` turns a rejection by the state machine into an error.
             (_, outcome) => sorted(outcome),
         };
         match proposed {

@@ -4,6 +4,11 @@
 //! cluster has no users, that would allow anyone, so such a keyspace then requires its own
 //! administrator. Users that an unfinished import has added do not count, or they would lock out
 //! the client that is running the import.
+//!
+//! A *page* is one batch of the records of a range (shard). A restore *suspends* a range, so that
+//! it rejects clients, fills it, *advances* its revision and resumes it. The *cursor* is the stored
+//! progress of that import. A *salvage* is a backup taken without a quorum. `rules_of_cluster` is
+//! `None` if the cluster's users and roles do not restrict the caller.
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
@@ -44,6 +49,7 @@ impl Authorizer {
             query.request.part == kv::BackupPart::Versions && query.salvaged_from().is_none();
         match self.allow_whole(replica, who, Verb::Backup) {
             Ok(()) => Ok(PageAccess::Everything),
+            // Without the backup permission, a caller may still read the history of its own keys.
             Err(error) if error.is_about_caller() && is_history => {
                 let keys = Interval::prefix(&query.request.prefix);
                 self.allow_reading(replica, who, &keys).map_err(|_| error)?;

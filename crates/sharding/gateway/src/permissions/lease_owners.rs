@@ -4,6 +4,9 @@
 //! lease's *owner*, the user who granted it, may not write would therefore lock the owner out.
 //! Callers who may write the whole keyspace are not checked here, nor are an etcd keyspace's own
 //! users, who follow etcd's rules.
+//!
+//! `Rules` are the cluster's users and roles. A *range* is a shard, and owns the leases whose hash
+//! positions are in its *span*.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +75,7 @@ impl<'a> Attached<'a> {
             kv::Operation::Put(put) => attached.add(put.lease, &put.key),
             kv::Operation::Txn(txn) => attached.add_txn(txn),
             kv::Operation::Etcd(txn) => attached.add_etcd(txn),
+            // The steps of two-phase commit. A share is the part of a transaction in this range.
             kv::Operation::Prepare(prepare) => attached.add_txn(&prepare.share.txn),
             kv::Operation::Decide(decide) => attached.add_txn(&decide.share.txn),
             _ => {}

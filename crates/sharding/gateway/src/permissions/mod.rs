@@ -7,6 +7,10 @@
 //! users, whom only its replicas know. A *tenant* is an etcd keyspace with its own CA, and is
 //! recorded as the keyspace's *owner*. The *system* identity is the cluster itself, which may do
 //! everything.
+//!
+//! A caller's *proof* is the kind of its credential (certificate, API key or token), and the caller
+//! is *proven* while that credential is valid. The `topology` is this node's cluster map with its
+//! local replicas.
 
 mod backup;
 mod lease_owners;
@@ -105,6 +109,7 @@ impl Authorizer {
     pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> Who {
         let proven = identity.proof().kind();
         let tenant = identity.tenant().map(ToOwned::to_owned);
+        // The client of a tenant is logged with its user name within that tenant.
         let own = identity.client_of_tenant().map_or(identity.name(), |client| client.user);
         match keyspace.and_then(|keyspace| self.user_of_keyspace(identity, keyspace)) {
             Some(name) if identity.token().is_some() => Who { name, proven: "token", tenant },

@@ -2,6 +2,9 @@
 //!
 //! The replica that serves the request checks again. It also checks what only it stores: an etcd
 //! keyspace's own users, and the keys of leases.
+//!
+//! A `Verb` is a kind of permission, and `Verb::Any` is satisfied by any of them. `allow` checks
+//! one for the caller in `Call`.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -41,6 +44,8 @@ impl Authorizer {
     fn allow_txn(&self, call: &Call, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             let keys = keys(&compare.key, &compare.end);
+            // A compare can test a distributed lock instead of a key, and then needs that
+            // permission.
             let verb = if compare.names_lock() { Verb::Lock } else { Verb::Read };
             self.allow(call, verb, keyspace, keys)?;
         }

@@ -2,6 +2,10 @@
 //!
 //! The users are either those of the cluster, which range 0 stores, or those of one etcd keyspace,
 //! in its `AuthStore`.
+//!
+//! Range 0 is the shard with the cluster's metadata. The *rules* are the cluster's users and their
+//! permissions at one revision. `is_right` checks a password on the threads of `password_pool`. A
+//! `Caller` is the claimed name with the remote address, by which logins are queued fairly.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -10,6 +10,9 @@
 //! work of the replicas can still delay what follows, so the random delay is longer too.
 //!
 //! The delay comes after the request, which has released its permits, locks and memory by then.
+//!
+//! An *etcd keyspace* appears to its clients as a separate etcd cluster, and can have its own users
+//! besides those of the cluster. The `Authorizer` checks the permissions of all requests.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -35,6 +38,8 @@ impl Authorizer {
     /// rejected; `None` if there is no such limit.
     #[inline]
     pub(crate) fn refused_from(&self, who: &Identity) -> Option<Deadline> {
+        // Not if everyone may do everything (`is_open`), or if the credentials cannot be those of a
+        // keyspace's own user.
         let may_query_replicas = !self.is_open() && who.may_be_of_keyspace();
         may_query_replicas.then(|| Deadline::after(REPLICA_LATENCY))
     }

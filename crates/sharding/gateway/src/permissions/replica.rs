@@ -80,17 +80,21 @@ impl Authorizer {
         let auth = reader.auth().map_err(engine_error)?;
         let caller = self.checked_caller(range, &auth, who)?;
         if let Some(caller) = &caller {
-            // A transaction may have no steps.
+            // A transaction may have no steps, so first require some permission in the keyspace.
+            // `may_in_cluster` applies only the cluster's roles, and passes if the keyspace's own
+            // users decide.
             caller.may_in_cluster(Verb::Any, Keys::None)?;
             for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
                 caller.operation(operation)?;
                 let leases = caller.leases(operation);
                 if !leases.is_empty() {
+                    // Using a lease requires write access to every key that is attached to it.
                     self.allow_leases(reader, caller, AuthAccess::Write, leases, deadline).await?;
                     if let Caller::OfCluster { rules, who, keyspace } = caller
                         && !caller.may_all(AuthAccess::Write)?
                     {
-                        // In a box, because few commands come this far.
+                        // The lease's owner must also be allowed to write the keys that are
+                        // attached now. In a box, because few commands come this far.
                         let allowed =
                             self.allow_attaching(reader, rules, who, keyspace, operation, deadline);
                         Box::pin(allowed).await?;
@@ -144,6 +148,7 @@ impl Authorizer {
             Query::Get(key) => caller.reads_one(key),
             Query::GetMany(keys) => keys.iter().try_for_each(|key| caller.reads_one(key)),
             Query::Scan(scan) => caller.reads(&scan.start, &scan.end),
+            // Checks that keys have not changed since an earlier read.
             Query::Unchanged(query) => {
                 query.keys.keys.iter().try_for_each(|key| caller.reads_one(key))?;
                 query.keys.intervals.iter().try_for_each(|(start, end)| caller.reads(start, end))

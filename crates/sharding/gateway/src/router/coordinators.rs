@@ -2,6 +2,11 @@
 //!
 //! The coordinator is the leader of the transaction's *home*, the range of its first key. Requests
 //! for the outcome of a transaction take the same path.
+//!
+//! A `Locator` is an address that resolves to a range (shard). A `Call` has the caller's identity
+//! and deadline. A *session* is the state with which a range deduplicates a client's writes.
+//! `note_refusal` records a split that an error reports, and `note_seen` the revision of a
+//! response.
 
 use std::time::Duration;
 
@@ -78,6 +83,7 @@ impl Router {
         self.topology.local.admit()?;
         let home = self.topology.hosted(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
+        // `answer_by` shortens the deadline, so that the response arrives in time.
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let identity = Identity::of_peer(&request.user, request.token.as_deref());
         let Some(Work::Command(bytes)) = request.work else {

@@ -45,11 +45,15 @@ impl Router {
             Some(Work::LockWait(bytes)) => {
                 // Keeps the request out of the log of slow requests.
                 stages::waits_by_design();
+                // A long wait must end if the caller's API key is deleted. So this node's users
+                // must be at least as recent as the sender's, which are at `users_revision`.
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
                 // The maximum deadline does not apply: a restarted wait would lose its queue
                 // position.
                 let deadline = answer_by(time);
+                // Set once the caller is in the lock's queue, which a failure reports to the
+                // sender.
                 let mut is_queued = false;
                 let waiting =
                     self.executor.acquire_here(&replica, who, command, deadline, &mut is_queued);

@@ -2,6 +2,10 @@
 //!
 //! The request waits in the lock's queue, and may have no deadline. The search for a leader does
 //! have one. The number of waits is limited here, by each replica, and by the queue of each lock.
+//!
+//! A *range* is a shard. A `Locator` addresses the lock, and `topology` resolves it to its current
+//! range. A *wait* is one blocking request, and its *owner* is the ID that the client has chosen
+//! for it. `LockStanding::Absent` means that the owner neither holds the lock nor is queued.
 
 use std::time::Duration;
 
@@ -96,6 +100,7 @@ impl Router {
             if error.is_elsewhere() {
                 self.still_led(locator, &mut leadership)?;
             }
+            // Backs off, or fails if the request must not be retried.
             hint = self.again(call, &mut retries, error).await?;
         }
     }
@@ -124,6 +129,7 @@ impl Router {
             }
         };
         // After a split, the queue entry is in the half that owns the lock's name.
+        // So record any split that the response reveals, for routing the next attempt.
         let proposed = proposed.map_err(|error| self.note_refusal(target.range, error))?;
         self.note_outcomes(&target, &proposed);
         Ok(proposed)

@@ -3,6 +3,15 @@
 //!
 //! A [`Query`] is the read itself, and a [`ReadSpec`] its requirements. A *point* is a revision
 //! with a time: `min` is the one that the replica must have reached, and `at` the one to read at.
+//!
+//! Less obvious queries and fields:
+//! * `Unchanged` asks whether keys are unchanged since a point, to validate a read of several
+//!   ranges (shards).
+//! * `Role`, called `Rank` in the protocol, asks whether the caller has a role in the keyspace.
+//! * `admitted`: the request has already passed the rate limit, so this read is not rejected by it.
+//! * `one_of_many`: the read is part of a request to several ranges.
+//! * `epoch` is the range's split counter.
+//! * `next_is_long`: the entry after a page was left out because of its size.
 
 use std::time::Duration;
 

@@ -3,6 +3,15 @@
 //! The `kv` crate has no encoding for outcomes, since it never stores a complete one. Most variants
 //! are converted field by field: the lists below pair each type with its message, and `a as b`
 //! pairs the message's field `a` with the type's field `b`. See [`crate::wire_form`].
+//!
+//! Terms in the outcomes:
+//! * A *range* is a shard, and its *span* is the interval of key hashes that it owns.
+//! * `parts` are the prepared transactions of two-phase commit, and `decisions` the stored commits.
+//!   A part is *overdue* if a key that it has read is past its TTL.
+//! * `across` has the details of a transaction in several ranges.
+//! * `results_lost` marks a retry whose results history no longer has.
+//! * A *lease digest* has a hash of the lease's keys (`attached`). A *stale* lease cannot be
+//!   renewed.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

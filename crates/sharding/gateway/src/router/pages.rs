@@ -3,6 +3,10 @@
 //! A normal backup may read any voter. A *salvage*, which is a backup taken without a quorum, reads
 //! the replica on the node that its request specifies. A range's *epoch* counts its splits, and a
 //! replica serves a page only at the `planned` one, unless that is 0.
+//!
+//! A *range* is a shard, and a *page* is one batch of its records. `topology.resolve` finds the
+//! range of a query. `note_refusal` records the split that an error may report, so that the next
+//! attempt is routed correctly.
 
 use std::time::Duration;
 
@@ -39,6 +43,7 @@ impl Router {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };
+            // Backs off, or returns the error if the request must not be retried.
             self.again(call, &mut retries, error).await?;
             // Attempts alternate between the preferred replica and one on another node.
             prefers_remote = !prefers_remote;

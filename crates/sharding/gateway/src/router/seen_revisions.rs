@@ -6,6 +6,11 @@
 //! has applied itself. So the node remembers the newest *point* (a revision and a range time) that
 //! it has relayed for each range, or that a replica reached before it left the node. Only reads
 //! that arrive before the local replica has reached that point have to wait.
+//!
+//! A *range* is a shard with its own revisions, and *range time* is its replicated clock, by which
+//! keys expire. *Seen* and *shown* both mean returned to a client of this node. A `Locator`
+//! addresses the range of a read, and a `ReadSpec` has its options; `min` is the oldest point that
+//! it may see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! session at a parent that has already split, or at a child that has inherited it. Earlier SDKs
 //! cannot retry every request under a new session ID, so both cases must work.
 //!
+//! A range's *epoch* is 1 at first, and increases with each split. A client *takes over* an
+//! inherited session by opening it again at the child. `Proposed` is the result of a command, with
+//! one outcome for each operation (*item*). The `routes` are this node's view of recent splits.
+//!
 //! Invariants:
 //! * A child gets a session only if it is open at the child's parent.
 //! * A command is repeated only if none of its items was executed.
@@ -129,6 +133,7 @@ impl Router {
     /// SDKs go by the error code, which stays the same.
     pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {
         let routes = &self.topology.map.routes;
+        // `expects_retries`: clients may still retry writes from before they learned of a split.
         let follows_split = || routes.expects_retries() || routes.is_new_child(header.range);
         if header.epoch.0 > 1 && items.iter().any(is_expired) && follows_split() {
             let info = ErrorInfo { retryable: true, ..ApiError::SessionExpired.info() };

@@ -5,6 +5,12 @@
 //! the request was planned. If the range rejects the request because it has split, the part is
 //! replaced by its halves.
 //!
+//! The *routes* are this node's copy of the cluster map, plus the splits that it has learned early.
+//! A `Locator` addresses a request, and resolves to a `Target`: a range with its known epoch. The
+//! `Subject` of a part decides in which halves it continues. The *borders* of a span are its two
+//! ends, and `range_across` finds a range that extends across one in the routes. `again` backs off
+//! before a retry, or returns the error if there must be none.
+//!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
 //! * A scan's or watch's resume token has a position for each span. That position is never applied

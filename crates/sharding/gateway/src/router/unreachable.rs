@@ -2,6 +2,11 @@
 //!
 //! A connection can fail in one direction only. A replica may then obtain a read index and never
 //! receive the entries up to it, or receive entries and be unable to ask for a read index.
+//!
+//! A *range* is a shard, and a `Locator` addresses one by its ID or by a key hash. A `ReadSpec` has
+//! the requirements of a read. At the level `Follower`, a replica serves it without the leader once
+//! it has reached the *point* (revision and time) in `spec.min`. `ReplicationState::Current` means
+//! that the replica votes, hears from its leader and keeps up.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! The token holds the last delivered revision for each *span*, the arc of the hash ring that a
 //! range owns. Every response carries the token, so only the bytes that change are encoded again.
+//!
+//! A *range* is a shard, and counts its own revisions. A client passes the token back to continue
+//! an interrupted watch. Its *fingerprint* is a hash of the request, which ties it to that watch.
+//! The *compact* format stores each span as the difference to the previous one.
 
 use bytes::{BufMut, Bytes};
 use holdfast_model::Revision;
@@ -13,6 +17,7 @@ use super::{
 
 /// The position of a watch, and its encoding.
 pub(crate) struct RunningToken {
+    /// Each span with its last delivered revision.
     seen: Vec<SpanPosition>,
     /// The token without its checksum.
     body: Vec<u8>,
@@ -72,6 +77,7 @@ impl RunningToken {
 
     fn append(&mut self, index: usize) {
         let (previous, seen) = (self.seen[..index].last(), &self.seen[index]);
+        // The second byte of a token is its format version.
         match self.body[1] {
             COMPACT_VERSION => {
                 compact::put(&mut self.body, previous, seen).expect("the span was encoded before");

@@ -2,6 +2,10 @@
 //!
 //! A keyspace is native or an *etcd keyspace*, which has one range and follows etcd's semantics. A
 //! *suspended* keyspace rejects all clients, during a restore or after another one took its name.
+//!
+//! A *range* is one shard. A `Locator` is the address by which a request finds its range. A `Part`
+//! is a range with the span of key hashes that the request was planned for. A *resume token* lets a
+//! client continue a scan or watch. `routes` is the map plus the splits that it does not show yet.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -6,6 +6,10 @@
 //!
 //! All lookups are in memory. The map is only a routing hint: a range itself checks that it owns a
 //! key.
+//!
+//! A *range* is a shard, and the *cluster map* lists the ranges with their replicas. A request for
+//! several ranges is *planned* by dividing it into one `Part` per range. A later split outdates
+//! that division.
 
 mod intervals;
 mod keyspaces;

@@ -1,9 +1,10 @@
-//! *Parts*: the pieces of a scan, watch or other request for many keys, one for each range.
+//! *Parts*: the pieces of a scan, watch or other request for many keys, one for each range (shard).
 //!
 //! A part is a range with its *span*, the arc of the hash ring that it owned when the request was
 //! planned. It is sent with the *epoch* (split counter) at which the range has exactly that span,
 //! so a replica never serves more or less than was planned. After a split, the part is replaced by
-//! its halves.
+//! its halves. A *position* is the hash of a key, and the *routes* are this node's cluster map plus
+//! the splits that it has seen since.
 
 use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
 
@@ -26,7 +27,7 @@ pub(crate) enum Subject {
     Span,
     /// The position of one key, or of all keys with one hash tag (`{tag}`).
     Position(u64),
-    /// The span that a range, which the client has named, has when it first responds.
+    /// The range that the client has specified by ID. Its span is fixed by its first response.
     Range(RangeId),
 }
 
@@ -117,7 +118,8 @@ impl Topology {
     }
 
     /// Whether the revisions of `range` continue those that `earlier` had for the same keys: it is
-    /// that range, or may have been split off from it.
+    /// that range, or may have been split off from it. Epoch 1 means that a range has never split,
+    /// and the new range of a split gets the upper half.
     pub(crate) fn continues(&self, range: RangeId, earlier: RangeId) -> bool {
         if range == earlier {
             return true;

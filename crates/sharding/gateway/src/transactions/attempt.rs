@@ -8,6 +8,11 @@
 //!
 //! An attempt *gives way* if it aborts in favor of a conflicting request. A background task of each
 //! range, the *resolver*, cleans up what an attempt leaves behind.
+//!
+//! A *range* is a shard, and a *position* is a key hash, which identifies the range that owns it. A
+//! `PlacedShare` is a share with its range. The *branch* is the success or the failure steps of the
+//! transaction. A `Registration` lists the attempt as running on this node, so that a part that
+//! asks for the outcome is not told to abort.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +77,7 @@ pub(super) struct Decided {
 pub(super) enum Failure {
     /// It conflicts with a request that has priority, in this part or at the home.
     GaveWay(Option<RangeId>),
-    /// The shares have to be divided again.
+    /// A range has split, so the shares have to be divided again.
     Split,
     /// The range of this position is unavailable.
     NoVote(u64, ApiError),

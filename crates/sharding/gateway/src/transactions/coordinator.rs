@@ -82,6 +82,8 @@ impl TxnService {
         // The range still applies commands as the previous cluster version did, which requires all
         // keys in one range.
         if config.apply_version < TRANSACTIONS_APPLY_VERSION {
+            // Until all nodes have the new version, such a transaction runs in its one range.
+            // `run_in_eighth` is named for the old rule that its keys share an eighth of the ring.
             if self.runs_as_before(&keyspace.name, &txn) {
                 // `direct: true` forbids forwarding to other nodes.
                 let call = Call { direct: true, ..call };
@@ -131,6 +133,8 @@ impl TxnService {
     }
 
     /// Runs attempts until one is decided and finished, or the response is `due`.
+    /// The `ticket` is the request's place in the queue of conflicting requests, and `contested` is
+    /// the range at which the previous attempt gave way.
     async fn decide_eventually(
         self: &Arc<Self>,
         request: &Arc<Request>,

@@ -24,6 +24,10 @@
 //! `results` builds the response. The `resolver` completes what a coordinator leaves behind, and
 //! `queue` orders requests for hot keys. See also `docs/internals/transactions.md`.
 //!
+//! `wide_reads` reads the intervals that have keys in all ranges, and `workarounds` runs
+//! transactions below cluster version 6. `sessions` opens the client's *session*, by which a range
+//! recognizes a retry, at the home.
+//!
 //! Invariants:
 //! * An attempt counts as running from before its first `Prepare` until it can no longer decide.
 //!   Only then are its parts aborted, or is `Resolve` proposed for it. No clock decides that.

@@ -5,6 +5,11 @@
 //! entries belong to aborted attempts. So a request that has met a conflict queues here, and
 //! younger requests for its keys wait for it. They hold no claims meanwhile, and safety does not
 //! depend on this order.
+//!
+//! An *attempt* is one run of two-phase commit for a request. A request is *decided* once its
+//! commit record is stored. Its *age* (`age_ms`) is the wall time of its first attempt, so a lower
+//! value is older. A `SessionTag` has the client ID and sequence number that identify a resent
+//! request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -5,6 +5,11 @@
 //! are then *replayed*: rebuilt from the range's history at the share's *base*, the revision and
 //! time on which it ran. The *home* is the range that decided the transaction, and the shares of
 //! the other ranges are the *parts*. An *attempt* is one run of two-phase commit.
+//!
+//! A *range* is a shard, and owns a *span* of the key hashes. A `PlacedShare` is a share with its
+//! range and span, which its field `part` holds. A *branch* is the steps that run if the compares
+//! succeed, or those that run otherwise. `results_lost` means that the transaction has committed,
+//! but its results can no longer be rebuilt.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -59,7 +64,7 @@ impl TxnService {
             // `sometimes!` records for tests that this case was reached.
             sometimes!(TXN_REPLAYED);
             // A disaster recovery may have lost the decision, so that the parts were aborted. An
-            // unchanged term at the home rules that out.
+            // unchanged term at the home rules that out. `probe` gets it with a linearizable read.
             let home = Locator::Id(plan.home.part.range);
             if !defect!(REPLAYED_AFTER_TERM)
                 && self.probe(home, request.call.deadline).await?.header.term.0 != plan.attempt.term

@@ -1,7 +1,8 @@
 //! The registry of the *attempts* (runs of two-phase commit) that this node coordinates.
 //!
-//! A range that has voted and asks for the outcome must not be told to abort while the attempt can
-//! still commit. This registry, and not a timeout, determines whether it can.
+//! To *decide* is to store the commit decision. A range (shard) that has prepared, voted and asks
+//! for the outcome must not be told to abort while the attempt can still commit. This registry, and
+//! not a timeout, determines whether it can.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(crate) struct RunningAttempts(Mutex<BTreeMap<u64, Phase>>);
 
 #[derive(Clone, Copy)]
 enum Phase {
-    /// The attempt may still decide. Only a seeded defect gives it an expiry.
+    /// The attempt may still decide. It has an expiry only if a test injects that bug.
     Running(Option<Deadline>),
     /// Its coordinator is sending the outcome to the ranges that have voted.
     Ending,

@@ -4,6 +4,10 @@
 //! range of its first key. Up to 0.2.0, the Python SDK opens it at the first written key, and the
 //! Go SDK at the last. The coordinator then opens it at the home too. Choosing the session's range
 //! as the home would be unsafe, since a retry could find another home and run again.
+//!
+//! A *range* is a shard, and a *position* is the hash of a key, which determines its range. A
+//! keep-alive with `watermark: 0` only tests and renews a session, and discards no stored result.
+//! `not_committed` converts an error so that the client knows that the transaction has not run.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -2,7 +2,8 @@
 //!
 //! Each key hashes to a *position* on the ring, which determines its range. An interval has one
 //! position only if it lies within one hash tag (`{tag}`). The *home* is the position of the first
-//! key, and its range coordinates the commit.
+//! key, and its range coordinates the commit. A `Part` is a range (shard) with its *span*, the arc
+//! of the ring that it owns.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +58,9 @@ impl Extent {
         Ok(Self { home, low: low.min(home), high: high.max(home), has_intervals })
     }
 
-    /// Returns the locator for running the whole transaction in one range.
+    /// Returns the locator (the address for the router) for running the whole transaction in one
+    /// range. A range cannot check that it owns an interval, so with `is_planned` it rejects the
+    /// transaction if it has split since the lookup.
     pub(crate) fn together(self, keyspace: &str) -> Locator<'_> {
         let Self { low, high, has_intervals, .. } = self;
         Locator::Together { keyspace, low, high, is_planned: has_intervals }
@@ -90,6 +93,8 @@ pub(super) fn divide(
     let mut shares = BTreeMap::new();
     let mut add = |at: Option<u64>, change: &dyn Fn(&mut Share)| {
         for part in ranges_in(map, name, at)? {
+            // With `defers_wide_reads`, a range only locks the intervals that can span several
+            // ranges, and the coordinator reads their entries later.
             let share = Share { defers_wide_reads: reads_all_ranges, ..Share::default() };
             change(&mut shares.entry(part.span.start).or_insert(PlacedShare { part, share }).share);
         }

@@ -4,6 +4,10 @@
 //! the whole response. The coordinator reads it afterwards at the *bases*, the revision and time on
 //! which each range ran its steps. It then overlays what the earlier steps of the same branch have
 //! written.
+//!
+//! Keys are hashed to *ranges* (shards), each of which owns a *span* of the hashes. The
+//! *coordinator* runs the transaction's two-phase commit. A *branch* is the steps that run if its
+//! compares succeed, or those that run otherwise.
 
 use std::collections::BTreeSet;
 
@@ -92,6 +96,7 @@ impl TxnService {
         // larger, or a key of the overlay could be returned after one that was left out.
         let page_bytes = if overlay.keys.is_empty() { bytes_max } else { REQUEST_BYTES_MAX };
         let mut entries = Vec::new();
+        // The gaps are the parts of the interval outside the deleted intervals.
         for mut gap in overlay.gaps(read) {
             loop {
                 let wanted = limit_of(read) + 1 - entries.len() + overlay.keys.len();
@@ -119,6 +124,7 @@ impl TxnService {
         revision: Revision,
     ) -> Result<kv::Entry, ApiError> {
         let at = Some(Point { revision, clock_ms: 0 });
+        // `is_admitted`: the keyspace's rate limit counts this read, but does not reject it.
         let spec = ReadSpec { at, is_admitted: true, ..ReadSpec::default() };
         let (locator, query) = (request.at(position(key)), Query::Get(key.clone()));
         match self.router.read(&request.call, locator, &spec, &query).await?.reply {

@@ -4,6 +4,11 @@
 //! A keyspace that may split accepts only transactions whose keys lie in one *eighth* of the hash
 //! ring, even while it has fewer than eight ranges. Otherwise a transaction could work only as long
 //! as the keyspace is small.
+//!
+//! A *position* is the hash of a key, or of its `{tag}` if it has one. A range (shard) owns a
+//! *span* of positions, and its *epoch* starts at 1 and increases with each split. A `Locator` is
+//! the address by which the router finds the range. A *session* stores the results of a client's
+//! writes, so that a retry is not executed twice.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation, tag_position};
@@ -35,6 +40,7 @@ impl TxnService {
     /// for long.
     pub(super) fn runs_as_before(&self, keyspace: &str, txn: &Txn) -> bool {
         self.topology.local.common_version() < TRANSACTIONS_VERSION
+            // The previous version cannot read an interval from all ranges.
             && !txn.covers_all()
             && self.locator_of_txn(keyspace, txn).is_ok()
     }
@@ -131,6 +137,7 @@ impl TxnService {
             ));
             return Err(Unplaced { error, accepted_at: has_split.then_some(at) });
         }
+        // With `is_planned`, the range rejects the transaction if it has split since this lookup.
         Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
     }
 }

@@ -1,5 +1,8 @@
 //! The types of backup requests: a page of a range's data, and the steps that *fill* a range with
 //! restored data.
+//!
+//! A *range* is one shard of a keyspace, and numbers its changes with *revisions*. A restore runs
+//! the steps of [`Fill`] in order. A *mark* is a revision whose data a range retains for a backup.
 
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
@@ -33,7 +36,7 @@ pub enum Fill {
     Resume,
 }
 
-/// An operation of the cluster itself on one range.
+/// An operation on one range that the cluster's own control plane requests, not a client.
 #[derive(Clone, Debug)]
 pub struct RangeRequest {
     /// The range. Its keyspace need not be in the cluster map yet.

@@ -7,6 +7,10 @@
 //! The *map* lists all nodes, keyspaces and ranges, and is stored in range 0. A *cut* is a revision
 //! for each range, which together form a consistent state. A *mark* makes a range retain that
 //! revision for a backup, under the name of a *holder*.
+//!
+//! A *range* is a shard of a keyspace. An *adapter* serves one client protocol, and a `Call` is
+//! the caller's identity and deadline. A *recovery* rebuilds the ranges that have permanently lost
+//! their majority. A *schedule* is a named series of backups.
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;

@@ -1,4 +1,7 @@
 //! The interface through which the gateway reports finished requests to metrics.
+//!
+//! The *gateway* routes client requests to *ranges*, the shards of a keyspace (a named collection
+//! of keys).
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -110,7 +113,8 @@ pub trait Observer: Send + Sync + Debug + 'static {
     /// A watch that was opened has ended.
     fn watch_closed(&self);
 
-    /// Operations on a keyspace with a rate were served; `bytes` counts their keys and values.
+    /// Counts operations served in a keyspace with a rate limit, and the `bytes` of their keys and
+    /// values.
     fn served(&self, _keyspace: &str, _operations: u64, _bytes: u64) {}
 
     /// An operation was refused because its keyspace has reached the limit called `limit`.
@@ -132,6 +136,7 @@ pub trait Observer: Send + Sync + Debug + 'static {
 
     /// Returns the figures of the node for its status; `None` if it keeps none. Must not wait for a
     /// disk.
+    /// The figures are its disk usage and its counters since it started.
     fn figures(&self) -> Option<v1::NodeFigures> {
         None
     }

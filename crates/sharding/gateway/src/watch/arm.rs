@@ -9,6 +9,10 @@
 //!
 //! A *part* is a range with its span of the hash ring. If the range splits, the arm is replaced by
 //! one arm for each half, and both continue at the same revision.
+//!
+//! A *range* is a shard with its own revisions. A *resume token* is the position from which a
+//! client can continue its watch. A `Header` has the range and revision of a response, and a
+//! `Call` the caller's identity and deadline.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Tracks the last revision that a watch has delivered from each range, and encodes these revisions
 //! as the resume token with which the client can continue after a disconnect.
+//!
+//! A *range* is one shard, and has its own revisions. A `Part` is a range with its span.
+//! `RunningToken` is a resume token that is updated in place.
 
 use bytes::Bytes;
 use holdfast_model::{RangeId, Revision, Span};
@@ -19,6 +22,8 @@ pub(super) struct Delivered {
 }
 
 impl Delivered {
+    /// Starts from the revision that each range has `reached`. `is_compact` selects the shorter
+    /// encoding of the token (version 2), where its spans allow that.
     pub fn new(
         fingerprint: Option<u64>,
         mut reached: Vec<(RangeId, Span, Revision)>,

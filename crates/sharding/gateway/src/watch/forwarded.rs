@@ -4,6 +4,10 @@
 //! The first response confirms the start revision. Each later one has events, or none if it is a
 //! progress report. A large revision is sent in several responses, with `more` set in all but the
 //! last.
+//!
+//! A *range* is a shard. A *progress report* states that everything up to its revision was
+//! delivered. An `ArmItem` is what a watch receives from one range, such as events or a progress
+//! report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,11 +72,14 @@ pub(super) async fn open(
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Remote, Header), ApiError> {
+    // A direct request must be served by a local replica, or be rejected.
     assert!(!call.direct, "a direct watch is forwarded");
     let range = target.range;
     let request = ForwardWatchRequest {
         range_id: range.0,
+        // The range's epoch increases with each split. Only this one may serve; 0 = any.
         epoch: target.planned.0,
+        // The user that this node has authenticated; empty if the credential was revoked.
         user: service.authorizer.vouched(&call.identity).to_owned(),
         token: call.identity.token().map(Bytes::copy_from_slice),
         start: filter.interval.start.clone(),

@@ -127,6 +127,8 @@ async fn open(
     }
     let checked = check_request(&service, &call, &request).await?;
     let Interval { start, end } = &checked.filter.interval;
+    // `slot` counts toward the keyspace's limit on watches, and `charge` toward the memory budget.
+    // `counted` tracks whether another watch of the same keys is open.
     let admit = || service.budget.admit(&service.topology.map.peek(), &request.keyspace);
     let slot = (!call.identity.is_system()).then(admit).transpose()?;
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;

@@ -4,8 +4,9 @@
 //! 40, that range would drop its next 59 revisions. Such a watch is rejected. The opposite case, a
 //! range that has passed the revision since the client chose it, cannot be detected.
 //!
-//! The exception serves `holdfast watch KEY`, which requests a prefix with the revision of one key.
-//! It is accepted if the ranges that are behind have neither keys nor events under the prefix.
+//! There is one exception, for `holdfast watch KEY`, which requests a prefix with the revision of
+//! one key. Such a watch is accepted if the prefix is itself a key with a retained version, and the
+//! ranges that are behind have neither keys nor events under the prefix.
 //!
 //! A *part* is a range with its span of the hash ring, and an *arm* streams the events of one part.
 
@@ -103,10 +104,12 @@ async fn behind(
         end: filter.interval.end.clone(),
         limit: 1,
         bytes_max: FIRST_KEY_BYTES_MAX,
+        // Returns the first key even if it exceeds `bytes_max`.
         spares_long: false,
         keys_only: true,
         reverse: false,
     });
+    // One response, or several if the range has split meanwhile.
     let halves = service.router.read_in(call, keyspace, part, &first_key).await?;
     let is_empty = |reply: &Reply| match reply {
         Reply::Page(page) => page.entries.is_empty() && page.resume.is_none(),

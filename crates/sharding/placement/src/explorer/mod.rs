@@ -7,6 +7,15 @@
 //!
 //! A scenario fails with the shortest schedule that breaks a safety rule, or after which the range
 //! never becomes *calm* again, that is, has nothing left to do.
+//!
+//! A `Rule` is a safety rule of moves that a test can turn off, to show that it is needed:
+//! * `Fence`: before a replica is recorded as removed, the membership's log position moves past the
+//!   one that the replica was planned on. That record is the *evidence* for destroying it.
+//! * `Position`: a replica is added only at the position that it was planned on.
+//! * `Order`: a leader whose membership is older than a plan ignores the plan.
+//! * `NotedIds`: a node creates no replica whose ID is at most the highest one removed from it.
+//! * `HandOver`: an outgoing leader transfers leadership instead of finishing a joint membership.
+//! * `SilentVoters`: the voters that stay and respond must be a majority of the new set.
 
 mod rename;
 mod scenarios;

@@ -3,6 +3,18 @@
 //!
 //! Both grow forever. Without this, a schedule that cycles would never reach a state that was seen
 //! before.
+//!
+//! A `World` is that state, for one range (shard). Range 0 stores the cluster's metadata. These
+//! fields contain IDs or positions:
+//! * `committed`, `tail` and `copy`: the committed membership, a proposed one, and the one that the
+//!   leader has published in range 0.
+//! * `deposed`: a replaced leader that does not know it yet, with its membership.
+//! * `leader`, `caught_up` and `retired`: the leader, the learners that have caught up, and the
+//!   damaged replicas.
+//! * `disks` and `in_flight`: the replicas that exist, and those whose creation is requested.
+//! * `noted`: the highest removed replica that each node knows of.
+//! * `records` and `old_copies`: the range's replicas and planned move in range 0, and that move in
+//!   the outdated copies of nodes.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +23,7 @@ use holdfast_model::{LogIndex, ReplicaId};
 use super::world::World;
 use crate::{Membership, PlannedMove, ReplicaRecord};
 
+/// All IDs and positions in use, ascending. The new name of each is its index.
 struct Names {
     replicas: Vec<ReplicaId>,
     positions: Vec<LogIndex>,

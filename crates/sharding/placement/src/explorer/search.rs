@@ -3,6 +3,11 @@
 //!
 //! Besides safety, it checks that the range can always become *calm*, with nothing left to do, and
 //! then stays so.
+//!
+//! A `World` is one state of a range (shard), its nodes and their messages. A *schedule* is the
+//! sequence of events that leads to it. `renamed` renumbers its replica IDs and log positions, so
+//! that equivalent states are equal. A `fault` of a world is a violated safety rule, whereas
+//! `is_fault` marks an event that need not happen: a failure or an operator's request.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -75,6 +80,7 @@ fn judge(states: &[Visited], scenario: &Scenario) -> Exploration {
             }
         }
     }
+    // A state whose memberships have lost their quorum (not `can_continue`) need not become calm.
     let restless = (0..states.len())
         .find(|index| !can_rest[*index] && states[*index].world.can_continue())
         .map(|index| format!("never calm again{}", schedule(states, scenario, index)));

@@ -3,7 +3,10 @@
 //!
 //! A `World` is one state, and the `Scenario` limits its faults. The world's `tail` is the
 //! uncommitted membership, and its `copy` the one in range 0. *Evidence* is a record that a replica
-//! was removed.
+//! was removed. `disks` maps the existing replicas to their nodes, `retired` are the damaged ones,
+//! and `noted` has the highest removed replica of each node. A `deposed` leader was replaced and
+//! does not know it. A *phase* is the configuration that the operators currently want, and the
+//! *planner* decides replica moves.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -140,7 +143,7 @@ impl Successors<'_> {
         }
     }
 
-    /// Elects a voter of `membership`. If that is not the last one, the last one is lost.
+    /// Elects a voter of `membership`. If that is not the uncommitted `tail`, the tail is lost.
     fn elect(&mut self, membership: &Membership) {
         let world = self.world;
         if !world.has_quorum(membership) {

@@ -1,5 +1,11 @@
 //! One state of the model checker: a range (one shard), its nodes, and its records in the metadata
 //! range 0.
+//!
+//! A *move* adds and removes replicas. The *planner* writes it into range 0, and the range's leader
+//! executes it by changing the Raft membership. A membership's *position* is its log index. A
+//! replica's record has the only position on which it may become a member (`planned_on`), and one
+//! that no longer has it (`removed_at`). A `Scenario` lists the initial nodes (`founders`) and
+//! the phases to explore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +30,8 @@ pub(super) struct World {
     pub caught_up: BTreeSet<ReplicaId>,
     /// The replicas that exist on disks.
     pub disks: BTreeMap<ReplicaId, NodeId>,
-    /// The highest removed replica that each node has noted.
+    /// The highest ID of a replica that each node has removed. The node refuses to create one with
+    /// this ID or a lower one, so that a late request cannot bring it back.
     pub noted: BTreeMap<NodeId, ReplicaId>,
     /// Requests to create a replica that are in flight.
     pub in_flight: BTreeMap<ReplicaId, NodeId>,
@@ -38,6 +45,7 @@ pub(super) struct World {
     pub phase: usize,
     pub dead: BTreeSet<NodeId>,
     pub removed: BTreeSet<NodeId>,
+    /// The number of elections so far that were held although the range had a leader.
     pub elections: u8,
     /// Whether a node has died during the current joint membership.
     pub died_in_joint: bool,
@@ -59,6 +67,7 @@ impl World {
         Self { copy: committed.clone(), committed, leader, disks: members, ..Self::default() }
     }
 
+    /// Returns the newest membership in the log, committed or not.
     pub fn last(&self) -> &Membership {
         self.tail.as_ref().unwrap_or(&self.committed)
     }
@@ -105,6 +114,7 @@ impl World {
         members.chain(planned).chain(known).chain(self.noted.values()).copied().collect()
     }
 
+    /// Returns every position that a membership or a record refers to.
     pub fn positions(&self) -> BTreeSet<LogIndex> {
         let memberships = self.memberships().map(|membership| membership.position);
         let records = self.records.replicas.values();

@@ -7,6 +7,11 @@
 //! Range 0 can be behind the ranges, if it was forced itself. It can also be ahead of a forced
 //! range. It may record that the survivor was removed (*evidence* against it), and refer to log
 //! positions that the survivor has yet to reach.
+//!
+//! A *remnant* is a replica on a remaining node, and `RangeRemains` has those of one range. Their
+//! `fate` is what the recovery does with the range. `RangeRecords` are the range's replica records
+//! and its *planned move*, a pending change of its members. A record's `removed_at` is the
+//! evidence: the log index of a membership without that replica.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +43,8 @@ pub fn mended_records(
         mended.replicas.insert(survivor.replica, active(survivor.node));
         return mended;
     }
-    // No evidence is written here, because the range keeps running while it is surveyed. Its leader
-    // finds the records of replicas that are not members, as after any withdrawn move.
+    // No evidence is written here, because the range keeps running while the recovery inspects it.
+    // Its leader finds the records of replicas that are not members, as after any withdrawn move.
     for remnant in &remains.replicas {
         mended.replicas.entry(remnant.replica).or_insert(active(remnant.node));
     }

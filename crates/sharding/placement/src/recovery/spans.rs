@@ -85,7 +85,8 @@ fn divide(span: Span, ranges: &[KnownRange], portions: &mut Vec<Portion>) -> Opt
     divide(upper, above, portions)
 }
 
-/// Returns the portion of `span`, unless it has to be divided.
+/// Returns the portion of `span`, unless it has to be divided. Its *owner* is the range that starts
+/// where it starts. Its *parts* are the ranges that cover only some of it, and so prove a split.
 fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
     let owner = ranges.iter().take_while(|one| one.span.start == span.start).last();
     if ranges.iter().any(|one| one.has_data() && Some(one) != owner) {
@@ -107,6 +108,7 @@ fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
         (Some(part), _) if owner.span == span && owner.epoch > part => {
             Some(portion(owner.epoch, true))
         }
+        // The survivor has not applied the split, and no other range here has data: undo it.
         (Some(part), Holding::Survivor(held)) if held.covers(span) => {
             Some(portion(RangeEpoch(part.max(owner.epoch).0 + 1), true))
         }

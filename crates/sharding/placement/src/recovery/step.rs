@@ -19,6 +19,11 @@
 //! | 6 | another replica of a forced range, or any of a range without a survivor | discard it |
 //! | 7 | a range without a survivor | create it again |
 //! | 8 | nothing else | mend range 0, and release the nodes once nothing is left to mend |
+//!
+//! A range's `Fate` follows from its remaining replicas (`RangeRemains`). It is `Healthy` (they
+//! have a quorum), `Force` (still to be forced), `Forced` (already done), `NoSurvivor`, or
+//! `Undecided` (it depends on a replica that is not running). A *decision* is a change of the
+//! metadata that also rewrites the cluster's own record, such as a planned move.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,12 @@
 //! | nodes | a node lacks it, and it exceeds a quarter of a node's share of all bytes | the keys |
 //! | load | it keeps a reactor busy while another one is idle | the requests |
 //!
-//! It is enough if a later split, to which this one leads, is that even.
+//! A split halves the range's interval of key hashes, so the keys can be uneven. It is enough if
+//! one of the next few splits, to which this one leads, is that even.
+//!
+//! A `Report` has the measurements of a range's leader. Its `parted_keys_milli` and
+//! `parted_requests_milli` are the share of one half at the most even of those splits, in
+//! thousandths. `Range::copy` is the range's membership as the cluster's metadata records it.
 
 use std::ops::RangeInclusive;
 

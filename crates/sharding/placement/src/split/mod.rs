@@ -68,7 +68,7 @@ impl SplitCause {
 /// A keyspace whose ranges may split.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyspace {
-    /// Its setting.
+    /// Its setting that says when its ranges may split.
     pub splits: Splits,
     /// The size above which a range splits automatically; 0 = the default.
     pub range_bytes: u64,
@@ -117,13 +117,14 @@ pub struct Report {
     pub stored_bytes: u64,
     /// The nodes of members that are disconnected or behind.
     pub behind: Vec<NodeId>,
-    /// The keys and locks that the split could separate from their leases.
+    /// The number of keys and locks that the split could put into another range than their leases.
     pub loose_attachments: u64,
     /// A node whose replica has yet to count the halves for the quota of the keyspace.
     pub counting: Option<NodeId>,
     /// Whether transactions have used keys that the split could separate.
     pub has_loose_transactions: bool,
-    /// The share of one half in a sample of keys, at the most even of the next few splits.
+    /// The share of a sample of keys that the smaller half would get. Of this split and the next
+    /// few of the larger half, the most even one counts.
     pub parted_keys_milli: Option<u32>,
     /// The same for a sample of requests.
     pub parted_requests_milli: Option<u32>,

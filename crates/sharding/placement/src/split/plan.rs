@@ -5,6 +5,11 @@
 //! halves its *span* of key hashes. Both halves first share the same files, the *foreign* tables,
 //! and then *rewrite* them to drop each other's keys. That needs disk space, and neither half
 //! splits again until it is done.
+//!
+//! The `ClusterView` is the planner's snapshot of all nodes and ranges, and a `Candidate` is a
+//! range with its split request, its reported load and its failed splits. A *slot* is one of the
+//! splits that may be planned at a time. Automatic splits happen in *rounds*, with a pause after
+//! each. A keyspace is *unsettled* while it is being created or replaced, or rejects clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -34,7 +39,7 @@ pub struct SplitPlan {
 }
 
 /// Returns the splits that begin now in `keyspaces`. `idlest_busy_milli` is the utilization of the
-/// least busy reactor thread of the cluster. Cost: a sort of all ranges.
+/// least busy replica thread of the cluster, in thousandths. Cost: a sort of all ranges.
 pub fn plan_splits(
     view: &ClusterView,
     keyspaces: &[Keyspace],

@@ -15,6 +15,10 @@
 //! | 4 | that its steps have failed for long | fence, which leads to row 2 |
 //! | 5 | a voter whose node has not confirmed the child | create the child |
 //! | 6 | that the range may split | propose the split |
+//!
+//! The parent's leader has an empty replica of the child created on each voter's node, which
+//! *confirms* it. After the split, the child's leader *publishes* both halves: it writes them into
+//! the cluster's metadata.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

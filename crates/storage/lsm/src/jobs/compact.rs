@@ -5,6 +5,11 @@
 //! are *foreign* keys, which a split has moved out of the *span*, the share of the keys that this
 //! range (shard) owns. The *span epoch* increases with each split, and every table records it. Each
 //! *family* (column family) is merged separately.
+//!
+//! The `Tree` is the state of the LSM tree. Its *generation* is its current directory; a commit
+//! fails if a Raft snapshot has replaced that meanwhile. The `floor` of an edit is the watermark
+//! with which its tables were written. *Blobs* are large values in separate files, which are not
+//! copied. `ranges` are range tombstones, which delete key intervals.
 
 use std::sync::Arc;
 
@@ -130,6 +135,7 @@ fn merge(plan: &Plan, part: &KeyInterval, output: &mut Output<'_>) -> Result<u64
         let Some(range) = part.range(family) else { continue };
         let ranges = ranges(plan, family, &range, retain.watermark(family));
         retain.set_range_tombstones(&ranges);
+        // *Thinned*: some range tombstones were left out, which also counts as dropped history.
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
         let (ranges, obsolete) = drop_obsolete_ranges(plan, family, ranges);
         dropped += obsolete;

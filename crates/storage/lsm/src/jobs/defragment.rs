@@ -7,7 +7,8 @@
 //!
 //! The engine has no timers. Workers *poll* it for jobs a few times a second, so delays are counted
 //! in polls. A `Version` is the set of tables at one moment, and a `Generation` is their directory,
-//! which becomes *void* when a Raft snapshot replaces it. *Blob files* hold large values.
+//! which becomes *void* when a Raft snapshot replaces it. *Blob files* hold large values. A `Tree`
+//! is one LSM tree. A job *stalls* if it fails or lacks disk space.
 
 use std::sync::{Arc, OnceLock};
 
@@ -68,6 +69,7 @@ impl Defragmentation {
     pub(crate) fn begin(tree: &Tree) -> Self {
         let generation = tree.state.load().version.generation.clone();
         let mut scheduler = generation.scheduler.lock();
+        // Discards the scheduler's cached "nothing to compact" result.
         scheduler.idle_at = None;
         let goal = scheduler.defragmenting.get_or_insert_default();
         goal.watermark = tree.newest_watermark();
@@ -90,6 +92,7 @@ impl Defragmentation {
 }
 
 impl DefragmentGoal {
+    /// Whether the tables contain the goal's log entry, and the entry that set its watermark.
     fn is_flushed(&self, tree: &Tree, version: &Version) -> bool {
         version.point.index >= self.index && tree.watermarks.at(version.point) >= self.watermark
     }
@@ -104,6 +107,7 @@ pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
 /// Finishes the defragmentation if `version` has reached its goal.
 pub(super) fn finish_if_reached(tree: &Tree, version: &Version, scheduler: &mut SchedulerState) {
     let is_reached = |goal: &mut DefragmentGoal| {
+        // `is_merged`: no table holds a version that a change up to the watermark has replaced.
         if goal.is_flushed(tree, version) && is_merged(version, goal.watermark) {
             goal.blobs_below = goal.blobs_below.or(Some(version.generation.next_file()));
         }

@@ -14,6 +14,10 @@
 //!
 //! Sizes are measured in *parts* of `compaction_part_bytes`. Time is measured in *polls*: calls in
 //! which a worker thread asks for a job.
+//!
+//! A `Tree` is one LSM tree, and its `Generation` is its current directory of tables, with the
+//! scheduler's state. A `Plan` is a chosen compaction. The *watermark* is the oldest revision that
+//! must stay readable. A *blob file* holds large values.
 
 use std::sync::Arc;
 
@@ -70,8 +74,8 @@ pub(crate) fn note_failure(tree: &Tree, generation: &Generation, plan: &Plan) {
     };
     let mut scheduler = generation.scheduler.lock();
     scheduler.space_limit = limit.or(scheduler.space_limit);
-    // If the estimate of its output was too low, estimates are distrusted until more history
-    // expires.
+    // It was started because its estimated output would fit, and that estimate was too low. Until
+    // the watermark advances, the whole input of a compaction has to fit.
     if plan.fits_by_estimate {
         scheduler.misjudged_at = Some(plan.watermark);
     }

@@ -6,6 +6,11 @@
 //!
 //! A memtable's *gate* is the position of its last batch in the journal (the write-ahead log). The
 //! *floor* is the highest watermark with which history was actually dropped.
+//!
+//! A *point* is the revision and log index up to which a memtable has data. A record's *stamp* is
+//! its sequence number and its position within that revision. `Retain` decides which records to
+//! keep. A *generation* is the tree's directory; a Raft snapshot replaces it, and the flush then
+//! fails.
 
 use std::sync::Arc;
 
@@ -26,6 +31,7 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     let is_logged = (tree.durable)() >= work.memtable.end().gate
         || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     assert!(is_logged, "a memtable is flushed only after the journal is durable up to its gate");
+    // After some flushes, the throttled compactions that follow a split stop waiting.
     tree.context.shared.rewrites.note_flush();
     let point = work.memtable.end().point;
     let watermark = tree.watermarks.at(point);

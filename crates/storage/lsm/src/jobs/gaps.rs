@@ -8,6 +8,9 @@
 //!
 //! A `Version` is the tree's set of tables at one moment, and a *family* is a column family.
 //!
+//! A `Generation` is the tree's directory and scheduler state. Installing a Raft snapshot replaces
+//! it, and `check` then fails. A worker *claims* a job so that no other worker starts it.
+//!
 //! Invariants:
 //! * A table is searched at most once while it is open, and a search writes nothing.
 //! * Older tables are searched first, so that a probe can skip their gaps.
@@ -70,6 +73,7 @@ pub(super) fn claim(tree: &Tree, version: &Version, scheduler: &mut SchedulerSta
 pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let (steps, options) = (state.active.tombstone_steps(), &tree.options);
     let merged = || level0_merge_bytes(&state.version, options) / options.level0_tables as u64;
+    // `is_behind`: a flush or a compaction of level 0 is already pending.
     steps > 0 && steps >= state.active.bytes() + merged() && !is_behind(state, options)
 }
 

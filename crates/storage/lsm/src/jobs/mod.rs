@@ -68,7 +68,7 @@ const RECLAIM_FLUSH_BYTES_MIN: u64 = 1 << 20;
 /// The kind of work of a [`Job`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JobKind {
-    /// Writes a sealed memtable as a table: frees memory and journal.
+    /// Writes a sealed memtable as a table: frees memory, and space in the write-ahead log.
     Flush,
     /// Merges tables, or a part of them: a large compaction is several jobs. Or estimates what
     /// merges would free, or finds the deleted keys that scans can skip.
@@ -91,7 +91,7 @@ enum Work {
     FindGaps(Arc<Generation>),
     Clean(Vec<Obsolete>),
     /// Like `Clean`, but truncates the files in small steps, at the rate limit of the rewrites that
-    /// follow a range split.
+    /// follow a split of the engine's shard.
     Free(Vec<Obsolete>),
 }
 
@@ -108,7 +108,8 @@ pub(crate) struct CompactWork {
     was_run: bool,
 }
 
-/// Returns the most urgent work of `tree` that no job has taken yet.
+/// Returns the most urgent work of `tree` that no job has taken yet. `claim` picks a flush (if its
+/// flag is true) or a compaction, and `claim_analysis` a survey or a search for gaps.
 pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
     if tree.context.is_destroyed() {
         return None;
@@ -116,6 +117,7 @@ pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
     // Cleaning comes first: it takes milliseconds and frees disk and cache, and under steady
     // writing there is always something to compact.
     let work = claim_cleaning(tree).or_else(|| claim_freeing(tree)).or_else(|| claim(tree, true));
+    // With nothing else to do, seal a memtable that keeps dead data from being dropped.
     let work = work.or_else(|| if seal_for_space(tree) { claim(tree, true) } else { None });
     work.or_else(|| claim_analysis(tree)).map(|work| Job::new(tree, work))
 }

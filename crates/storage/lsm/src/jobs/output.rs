@@ -76,11 +76,14 @@ pub(crate) struct JobOutput {
 
 /// Tables being written.
 pub(crate) struct Output<'a> {
+    /// The LSM tree, with its options and its disk.
     tree: &'a Tree,
+    /// The directory in which the files are created.
     generation: &'a Arc<Generation>,
     compression: Compression,
     table_bytes_max: u64,
     level: usize,
+    /// The oldest readable revision and the other settings with which the tables are written.
     written: WrittenWith,
     writer: Option<TableWriter>,
     last_key: Option<(Family, Vec<u8>)>,

@@ -13,6 +13,9 @@
 //! * Keys that moved to another range in a split (*foreign* keys) are dropped, in every family.
 //! * Other families: the newest record of each key; a tombstone only while something older is
 //!   beneath it.
+//!
+//! A record's sequence number is its revision in the data family, and its log index in the others.
+//! Its *ordinal* orders the operations within one sequence number, and the two form its `Stamp`.
 
 use std::sync::Arc;
 

@@ -11,6 +11,9 @@
 //! The engine has no timers. Workers *poll* it for jobs a few times a second, so delays are counted
 //! in polls. Compactions can use a new watermark only after the next flush.
 //!
+//! A worker *claims* a survey so that no other worker starts it. To *seal* a memtable is to make it
+//! immutable and due for a flush. A `seq` is the revision of a record.
+//!
 //! Invariants:
 //! * A table is sampled once while it is open. Surveys stop while tables and watermark are the
 //!   same.

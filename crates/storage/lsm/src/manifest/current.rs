@@ -1,5 +1,7 @@
 //! The `CURRENT` file, which identifies the generation in use: the directory with the engine's
 //! manifest and tables. Installing a Raft snapshot switches to a new one by replacing this file.
+//! The checksums of other files are seeded with a *birth id*, the random ID of their file. This one
+//! uses 0.
 //!
 //! ```text
 //!   0  magic       8 bytes

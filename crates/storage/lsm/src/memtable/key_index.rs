@@ -3,6 +3,9 @@
 //! A search of the list visits some twenty nodes, each a cache miss. Most reads check the memtable
 //! first, and most of them find nothing there. With the index, both outcomes cost about one miss.
 //!
+//! A *table* here is a hash table. Its slots are `Link`s, atomic pointers to nodes. Its memory is a
+//! `Chunk` from the `ChunkPool`, which recycles memory between memtables.
+//!
 //! Invariants:
 //! * Open addressing with linear probing; at most half of the slots are taken, none is ever freed.
 //! * A slot belongs to one key forever, and points to newer and newer nodes of it.

@@ -4,6 +4,9 @@
 //! use a list of non-overlapping fragments (*pieces*) that is replaced as a whole. Readers of an
 //! older state are rare; they search the log of inserted tombstones.
 //!
+//! A `Stamp` dates a change: its sequence number, and its *ordinal* among the changes with that
+//! number.
+//!
 //! Invariants:
 //! * Only the engine's one writer inserts.
 //! * `latest` is replaced before readers may see the batch. A reader that finds it too new falls
@@ -20,7 +23,7 @@ use crate::tombstone::{Fragments, RangeTombstone, Stamp};
 /// The range tombstones of one column family in a memtable.
 #[derive(Default)]
 pub(super) struct Ranges {
-    /// The newest tombstone over every key.
+    /// The fragments, each with the stamp of the newest tombstone that covers it.
     latest: ArcSwapOption<Fragments>,
     // Held for memory operations only; most readers never take it.
     log: Mutex<Vec<RangeTombstone>>,
@@ -74,12 +77,13 @@ impl Ranges {
         log.iter().filter(covers).map(RangeTombstone::stamp).max()
     }
 
-    /// Returns the newest over every key, as fragments; enough for a family that keeps no versions.
+    /// Returns the fragments of the newest state. They suffice for a column family that keeps no
+    /// old versions.
     pub(super) fn latest(&self) -> Vec<RangeTombstone> {
         self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.pieces().to_vec())
     }
 
-    /// Returns all with these sequence numbers, both included, in insertion order.
+    /// Returns the tombstones with sequence numbers in `seq_min..=seq_max`, in insertion order.
     pub(super) fn logged(&self, seq_min: u64, seq_max: u64) -> Vec<RangeTombstone> {
         if self.is_empty() {
             return Vec::new();

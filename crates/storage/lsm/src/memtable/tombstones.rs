@@ -8,6 +8,7 @@ use crate::types::{Batch, Family};
 
 /// Counts of the tombstones of a memtable that scans may have to step over.
 pub(super) struct Tombstones {
+    /// The number of tombstones that were written.
     written: AtomicU64,
     /// The number of tombstones that makes an idle memtable worth a flush.
     flush_threshold: u64,
@@ -21,11 +22,12 @@ impl Tombstones {
     /// flushed, their keys look live in the tables and cut the gap into pieces.
     pub(super) fn after(before: Option<&Memtable>) -> Self {
         let before = before.map_or(0, |before| before.tombstones.written.load(Ordering::Relaxed));
+        // `DELETIONS_MIN` is the normal threshold, and `BULK_MIN` is much lower.
         let flush_threshold = if before >= DELETIONS_MIN { BULK_MIN } else { DELETIONS_MIN };
         Self { written: AtomicU64::new(0), flush_threshold, steps: AtomicU64::new(0) }
     }
 
-    /// Counts those of a batch, in the families that clients can list.
+    /// Counts the tombstones of a write batch, in the column families that clients can list.
     pub(super) fn count(&self, batch: &Batch) {
         let is_listed = |family| matches!(family, Family::Data | Family::Lease | Family::Lock);
         let all = batch.operations().iter();
@@ -37,7 +39,7 @@ impl Tombstones {
 }
 
 impl Memtable {
-    /// Whether it has so many tombstones that it should be flushed once it is quiet.
+    /// Whether it has so many tombstones that it should be flushed once it is idle.
     pub(crate) fn has_many_tombstones(&self) -> bool {
         self.tombstones.written.load(Ordering::Relaxed) >= self.tombstones.flush_threshold
     }

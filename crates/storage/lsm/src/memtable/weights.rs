@@ -5,6 +5,9 @@
 //! fails if the writer did not state whether a key existed, so that its record has no weight. It
 //! also fails if a key is *foreign*: a split has moved it out of the *span*, the share of the keys
 //! that this range (shard) owns.
+//!
+//! *Data* is the column family of client keys. The *insertion log* lists a skip list's nodes in the
+//! order in which they were inserted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,6 +35,7 @@ impl CountObstacles {
 
 impl Memtable {
     /// Whether all its changes of data have a weight.
+    /// A range tombstone (in `ranges`) has none, since it deletes an unknown number of keys.
     pub(crate) fn has_weights(&self) -> bool {
         !self.count_obstacles.has_unweighted.load(Ordering::Relaxed)
             && self.ranges[Family::Data.index()].is_empty()

@@ -2,6 +2,10 @@
 //!
 //! Each record has a *weight*: +1 if it creates its key, −1 if it deletes it, else 0. Tables store
 //! the sums of their blocks (`table/sum.rs`), so the count is a sum over memtables and tables.
+//!
+//! A split divides the engine's shard in two. Both halves share the old tables, so these may
+//! contain keys that the shard no longer owns. `Family::Data` is the column family of the clients'
+//! keys.
 
 use crate::error::Result;
 use crate::read::scan::{IsWanted, KeyRange, ReadProgress};
@@ -33,6 +37,7 @@ pub(crate) fn count_keys(
         return Ok(None);
     }
     let mut keys: i64 = state.memtables().map(|memtable| memtable.sum(range, seq_max)).sum();
+    // `passed` counts the records that are examined, and `tally` adds up the weights in a table.
     let mut passed = ReadProgress { records: 0, is_wanted };
     let mut tally = Tally { range, seq_max, passed: &mut passed };
     for table in tables() {

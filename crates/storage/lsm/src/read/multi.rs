@@ -42,6 +42,7 @@ fn look_up<'a>(
     for chunk in order.chunks(CHUNK_KEYS_MAX) {
         let mut waiting = Vec::new();
         for &number in chunk {
+            // `NeedsIo` has the uncached data block, or `None` if something else is not cached.
             match find(keys[number], ReadMode::CacheOnly)? {
                 Lookup::NeedsIo(Some(block)) => waiting.push((block, number)),
                 Lookup::NeedsIo(None) => deliver(number, find(keys[number], ReadMode::FromDisk)?),

@@ -103,6 +103,7 @@ fn sample_table(table: &Table, count: usize, keys: &mut Vec<Bytes>) -> Result<()
 
 /// Returns the key and the length of each record of the block with this number.
 fn block_records(table: &Table, number: usize) -> Result<Vec<(Bytes, u64)>> {
+    // The index has two levels: the top finds the partition, which has the block's location.
     let partition = table.partition(table.top().part_of(number), ReadMode::FromDisk)?;
     let mut records = Vec::new();
     let Some((handle, _)) = partition.and_then(|partition| partition.block(number)) else {

@@ -4,6 +4,9 @@
 //! each key. It skips *gaps*, known runs of deleted keys. A *list* is a scan that may read the
 //! *outline* of a table: the newest record of each key, with only the head (first bytes) of its
 //! value.
+//!
+//! A `Source` is the stream of one memtable or of tables, and `Merge` combines them in key order. A
+//! *family* is a column family, and `Fragments` is a sorted set of range tombstones.
 
 use std::ops::Bound;
 use std::sync::Arc;

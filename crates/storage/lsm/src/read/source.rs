@@ -72,8 +72,8 @@ impl Source {
         }
     }
 
-    /// Whether the key was live before the record, if that is known. Only for the streams of
-    /// background jobs.
+    /// Whether the key was live before the record, if that is known. Tables store this bit for
+    /// counting keys. Only for the streams of flushes and compactions.
     #[inline]
     pub(crate) fn existed(&self) -> Option<bool> {
         self.table().and_then(TableSource::existed)
@@ -95,8 +95,8 @@ impl Source {
         self.table().is_some_and(|s| s.is_warm(family))
     }
 
-    /// Returns the value as it is stored, without a copy. The outline (key summary) of a table
-    /// stores only its first bytes.
+    /// Returns the value as it is stored, without a copy. If the stream reads a table's *outline*,
+    /// a compact copy of its keys for listing them, this is only the first bytes of the value.
     #[inline]
     pub(crate) fn stored(&self) -> Result<Stored<'_>> {
         if let Some(table) = self.table() {
@@ -106,7 +106,7 @@ impl Source {
     }
 
     /// Returns the value as a buffer of its own; `None` for a tombstone. Waits for the disk if the
-    /// value is in a blob file.
+    /// value is in a blob file, where large values are stored.
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
         match self.table() {
             Some(table) => table.value_bytes(),

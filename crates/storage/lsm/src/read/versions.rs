@@ -1,4 +1,8 @@
 //! The versions of a single key, the newest first.
+//!
+//! A merge of all sources yields the records in order, and its `head` is the next one. A record's
+//! sequence number (`seq`) is its revision, and its `ordinal` is the position of the operation
+//! within that revision.
 
 use bytes::Bytes;
 use holdfast_model::Revision;

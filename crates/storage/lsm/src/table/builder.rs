@@ -3,6 +3,10 @@
 //! Keys are prefix-compressed, except at *restarts*. Sequence numbers are stored as differences to
 //! the block's *base*. For counting keys, each record has an `existed` bit (its key had a value
 //! before), which gives it a *weight*: +1 for a creation, −1 for a deletion, else 0.
+//!
+//! A record that is too far from the block's base stores its *own base*. A block is *narrow* if it
+//! is short enough for 16-bit restart offsets. A record's *ordinal* is its position among the
+//! records of its sequence number, and a *family* is a column family.
 
 use std::ops::Range;
 

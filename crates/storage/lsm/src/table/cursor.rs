@@ -3,6 +3,9 @@
 //! It loads blocks through the block cache, or bypasses the cache and reads ahead. It can also read
 //! the table's *outline*: the newest record of each key, with only the head (first bytes) of its
 //! value. It seeks the near end of its key range, the *edge*; the caller checks the far end.
+//!
+//! The iterator, [`TableSource`], is called a *stream*. A block's *separator* is its key in the
+//! index: a key between its last one and the next block's first.
 
 use std::ops::Range;
 use std::sync::Arc;

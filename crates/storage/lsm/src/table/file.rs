@@ -1,5 +1,9 @@
 //! Opens an engine's files through the node's cache of open files, and queues a table's file for
 //! deletion after its last reader.
+//!
+//! An *engine* is the LSM tree of one replica. `Shared` holds the caches of all engines of the
+//! node. A *blob file* stores large values outside the tables. `Error::Void` means that the files
+//! are gone on purpose, and not by damage.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -133,6 +137,7 @@ impl TableFile {
 
 impl Drop for TableFile {
     fn drop(&mut self) {
+        // Closes the file.
         self.context.shared.forget(self.cache_id);
         if self.is_obsolete() {
             self.context.deletion_queue.push(Obsolete::File(std::mem::take(&mut self.path)));

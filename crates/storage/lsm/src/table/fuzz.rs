@@ -1,6 +1,11 @@
 //! Tests that no input makes a decoder panic, loop or allocate more than it was given.
 //!
 //! Checksums keep damage away from the decoders; these tests are for damage that gets past them.
+//!
+//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
+//! *Sums* are key counts, which indexes may store. The *birth id* is a file's random ID, which
+//! seeds its checksums. A record's `existed` bit says whether its key had a value before. `put`
+//! overwrites a number in a buffer, here to make a checksum match.
 
 use holdfast_env::sim::Target;
 use proptest::prelude::*;

@@ -13,6 +13,11 @@
 //! ```
 //! A table's index has two levels in this format: a *partition* indexes data blocks, and the *top*
 //! indexes the partitions.
+//!
+//! The *sum* of a block (`keys`) lets a count skip it: it is the number of its records that create
+//! a key, minus those that delete one. The sum is valid for reads from the sequence number
+//! `final_from` on. A *family* is a column family, and a `Handle` is the offset and size of a
+//! block.
 
 use std::ops::Range;
 

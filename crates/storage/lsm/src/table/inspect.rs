@@ -4,6 +4,11 @@
 //! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
 //! *Sums* are stored counts of keys, and the *outline* lists the newest record of each key.
 //!
+//! `Parts` is the metadata that is read when a table is opened, such as the footer, the top and the
+//! *properties* (statistics). In the `parts` of a family's section, each number is a partition. A
+//! *family* is a column family, and `Family::Data` has the clients' keys. A `Handle` is the offset
+//! and length of a block.
+//!
 //! Owns: the walk over all parts, the comparison of records with indexes, filters, sums, the
 //! outline and properties.
 //! Invariants:
@@ -126,6 +131,7 @@ impl Inspector<'_> {
         };
         let mut newest = None;
         for section in sections.families.iter().flatten() {
+            // Whether this section has sums to check.
             let is_weighted = parts.top.has_sums() && section.properties.family == Family::Data;
             let mut counts =
                 Counts { implied: is_weighted.then(Implied::default), ..<_>::default() };

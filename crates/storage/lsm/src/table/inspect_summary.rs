@@ -19,9 +19,11 @@ pub(super) struct Implied {
 }
 
 impl Implied {
-    /// Adds the record at `walk`; returns whether the bit of the record before it agrees.
+    /// Adds the record at the block iterator `walk`. Returns whether it agrees with the `existed`
+    /// bit of the previous record, if that is a newer one of the same key.
     pub(super) fn add(&mut self, walk: &BlockWalk) -> bool {
         let Some(record) = walk.record() else { return true };
+        // The weight is 1 if the record creates its key, -1 if it deletes it, and otherwise 0.
         self.sum.add(Sum::of(weight(!record.is_tombstone, walk.existed()), record.seq));
         let newer = self.last.replace((walk.key().to_vec(), walk.existed()));
         match newer.filter(|(key, _)| key == walk.key()) {
@@ -42,6 +44,7 @@ impl Digest {
     pub(super) fn add(&mut self, walk: &BlockWalk) {
         let Some(record) = walk.record() else { return };
         self.0.update(walk.key());
+        // `ordinal` orders the changes that have the same sequence number.
         let fields = [walk.key().len() as u64, record.seq, record.ordinal.into()];
         for field in fields.into_iter().chain([record.is_tombstone.into()]) {
             self.0.update(&field.to_le_bytes());

@@ -9,6 +9,10 @@
 //! ```
 //! The blocks of a partition belong to one column family. If the versions of a key continue in the
 //! next partition, the key is in the filters of both.
+//!
+//! A table is an SSTable of the LSM tree. For each block, the index has its location (`Handle`),
+//! and its lowest and highest sequence number. It may also have a *sum*: the keys that the block
+//! creates minus those that it deletes, so that keys can be counted without reading blocks.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
 //! A *section* is the blocks of one column family, or of the *outline* (the table's key summary).
+//!
+//! A `FileDescriptor` is the manifest's entry for the file. Its `birth` is the file's random id,
+//! which seeds the checksums. A `Handle` is the offset and length of a block. *Sums* are the
+//! counts of keys that newer formats store in the indexes.
 
 use std::cell::RefCell;
 use std::ops::Range;

@@ -4,6 +4,9 @@
 //! of some blocks), checks the filter, and reads one data block. The top and the properties stay in
 //! memory. Partitions are pinned in memory or cached, and blocks are cached. Each *family* (column
 //! family) has its own section of blocks and partitions.
+//!
+//! A table is an SSTable of the LSM tree. Its *properties* are its statistics, and *blob files*
+//! hold its large values. A `Handle` is the location of a block in the file.
 
 use std::fmt;
 use std::ops::Range;
@@ -96,7 +99,7 @@ pub(crate) struct Table {
     top: Top,
     /// The pinned partitions, one slot for each; the others go through the cache.
     pinned: Box<[OnceLock<PinnedPartition>]>,
-    /// Bytes charged for the pinned partitions.
+    /// Bytes of the pinned partitions, which are charged to the node's memory budget.
     pinned_bytes: AtomicU64,
     /// The priority for pinning partitions that are loaded after the table was opened.
     priority: IndexPriority,

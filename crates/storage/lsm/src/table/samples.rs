@@ -4,6 +4,9 @@
 //! Blocks and blob files (files of large values) are sampled separately. The index has the length
 //! of each block, so only the chosen ones are read. References to blob files can be in any block,
 //! so a table with many bytes in such files is read as a whole, but without the values.
+//!
+//! Client records are those of `Family::Data`, and `seq` is a record's revision. A `Handle` is the
+//! offset and length of a block.
 
 use std::sync::Arc;
 
@@ -113,6 +116,8 @@ impl Table {
     }
 
     fn data_blocks(&self) -> Result<Vec<Handle>> {
+        // The index has two levels: `top` lists the *partitions*, each the index of some blocks.
+        // `partition_once` reads one without caching it.
         let mut left = self.blocks(Family::Data);
         let mut handles = Vec::with_capacity(left.len());
         while !left.is_empty() {

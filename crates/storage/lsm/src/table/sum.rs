@@ -92,6 +92,7 @@ impl Tally<'_> {
             blocks.end = blocks.end.min(inner.end + 1);
         }
         let mut keys = 0;
+        // `top` is the top-level index, which lists the partitions with their sums.
         let mut part = table.top().part_of(blocks.start);
         while !blocks.is_empty() && part < table.top().len() {
             let (described, _) = table.top().blocks(part);

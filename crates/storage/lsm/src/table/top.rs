@@ -9,6 +9,11 @@
 //!        data_bytes  u64   bytes of these, stored
 //!   …  an index whose blocks are the partitions   (`index.rs`)
 //! ```
+//!
+//! For each partition, the index has its location (a `Handle`), the lowest and highest sequence
+//! number of its records, and a *separator*: a key at or after its last key, and before the next
+//! partition's first. Its *sum* is the number of records that create a key minus those that delete
+//! one, so that live keys can be counted without reading blocks.
 
 use std::ops::Range;
 

@@ -13,8 +13,9 @@ use crate::table::writer::FileDescriptor;
 /// Most bytes of a single read.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The comparison of one file, as far as it was read.
+/// The verification of one file, as far as it was read.
 pub(crate) struct Verifier {
+    /// The file's entry in the manifest, with the expected length and checksum.
     descriptor: FileDescriptor,
     hasher: FileChecksum,
     offset: u64,
@@ -22,11 +23,13 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     pub(crate) fn new(descriptor: &FileDescriptor) -> Self {
+        // `birth` is the file's random ID, which seeds its checksums.
         Self { descriptor: *descriptor, hasher: FileChecksum::new(descriptor.birth), offset: 0 }
     }
 
     /// Reads up to `bytes` more of the file; returns whether more is left.
     pub(crate) fn read_some(&mut self, disk: &dyn Disk, path: &Path, bytes: u64) -> Result<bool> {
+        // `open_patiently` may retry while the process is out of file descriptors.
         let file = open_patiently(|| disk.open(path, OpenMode::Read));
         let file = file.map_err(|e| missing_is_corrupt(e, path, "open"))?;
         let actual = file.len().map_err(|e| Error::io("measure", path, e))?;

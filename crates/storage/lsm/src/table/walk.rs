@@ -88,14 +88,16 @@ impl BlockWalk {
         self.record.as_ref()
     }
 
-    /// Returns whether the record's key had a value before it. The block must have been entered
-    /// forward before its first record.
+    /// Returns whether the next older version of the record's key, in any table, has a value. Live
+    /// keys are counted from this stored bit. The block must have been entered forward before its
+    /// first record.
     #[inline]
     pub(crate) fn existed(&self) -> bool {
         self.block.as_ref().is_some_and(|block| block.existed(self.steps.wrapping_sub(1)))
     }
 
-    /// The value as it is stored; `None` if there is no record or its reference is damaged.
+    /// The value as it is stored: a tombstone, inline bytes, or a reference into a blob file.
+    /// `None` if there is no record or that reference is damaged.
     #[inline]
     pub(crate) fn stored(&self) -> Option<Stored<'_>> {
         let (record, block) = (self.record.as_ref()?, self.block.as_ref()?);

@@ -5,6 +5,10 @@
 //!
 //! The records in the store are authoritative, and the cluster keeps a copy for its status and
 //! metrics. A lost report is repeated with the next backup, so it never makes a backup fail.
+//!
+//! `Source` is the client of the cluster, and `Catalog` lists the backups in a store. A backup's
+//! *scope* is the keyspaces and prefix that it covers, and its *verdict* lists the data that it
+//! lacks. It is *recorded* once the cluster has confirmed it as the schedule's last success.
 
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::{

@@ -4,6 +4,9 @@
 //! leases and authentication records are each written as a *run*, a sorted sequence of records. A
 //! *base* copies all current keys, and an *increment* the versions since the previous backup. A
 //! *salvage* reads from one given node without a quorum.
+//!
+//! The *store* is a directory or bucket, and a *range* is a shard. A span's `since` is its revision
+//! in the previous backup, and `upto` its revision in this one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -111,6 +114,8 @@ impl<'a> Copier<'a> {
         while let Some(mut reading) = pending.pop() {
             while let Some(&part) = reading.parts.last() {
                 let page = self.next_page(origin, &mut reading, part).await?;
+                // After a split, the page covers only the start of the span. The rest is read
+                // later.
                 pending.extend(reading.split_at(page.end));
                 self.store(&mut reading, part, page).await?;
             }

@@ -99,8 +99,10 @@ impl Cut {
     }
 
     /// Describes the live cluster at the cut, for the check that no backup in `catalog` has newer
-    /// data. The highest `system_revision` states that users and settings count as current; only
-    /// the history in `schedules` can show that some were lost.
+    /// data.
+    ///
+    /// Its `system_revision` is the maximum, so users and settings count as current. Only the
+    /// cluster's record of its backups, `schedules`, can show that some were lost.
     pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> State {
         let Self { recoveries, system_revision, .. } = *self;
         let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
@@ -108,8 +110,10 @@ impl Cut {
             KeyspaceState { settings: settings.clone(), prefix: <_>::default(), spans }
         });
         State {
+            // The counts of recoveries and rollbacks, which order the histories of a cluster.
             lineage: catalog.lineage_of(recoveries),
             system_revision: u64::MAX,
+            // No keyspace that existed counts as missing.
             is_whole: true,
             keyspaces: keyspaces.collect(),
             history: Some(ClusterHistory { recoveries, system_revision, schedules }),

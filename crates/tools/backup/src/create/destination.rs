@@ -1,6 +1,6 @@
 //! Finds the *schedule* (the cluster's record of a series of backups) that belongs to a *store* (a
 //! backup directory or bucket), and detects a store that has been emptied. A [`Job`] holds the
-//! settings of the backup command.
+//! settings of the backup command. Its `source` is the cluster, and its `archive` has the store.
 //!
 //! The ID of a store is the name of its default schedule. It is derived from the address at which
 //! the store is first used, and is kept in the name of an empty object:
@@ -89,6 +89,7 @@ impl Job {
         let has_last = |name: &String| {
             last_of(name).flatten().map(|last| listing.directories.contains(&last.backup))
         };
+        // The store IDs that this directory has for the job's scope.
         let ids = self.ids(&listing);
         let own = ids.iter().find(|id| *id == address);
         // A store that lacks the last backup of its ID is a copy, and gets its own schedule.
@@ -122,6 +123,7 @@ impl Job {
         if let Some(interval) = interval.filter(|_| is_new) {
             let _ = condition::expect(&*self.source, &name, interval.as_millis() as u64).await;
         }
+        // Both reports are best effort: the store's error is what the caller returns.
         let failure = Some(line(&error.to_string()));
         let request = UpdateScheduleRequest { name, failure, ..Default::default() };
         let _ = self.source.update_schedule(request).await;

@@ -1,7 +1,9 @@
 //! The events, progress and result that a backup job reports to its caller.
 //!
 //! A *schedule* is the cluster's record of a series of backups. One process, the *runner*, creates
-//! them. A *chain* is a full backup with its increments, and a *span* is the data of one range.
+//! them. A *chain* is a full backup with its increments, and a *span* is the data of one range
+//! (shard). The *store* is the directory or bucket with the backups, and a *tenant* is an etcd
+//! keyspace with its own CA.
 
 use std::time::Duration;
 
@@ -104,6 +106,7 @@ impl Created {
             elapsed,
             tenants: tenants.imported,
             tenants_without_key: tenants.without_key,
+            // The gaps that the manifest alone shows, in all keyspaces.
             verdict: State::of_new(manifest).own_gaps(&|_| true),
         }
     }

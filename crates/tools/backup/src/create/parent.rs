@@ -6,7 +6,9 @@
 //! later versions. If the parent or its chain cannot be read, the next backup is a full one.
 //!
 //! The *store* is the directory or bucket with the backups, and its [`Catalog`] lists them. The
-//! *schedule* is the cluster's record of the series of backups.
+//! *schedule* is the cluster's record of the series of backups. A [`Job`] holds the settings of the
+//! backup command, and its `archive` has the store. A backup's *manifest* describes its data
+//! objects, and begins with a *summary*.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
@@ -63,6 +65,7 @@ impl Job {
             },
         };
         let catalog = Catalog::load(&self.archive, &destination.cluster).await?;
+        // The report to the cluster on the schedule's damage and verifications.
         let mut findings = condition::findings(&catalog, &self.schedule);
         if let Some(damage) = damage {
             self.warn(format!("the last chain is damaged: {damage}"));

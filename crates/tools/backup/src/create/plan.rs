@@ -50,7 +50,8 @@ pub fn is_old(parent: &Summary, cut: &Cut, full_every: Duration) -> bool {
     since(backup_time_ms(&parent.chain).unwrap_or_default()) + tolerance >= full_every
 }
 
-/// Plans a base of `keyspace`. The result has its spans and revisions, but no data yet.
+/// Plans a base of `keyspace`. The result has its spans and revisions, but no data yet. A
+/// `SpanBackup` covers the revisions from `since` to `upto`, which are equal in a base.
 pub fn base(keyspace: &CutKeyspace) -> KeyspaceBackup {
     let spans = keyspace.points.iter().map(|point| SpanBackup {
         start: point.span.start,
@@ -107,6 +108,8 @@ pub fn attach_cuts(
         let (had, others): (Vec<_>, Vec<_>) =
             restorable.map(|own| &own.settings).partition(|own| one.points(own).is_some());
         let had: BTreeSet<u64> = had.into_iter().map(|own| own.id).collect();
+        // A keyspace is *lacking* if it existed at the cut, but cannot be restored to it. `ids`
+        // also has the keyspaces of this backup that the cut does not have.
         let existing = one.keyspaces.iter().map(|keyspace| &keyspace.settings);
         let lacking = existing.chain(&one.unavailable).filter(|it| !had.contains(&it.id));
         let ids: BTreeSet<u64> = lacking.clone().chain(others).map(|it| it.id).collect();

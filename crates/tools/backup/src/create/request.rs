@@ -8,6 +8,10 @@
 //! The schedule's status record, its *condition*, has the number of the last request that was made
 //! (`requested`), that the runner has seen (`accepted`), and whose backup has succeeded (`served`)
 //! or failed (`failed`).
+//!
+//! A *schedule* is the cluster's record of a series of backups. The `archive` is the job's store (a
+//! directory or bucket) with its encryption key, and the *scope* is the selection of data to back
+//! up.
 
 use std::time::Duration;
 
@@ -99,7 +103,7 @@ impl Job {
         if summary.scope != self.scope || key_id != self.archive.key().map(Key::id) {
             return Err(self.busy(schedule));
         }
-        // An increment can have followed since.
+        // An increment can have followed since. `chain` is the ID of its full backup.
         let id = if is_full && !summary.is_full() { &summary.chain } else { &summary.id };
         let manifest = self.archive.manifest(&destination.cluster, id).await?;
         Ok(Created::of(&manifest, true, self.clock.monotonic() - started))

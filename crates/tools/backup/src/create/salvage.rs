@@ -3,6 +3,11 @@
 //!
 //! A salvage changes nothing in the cluster. It takes no consistent cut, so its spans can reflect
 //! different times.
+//!
+//! A *cut* is one revision of each range (shard), which together form a consistent state. `until`
+//! runs a step, and fails if `stop` completes first. The *verdict* of a backup lists its *gaps*,
+//! the data that is missing or outdated. A *suspended* keyspace rejects clients, and has an
+//! `original_name` if it has swapped names with another.
 
 use std::cmp::Reverse;
 
@@ -141,6 +146,7 @@ impl Job {
         if !self.scope.keyspaces.is_empty() {
             return None;
         }
+        // `true`: the node responds from its own copy, without a quorum.
         let users = self.export_users(true).await;
         users
             .inspect_err(|error| self.warn(format!("cannot read the users and tenants: {error}")))

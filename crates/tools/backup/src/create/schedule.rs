@@ -4,6 +4,10 @@
 //! Other processes wait as standbys. The runner creates backups, and between them records *cuts*
 //! (consistent states that can be restored). It also verifies and prunes *chains*, each of which is
 //! a full backup with its increments.
+//!
+//! A `Job` describes what is backed up, from which cluster, and into which *store* (a directory or
+//! bucket). Its `Destination` is the cluster's directory in that store. To *locate* a job is to
+//! find that destination and the name of the store's schedule.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -6,7 +6,8 @@
 //! lock; a step inside `claim.guard` is abandoned if that is lost.
 //!
 //! The *schedule* is the cluster's record of the series of backups, and the *store* is the
-//! directory or bucket that holds them.
+//! directory or bucket that holds them; its `catalog` lists them. A [`Job`] holds the settings of
+//! the backup command, and its `source` is the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +71,7 @@ impl Job {
     ) -> Result<FinishedBackup> {
         let cluster = &destination.cluster;
         let last = schedule.last.as_ref().map(|last| last.backup.clone());
+        // `loss` is the message to report if the store was unexpectedly empty.
         let (listing, loss) = match claim.guard(self.list(destination, schedule)).await {
             // A job without an interval may empty a staging directory after each backup.
             Err(error @ Error::Store(StoreError::Emptied { .. }))
@@ -127,6 +129,7 @@ impl Job {
     /// cluster's disks, unless the operator accepts the loss. Then records the cut's time in the
     /// cluster, so that a later loss of its changes is detected.
     async fn admit(&self, catalog: &Catalog, cut: &mut Cut, options: Options) -> Result<()> {
+        // Fails if the cut was taken on nodes that have missed a disaster recovery.
         catalog.admit(cut.recoveries, cut.system_revision)?;
         let state = cut.state(catalog, self.source.list_schedules().await?);
         // Seeded bug: no keyspace is compared, so a rollback is accepted without consent.
@@ -137,6 +140,7 @@ impl Job {
         let mut verdict = judge(&state, &evidence).await;
         // An unreadable backup must not block this one: it is a reason to create another.
         verdict.gaps.retain(|gap| gap.backup.is_some());
+        // The backups that have changes which the cluster has lost.
         let ahead = verdict.gaps.iter().filter_map(|gap| catalog.backup(gap.backup.as_ref()?).ok());
         // An accepted loss supersedes all backups in the store, whatever their scope.
         let may_accept = self.scope.keyspaces.is_empty()

@@ -4,6 +4,10 @@
 //! It runs in the [`Runner`], the process that creates the schedule's backups. All decisions are
 //! derived from the *store*, the directory or bucket with the backups. So if another process takes
 //! over the schedule, it continues where the previous one has stopped.
+//!
+//! A *schedule* is a named series of backups, whose state the cluster records. The *catalog* lists
+//! the backups in the store. The `job` has the settings of the backups, and its `observer` receives
+//! the events to print.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,6 +24,7 @@ use crate::{Result, prune};
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
 impl Runner<'_> {
+    /// Verifies and prunes after each new chain, and at least every [`PRUNE_EVERY`]. Never returns.
     pub(super) async fn maintain<T>(&self, cluster: &str) -> T {
         let mut failures = 0;
         let mut checked = String::new();
@@ -60,6 +65,7 @@ impl Runner<'_> {
         let cluster_ms = last.cluster_ms.saturating_add(passed.as_millis() as u64);
         let now_ms = job.wall_ms().min(cluster_ms);
         let plan = prune::plan(&catalog, keep, now_ms, Some(&job.schedule)).await?;
+        // `faults` is the damage in backups that should have replaced older ones.
         if plan.is_empty() && plan.faults.is_empty() {
             return Ok(());
         }

@@ -39,10 +39,12 @@ pub struct RunReader<R> {
     span: Span,
     /// The number of records that are yet to be decoded.
     records_left: u64,
-    /// The number of leading records among those that may belong to another span, after a split.
+    /// The number of next records that were backed up before the range split. The runs of both
+    /// halves share them, so the reader skips those outside `span`.
     shared_left: u64,
-    /// The rest of the current frame, and whether a value follows it.
+    /// The undecoded rest of the current frame, decompressed.
     plain: Bytes,
+    /// Whether the last record of this frame has its value in a separate frame, which follows.
     is_before_value: bool,
     /// The next record, which is decoded ahead.
     head: Option<R>,

@@ -15,6 +15,9 @@
 //!
 //! A *store* is a directory or bucket with backups, which a [`Catalog`] lists. A [`Moment`] is a
 //! cut together with the backup that records it.
+//!
+//! A backup's `Summary` lists its `cuts`: all those since the `previous` backup, ending with its
+//! own. Backups of the same *schedule* form one series.
 
 mod search;
 mod sources;

@@ -3,6 +3,11 @@
 //! The result is a *cut* (a consistent state that a backup has recorded), possibly combined with
 //! newer *salvages* (backups taken without a quorum). A [`Moment`] is a cut together with its
 //! backup. A *span* is an arc of the hash ring, and the [`Catalog`] lists the backups.
+//!
+//! A *store* is a directory or bucket, and its files are *objects*. The *system range* is the shard
+//! with the cluster's settings and users. A newer backup has a higher *rank*. Its *lineage*
+//! increases with each disaster recovery or rollback of the cluster. The *culprit* of an error is
+//! the backup that contains the faulty object.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,11 @@
 //! recorded; a [`Moment`] is a cut together with its backup. *Salvages*, backups taken without a
 //! quorum, can have newer data of some *spans* (arcs of the hash ring). Each span is read from the
 //! source that has its highest revision.
+//!
+//! The `Catalog` lists the backups in the *store*, a directory or bucket. The *rank* of a backup is
+//! higher the newer its cluster metadata is. A `Snapshot` reads the keys of one keyspace at one
+//! cut. `newest_parts` divides the ring into *parts*: spans, each with the index of its newest
+//! source.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -99,12 +99,14 @@ impl TargetCluster<'_> {
     /// Decides on the users of `plan`, and removes the keyspaces that the wrong tenant would get.
     /// Returns the descriptions of what is left out.
     pub async fn plan(&self, plan: &mut Plan, manifest: &Manifest) -> Result<Vec<String>> {
+        // The restore of a single selected keyspace imports no users.
         let import = match plan.options.selection {
             None => self.import(manifest).await?,
             Some(_) => Import { users: Users::None, expected: <_>::default(), left_out: None },
         };
         let mut left_out = Vec::from_iter(import.left_out);
         (plan.users, plan.conflicts) = (import.users, import.expected.conflicts);
+        // The cluster's current tenants; `None` if the caller may not know them.
         let mut present = self.tenants(plan, manifest).await?;
         if let Users::Imported { mode, .. } = plan.users {
             present = present.filter(|_| mode != ImportMode::Replace).or(Some(Vec::new()));
@@ -137,10 +139,14 @@ impl TargetCluster<'_> {
                 Some(_) => tenant.map(Tenant::as_owner),
                 None => occupant.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),
             };
+            // `source` is the keyspace as it was backed up. If the cluster knows its tenant under
+            // another owner value, as after the rotation of a CA, the cluster's value is used.
             let owner = saved.iter().find(|one| one.as_owner() == keyspace.source.owner);
             if let Some((tenant, _)) = tenant.zip(owner).filter(|(one, owner)| one.is_same(owner)) {
                 keyspace.source.owner = tenant.as_owner();
             }
+            // The tenant gets access regardless of the previous owner if the operator has chosen
+            // another name (`--as`), or the keyspace is restored over itself.
             keyspace.is_granted = keyspace.name != keyspace.source.name
                 || is_own && occupant.is_some_and(|one| one.id == keyspace.source.id);
             let KeyspacePlan { name, source, is_granted, .. } = &keyspace;

@@ -1,9 +1,9 @@
 //! The progress of a restore as it is stored in the cluster, so that any process can continue it.
 //!
 //! A restore *fills* each keyspace (imports its data) under a temporary name, and then swaps names
-//! with the keyspace that it replaces. The temporary name identifies the restore. Each range stores
-//! a *cursor*, the position of the last record that it has imported. The *cut* is the backed-up
-//! state that is restored.
+//! with the keyspace that it replaces. The temporary name identifies the restore. Each range
+//! (shard) stores a *cursor*, the position of the last record that it has imported. The *cut* is
+//! the backed-up state that is restored.
 //!
 //! ```text
 //! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>
@@ -12,7 +12,9 @@
 //! ```
 //!
 //! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings. The
-//! highest bit of `entries` says whether `left out` is present.
+//! highest bit of `entries` says whether `left out` is present. `entries` and `sum` are the
+//! *digest*: the number of imported leases and keys, and the sum of their hashes. [`Cursor`]
+//! describes the other fields.
 //!
 //! The hashes `command` and `cut` let a repeated command find its keyspaces again, and continue
 //! with the same state even if a newer backup appears. `base` is the highest keyspace ID from

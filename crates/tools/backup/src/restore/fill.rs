@@ -5,6 +5,11 @@
 //! spans are merged in order, and each key goes to the range that owns it. So all data is read
 //! once, and every range receives its records in the order of its *cursor*, the import position
 //! that it stores. Groups share nothing, and are filled concurrently.
+//!
+//! The `Snapshot` is the backed-up keyspace. Its *layers* are a full backup and the increments
+//! after it, which are merged. A `Target` is a range (shard) to fill, and *probing* it reads its
+//! cursor. A `Packer` builds its batches, and a sender imports them. A cursor's *digest* counts and
+//! hashes the imported records.
 
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};

@@ -4,6 +4,10 @@
 //! The range stores a *cursor*, the position of the last imported record, and accepts only a batch
 //! that continues from it. Records are imported in *stages*: leases, keys, then etcd users. The
 //! *cut* is the point in time that is restored.
+//!
+//! A *range* is a shard. Its cursor *covers* a record that it has already received, and holds a
+//! `digest` of the imported leases and keys, by which the restore is verified. A `FillResponse` is
+//! the state of the range after an import.
 
 use bytes::Bytes;
 use holdfast_wire::v1::{FillResponse, ImportRequest, KeyVersion, SavedAuthRecord, SavedLease};

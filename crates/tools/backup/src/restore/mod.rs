@@ -6,7 +6,8 @@
 //! the backup do they get their final names and accept clients.
 //!
 //! A *cut* is a consistent state that a backup has recorded. A *salvage* is a backup taken without
-//! a quorum. A *span* is the data of one range, and a range's *cursor* is its import position.
+//! a quorum. A *range* is a shard, a *span* is the key hashes that it owns, and its *cursor* is its
+//! import position. An `Occupant` is the keyspace that already has the name of a restored one.
 //!
 //! Invariants:
 //! * All progress is stored in the cluster, so any process can continue a restore, and several can

@@ -4,6 +4,9 @@
 //! *salvages* (backups taken without a quorum) for some *spans* (arcs of the hash ring). It lists
 //! the keyspaces to create, and what happens to the *occupants*, the keyspaces that have their
 //! names now. Data that the result would lack is a *gap*, which the operator must accept.
+//!
+//! The *catalog* lists the backups in the store. A *suspended* keyspace rejects all clients. A
+//! keyspace's *owner* is the tenant whose data it has.
 
 use std::collections::BTreeSet;
 

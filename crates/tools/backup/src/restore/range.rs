@@ -5,6 +5,10 @@
 //! The data comes from a *cut*, a consistent state that a backup has recorded, and possibly from
 //! newer *salvages*, backups taken without a quorum. The range is *suspended*, so it rejects
 //! clients, until it is verified.
+//!
+//! The `Catalog` lists the backups in the store. `Sources` is a cut with its salvages, and a
+//! `Snapshot` reads one keyspace from them. The `Target` is the range that is filled. To *advance*
+//! it is to raise its revision, and to *resume* it is to admit clients again.
 
 use holdfast_client::Client;
 use holdfast_model::Span;
@@ -126,7 +130,8 @@ pub async fn fill_range(
     if !state.suspended {
         return Ok(None);
     }
-    // The range stores its import position. That has the hash of the sources of an earlier attempt.
+    // The range stores its import position (cursor). There, `restore.cut` is the hash of the
+    // sources that an earlier attempt has used.
     let begun = Cursor::decode(state.cursor).map(|cursor| cursor.restore.cut);
     if let Some((hash, chosen)) = begun.zip(chosen).filter(|(hash, chosen)| *hash != chosen.hash)
         && !is_as_good(catalog, hash, target, chosen).await

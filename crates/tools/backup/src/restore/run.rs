@@ -3,7 +3,9 @@
 //! users.
 //!
 //! Until then the keyspaces are *suspended*, so they reject clients. The *occupant* is the keyspace
-//! that has the final name before the restore. The *cut* is the point in time that is restored.
+//! that has the final name before the restore. The *cut* is the point in time that is restored. A
+//! `Survey` is the current cluster map. Each range (shard) stores a *cursor*, the progress of its
+//! import. The *catalog* lists the backups in their *store*, a directory or a bucket.
 
 use std::fmt;
 use std::time::Duration;

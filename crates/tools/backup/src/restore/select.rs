@@ -3,6 +3,10 @@
 //! The main source, the *base*, is a *cut*: a consistent state that a backup has recorded. A
 //! [`Moment`] is a cut with its backup, and the [`Catalog`] lists the backups. With `--salvage`,
 //! newer *salvages* (backups taken without a quorum) are added.
+//!
+//! The *store* is the directory or bucket with the backups. A `Search` looks there for the newest
+//! readable cut, and `Sources` is the chosen base with its salvages. A `Point` is the state that
+//! the operator requested, and a `Selection` limits the restore to one keyspace and key prefix.
 
 use std::time::Duration;
 
@@ -30,9 +34,11 @@ pub(super) async fn choose<'a>(
     let mut search = Search {
         catalog,
         is_wanted: &|keyspace| is_selected(keyspace, options),
+        // The whole hash ring, and also the settings and users that range 0 stores.
         span: Span::ALL,
         wants_system_range: true,
         at_ms: at_ms.unwrap_or(u64::MAX),
+        // Whether to fall back to an older backup if one cannot be read.
         may_skip: options.allow_partial,
         skipped: Vec::new(),
     };
@@ -52,8 +58,8 @@ pub(super) async fn choose<'a>(
     Ok((sources, search.skipped))
 }
 
-/// Returns whether a restore with `options` includes `keyspace`. One that had been replaced is
-/// restored only by name.
+/// Returns whether a restore with `options` includes `keyspace`. One that was suspended at the cut
+/// (it rejected clients, as after another took its name) is restored only by name.
 pub(super) fn is_selected(keyspace: &KeyspaceSummary, options: &Options) -> bool {
     options.selection.as_ref().map_or(!keyspace.is_suspended, |one| one.keyspace == keyspace.name)
 }

@@ -8,6 +8,10 @@
 //! The temporary name encodes a [`RestoreId`]. Its `command` is a hash of the options, and its
 //! `base` is the highest keyspace ID from before the restore. A *suspended* keyspace rejects
 //! clients, and a keyspace's `original_name` is the name that it had before its first swap.
+//!
+//! A `Target` is one range (shard) of a keyspace, and `probe` reads its state without changing it.
+//! The `restorer` of a keyspace is the restore that has put it into service. When a restore is
+//! complete, it stores a *completion mark* as the cursor of the replaced keyspace.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
@@ -164,6 +168,7 @@ pub(super) fn restorer(keyspace: &Keyspace) -> Option<RestoreId> {
     })
 }
 
+/// Whether `error` shows that an etcd keyspace has its own users, whose rules reject this client.
 fn has_own_users(keyspace: &Keyspace, error: &Error) -> bool {
     keyspace.kind() == KeyspaceKind::Etcd
         && matches!(error, Error::Cluster(PermissionDenied(_) | Unauthenticated(_)))

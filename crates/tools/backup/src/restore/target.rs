@@ -4,6 +4,10 @@
 //! The *cursor* is the import position that the range stores. An import is a compare-and-swap on
 //! it: the range applies the request only if `after` equals its cursor, and responds with its
 //! state, a [`FillResponse`]. Only a *suspended* range, which rejects clients, accepts imports.
+//!
+//! A restore's `Cursor` has the ID of that restore, the stage that it has reached, and a *digest*
+//! of the imported data: the number of entries and the sum of their hashes. A range is read in
+//! three *parts*: leases, key versions, and users. It is *in service* if it is not suspended.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -2,9 +2,11 @@
 //!
 //! A *source* is an interval of revisions, read from a backup or from the range's own history. The
 //! finder merges the sources by key, replays the versions of each key, and keeps its last deletion
-//! that the user has *selected*. Between two sources there can be a *gap* of missing revisions. A
-//! key that exists before a gap and not after it was deleted in the gap. A source's [`Join`] says
-//! how it follows the previous one: as an increment, with an overlap, or after a gap.
+//! that is *selected*: within the revisions or the period that the user wants undone. Between two
+//! sources there can be a *gap* of missing revisions. A key that exists before a gap and not after
+//! it was deleted in the gap. A source's [`Join`] says how it follows the previous one: as an
+//! increment, with an overlap, or after a gap. Unless it is an increment, a source begins with a
+//! *base*, the full state at its revision `since`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -27,6 +29,7 @@ pub(super) struct Deleted {
     pub last: Value,
     /// The revision of the deletion, or the last one of the gap that has it.
     pub revision: u64,
+    /// The earliest and the latest possible time of the deletion.
     pub time: TimeBounds,
     /// Whether the deletion is certainly or only possibly among the selected ones.
     pub verdict: Verdict,
@@ -35,8 +38,8 @@ pub(super) struct Deleted {
 /// A version that is no deletion.
 pub(super) struct Value {
     pub version: KeyVersion,
-    /// The lag behind wall time of the clock that its expiry refers to; `None` for the range's
-    /// current clock.
+    /// Expiry times refer to a range's own clock. For a version from a backup, this is how far wall
+    /// time was ahead of that clock then. `None` if the range's current clock applies.
     pub ahead_ms: Option<i64>,
 }
 

@@ -39,7 +39,8 @@ pub use timeline::TimeBounds;
 pub enum Selection {
     /// Those at these revisions of these ranges.
     At(BTreeMap<RangeId, BTreeSet<u64>>),
-    /// Those at these revisions of these ranges, which together deleted all keys with the prefix.
+    /// Like `At`, but these revisions are the steps of one deletion of all keys with the prefix. So
+    /// no such key was left after them.
     Steps(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Those at this revision of any range.
     AtEverywhere(u64),

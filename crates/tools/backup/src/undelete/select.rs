@@ -1,4 +1,5 @@
-//! Finds the ranges and the backups that an undelete must read for its selection of deletions.
+//! Finds the ranges (shards) and the backups that an undelete must read for its selection of
+//! deletions.
 //!
 //! Each range is probed for its *timeline* (the known times of its revisions) and for the extent of
 //! its history. A [`Track`] collects these, and the backups of the range. An *incarnation* of a
@@ -7,6 +8,10 @@
 //! A *source* is an interval of revisions, read from a backup or from the range's history. A *gap*
 //! is an interval that no source has. A backup's *lineage* counts the cluster's recoveries and
 //! rollbacks before it.
+//!
+//! A `Selection` gives the deletions by revision or by time. Its variant `Steps` lists the
+//! revisions that together deleted a whole prefix. `Wanted` is the selection within one range. The
+//! *catalog* lists the backups in a store, and a *tenant* is the owner of an etcd keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,6 +113,7 @@ impl Undelete<'_> {
         let unreadable = catalog.unreadable().last().map(|backup| backup.error.clone());
         selected.damage = own.add_backups(tracks).await?.or(unreadable);
 
+        // The previous incarnation is that of the newest other backup with this keyspace name.
         let name = self.client.keyspace_name();
         let last = others.iter().find_map(|one| Some((*one, one.moment().keyspace(name)?.id)));
         let Some((last, keyspace_id)) = last else { return Ok(Vec::new()) };

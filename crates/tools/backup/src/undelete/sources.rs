@@ -10,6 +10,9 @@
 //! A *span* is the arc of the hash ring that a range owns, and a *run* is its data in one backup. A
 //! *cut* is a state that a backup has recorded. It yields a *mark*, a revision with a known time.
 //! A run is a *base* if it has all keys at its cut, and not just the changes since the last backup.
+//!
+//! The *period* is the time in which the deletions to undo (the *selected* ones) happened. A
+//! `Timeline` uses the marks to decide which revisions lie in it.
 
 use std::sync::Arc;
 

@@ -4,6 +4,12 @@
 //! The *sources* are the history of each range and the backups. A *gap* is an interval of revisions
 //! that no source has. A deletion is *uncertain* if too little is known of its time or revision to
 //! decide whether it is selected. Either is an *obstacle* unless the options accept it.
+//!
+//! An *undelete* puts deleted keys back. The user *selects* the deletions by a key prefix, and a
+//! period or revisions. A *range* is a shard, and its *history* is the old versions that it
+//! retains. A *part* is the sources of one range, and a *run* is stored data of a backup. A
+//! `verdict::Verdict` lists all reasons why a result is incomplete, including uncertain deletions,
+//! as its `gaps`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,5 +1,9 @@
 //! The second pass of an undelete: writes back the deleted keys that the dry run (the [`Survey`])
 //! has found. Each write is conditional on the key's absence.
+//!
+//! A *part* is one range (shard) with its *sources*: the backups and the history that hold its old
+//! versions. In [`Counts`], a key is `kept` if it exists again, and `left_out` if its TTL or lease
+//! has expired.
 
 use std::time::Duration;
 
@@ -41,7 +45,8 @@ impl Undelete<'_> {
     /// Only some of the keys were put back; see [`Undelete::counts`].
     ///
     /// # Panics
-    /// If the survey has an [obstacle](Survey::obstacle).
+    /// If the survey has an [obstacle](Survey::obstacle): a gap in the sources that the options do
+    /// not accept.
     pub async fn restore(&self, survey: &Survey) -> Result<Counts> {
         assert_eq!(survey.obstacle(), None, "an inexact result is the operator's choice");
         self.check_name().await?;
@@ -77,6 +82,7 @@ impl Undelete<'_> {
         // The clock of a range can lag behind the wall time. A scan finds out by how much.
         let mut clocks = empty_scan(&self.client, &self.prefix).range_id(part.range).start()?;
         clocks.next_page().await?;
+        // Yields the deleted keys. The template is a read request with the keyspace and the prefix.
         let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
         let mut batch = Vec::new();
         let mut bytes = 0;

@@ -67,16 +67,20 @@ pub(crate) struct Evidence<'a> {
     /// The requested keyspaces, by name, and the prefix of their keys.
     pub is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
     pub prefix: &'a [u8],
-    /// The cluster's schedules whose backups matter, as far as they are known.
+    /// The cluster's schedules (named series of backups) that matter, as far as they are known.
     pub schedules: &'a [BackupSchedule],
 }
 
 /// Compares `state` with all evidence. Cost: reads the manifest of the newest backup of each scope
 /// (set of keyspaces and prefix), and of the salvages since the last recovery.
 pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
+    // Start with the gaps that need no comparison. Only a state that may be outdated (`is_at_risk`)
+    // is compared with the backups.
     let mut verdict = state.own_gaps(evidence.is_wanted);
     let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
     let catalog = evidence.catalog;
+    // `history` is the cluster's record of its backups and recoveries. A backup is `forgotten` if
+    // it is not in the cluster's past, as after a rollback of the disks.
     for backup in state.history.iter().flat_map(|history| history.forgotten(catalog)) {
         let (id, time) = (&backup.id, format_time(backup.wall_ms()));
         let text = format!("the cluster has lost changes that backup {id} of {time} has");

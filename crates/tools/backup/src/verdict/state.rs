@@ -5,6 +5,10 @@
 //! revision for each span. Range 0 holds the cluster's metadata. A *lineage* is one branch of the
 //! cluster's history, which a recovery or a rollback of the disks ends. A [`Moment`] is a cut with
 //! the backup that records it, and a [`Verdict`] is a list of gaps.
+//!
+//! A *source* is a backup or a cluster from which data is taken. A *salvage* is a backup read from
+//! single replicas without a quorum. A backup's `scope` lists the keyspaces that it is limited to,
+//! and is empty if it has all.
 
 use std::collections::BTreeSet;
 

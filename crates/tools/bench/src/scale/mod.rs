@@ -5,6 +5,10 @@
 //! *checkpoint*, a given number of keys, for random overwrites and reads. In the end the nodes
 //! restart three times: after SIGKILL, after a graceful stop, and with so little memory that
 //! filters and indexes do not fit.
+//!
+//! A *phase* is one measured workload. The boolean argument of `measure` and `phase` says whether
+//! its requests are batches. A `Finding` is one figure of the report: `observed` creates one
+//! without a target, and `bound` one with an upper limit.
 
 mod memory;
 mod meter;

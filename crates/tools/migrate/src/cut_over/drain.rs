@@ -36,6 +36,7 @@ pub async fn drain<E: Etcd, D: Destination>(
     earliest: Deadline,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
 ) -> Result<()> {
+    // With `assume_stopped`, a member of etcd that is unreachable counts as stopped.
     let CutOverOptions { switch_timeout, assume_stopped, .. } = options;
     // The stream to a machine that was powered off never closes.
     let idle_max = if assume_stopped { SHUTDOWN_MAX } else { Duration::MAX };
@@ -69,6 +70,7 @@ pub async fn drain<E: Etcd, D: Destination>(
     }
     // A supervisor may have restarted a member meanwhile.
     let probes = ProbeResults::collect(migration.etcd, &copy.cursor.members).await;
+    // Fails if etcd is running again. `true`: an unreachable address counts as stopped.
     probes.check_still_stopped(copy.cursor.revision, true)?;
     // Stop confirming renewals, so that none is later than the time from which the TTLs run.
     copy.set(Cursor { position: 0, ..copy.cursor.clone() }).await

@@ -7,6 +7,10 @@
 //!
 //! A [`Follower`] imports etcd's changes into the copy. Only one process at a time *owns* the copy
 //! and may do so.
+//!
+//! A `Session` is this process's attempts to become the owner. `Sides` holds etcd and the copy, for
+//! comparing them. `Follower::alongside` runs other work while it keeps importing.
+//! `Stage::Switching` records that the copy equals etcd, so that the switch may start.
 
 use std::time::Duration;
 
@@ -117,6 +121,7 @@ async fn converge<E: Etcd, D: Destination>(
         added.for_each(|text| migration.observer.warn(text));
     }
     if follower.has_leases() {
+        // Starts to observe the members, which may renew leases until they have exited.
         sides.etcd.monitor(&plan.identity.urls).await;
     }
     for round in 1..=ROUNDS_MAX {
@@ -138,6 +143,7 @@ async fn compare_all<E: Etcd, D: Destination>(
 ) -> Result<(u64, Usage)> {
     for _ in 0..COMPARISONS_MAX {
         follower.catch_up().await?;
+        // Compacts the history of the copy as far as etcd has compacted its own.
         follower.compact().await?;
         let revision = follower.revision();
         match follower.alongside(sides.compare_all(revision)).await {

@@ -10,6 +10,9 @@
 //! The keyspace is resumed only after the cursor has moved from `Switching` to `Switched`. The
 //! alarm of a switch is disarmed only after the cursor has moved back, or if Holdfast cannot be
 //! reached. So at most one side accepts writes.
+//!
+//! An etcd *alarm*, such as the one for a full disk, makes all members reject writes until it is
+//! *disarmed*. The two *sides* are the source (`Etcd`) and the Holdfast keyspace (`Destination`).
 
 pub(crate) mod alarm;
 mod clients;

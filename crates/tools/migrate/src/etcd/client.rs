@@ -1,4 +1,8 @@
 //! The client of a real etcd cluster: failover between members, and authentication.
+//!
+//! `Networks` opens plaintext or TLS connections. A `Link` is the connection to one member, with
+//! the token and the expected cluster ID. A *cut-over* is the last step of a migration, in which
+//! Holdfast replaces etcd. `F` is the type of the temporary file that receives a snapshot.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, Write};

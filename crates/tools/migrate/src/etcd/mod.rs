@@ -1,4 +1,5 @@
-//! The etcd cluster that is migrated, behind a trait that tests implement in memory.
+//! The etcd cluster that is migrated, behind a trait that tests implement in memory. A *probe*
+//! contacts an address to find out whether etcd, Holdfast or nothing responds there.
 
 mod client;
 mod inquiry;
@@ -134,10 +135,12 @@ pub trait Etcd {
     async fn version(&self) -> Result<String>;
     /// Returns whether the peer ports of all members accept connections from this machine.
     async fn reaches_peers(&self) -> bool;
-    /// Starts to observe the members at `urls`, unless it has already. It needs no leader.
+    /// Starts to observe the members at `urls` by keeping streams to them open, unless it has
+    /// already. A member that is shutting down refuses new connections, but still serves those. It
+    /// needs no leader.
     async fn monitor(&self, urls: &[String]);
     /// Returns the URLs at which an observed member has not exited, even if it refuses connections.
-    /// A stream counts only if it has responded within `idle_max`.
+    /// One of the streams of `monitor` counts only if it has responded within `idle_max`.
     async fn running(&self, idle_max: Duration) -> Vec<String>;
     /// Makes a trial connection to `port` of Holdfast, with the server name of `url` and the
     /// certificates for etcd. Returns [`crate::Error::Invalid`] if the URL is malformed.

@@ -19,10 +19,11 @@ use crate::retry::Stopwatch;
 
 /// The time after which a peer port counts as unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// The time in which a forwarder without a target closes a connection that it has accepted.
+/// The time in which a TCP proxy whose backend is gone closes a connection that it has accepted.
 const CLOSE_MAX: Duration = Duration::from_millis(100);
 
-/// The streams and the peer ports of the members.
+/// Watches the members of the etcd that is being migrated, through open gRPC streams and their peer
+/// ports.
 pub struct Monitor {
     /// By client URL, with the time since their last response.
     streams: RefCell<BTreeMap<String, (Responses, Stopwatch)>>,

@@ -2,6 +2,9 @@
 //!
 //! The follower watches all keys, imports each complete revision, and mirrors etcd's compaction.
 //! Each import also updates the *cursor*, the migration state that the copy stores.
+//!
+//! *Fragments* are etcd's way to divide a large watch response into several messages. A process
+//! *owns* the copy if the cursor names it as its writer.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,10 @@
 //! The copy is filled from a snapshot, and then from a watch. It is *suspended*, so it rejects
 //! clients, until a *cut-over* replaces etcd and *resumes* it. One process owns the copy at a time,
 //! and others wait as standbys.
+//!
+//! A `Session` is one process's attempts to own the copy. Each poll returns `Own` with the
+//! `Follower` that updates the copy, `Wait` while another process owns it, or `Resumed` once it
+//! serves clients.
 
 mod follower;
 mod revisions;
@@ -83,6 +87,7 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     let Migration { etcd, destination, .. } = migration;
     let state = State::of(destination).await?;
     let identity = etcd.identify().await?;
+    // From now on, responses of any other etcd cluster are rejected.
     etcd.pin(&identity);
     // Refuses a keyspace with data of its own, or with a copy of another source.
     let existing = state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
@@ -111,6 +116,7 @@ pub async fn follow<E: Etcd, D: Destination>(
     plan: &FollowPlan,
     is_once: bool,
 ) -> Result<Followed> {
+    // `false`: this process is not a cut-over.
     let mut session = Session::new(migration, plan.identity.cluster_id, false);
     let mut failing_until: Option<Deadline> = None;
     loop {
@@ -137,6 +143,7 @@ pub async fn follow<E: Etcd, D: Destination>(
         let recovered = match result {
             Ok(Some(revision)) => return Ok(Followed { revision, is_resumed: false }),
             Ok(None) => Ok(()),
+            // Returns the error unless the next poll can recover from it.
             Err(error) => session.recover(error).await,
         };
         match recovered {

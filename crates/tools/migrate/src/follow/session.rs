@@ -4,6 +4,10 @@
 //! The *cursor*, the migration state that the copy stores, records the *owner*: that process, by
 //! its random `runner` ID. A `cut-over` command takes the copy from a `follow` command at once, and
 //! so does a `follow` that has just started. Otherwise a process waits until the owner has stalled.
+//!
+//! A *cut-over* stops etcd and puts the copy into service. The cursor's `Stage` is the phase of the
+//! migration: `Loading` while a snapshot is imported, `Switched` once etcd has stopped, and
+//! `Discarded` if the copy was abandoned. The `destination` is the client of the Holdfast cluster.
 
 use std::time::Duration;
 
@@ -86,7 +90,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
             {
                 Ok(Ownership::Resumed(revision_of(&status)))
             }
-            // Another process may be about to start the copy again.
+            // Another process may be about to start the copy again. `(0, 0)` stands for no cursor.
             (_, Some(_)) if !self.is_stalled((0, 0)) => Ok(Ownership::Wait(0)),
             (_, Some(_)) => Err(Error::Failed("the copy was discarded by another command".into())),
         }
@@ -95,6 +99,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
     /// Returns `error` unless the next poll can recover from it.
     pub async fn recover(&mut self, error: Error) -> Result<()> {
         match &error {
+            // Another process has changed the copy.
             Error::Overtaken => Ok(()),
             Error::Gap(reason) if self.restarts < RESTARTS_MAX => {
                 self.migration.observer.warn(&format!("{reason}; starting again from a snapshot"));
@@ -143,7 +148,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
             // etcd has been stopped, so there is nothing left to follow.
             Stage::Switched => false,
             _ if has_gap => {
-                // It applies again if the download fails.
+                // Keeps the flag set, in case the download of the snapshot fails.
                 self.has_gap = true;
                 return Box::pin(self.start(State::Copy(copy))).await;
             }

@@ -3,6 +3,11 @@
 //!
 //! A [`Follower`] imports etcd's changes into the copy. It stores a lease that a key needs with the
 //! placeholder `UNKNOWN_TTL_MS` until the real TTL has been read.
+//!
+//! The *cut-over* is the last step of the migration, in which an etcd alarm blocks writes. The copy
+//! is stored in one *range* (shard). `AuthState` is what etcd's API reveals about its users: that
+//! there are none (`Empty`), a revision that counts their changes (`Counted`), or neither
+//! (`Opaque`).
 
 use std::collections::BTreeSet;
 

@@ -36,7 +36,7 @@ pub(in crate::tls) struct Directory {
     by_name: BTreeMap<Arc<str>, Arc<Tenant>>,
     by_server_name: HashMap<String, Arc<Tenant>>,
     by_key: HashMap<Arc<[u8]>, Arc<Tenant>>,
-    /// The CAs that tenants no longer have.
+    /// The CAs that tenants no longer have. They must never become CAs of the cluster.
     pub(super) retired: BTreeSet<KeyHash>,
 }
 
@@ -72,6 +72,7 @@ impl Directory {
     }
 
     /// Whether the clients of some tenant can connect without a server name or a `dedicated` port.
+    /// A tenant with `requires_address` must use one of them, if it has any.
     pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
         self.all().any(|one| {
             !one.requires_address || one.server_names.is_empty() && !dedicated.contains(&one.name)
@@ -107,8 +108,8 @@ impl Directory {
             })
     }
 
-    /// Verifies the chain of a tenant's client, and returns the tenant. Returns `None` if the chain
-    /// is left to the node's own CAs, `roots`.
+    /// Verifies the chain of a tenant's client (its `own` certificate and the intermediates), and
+    /// returns the tenant. Returns `None` if the chain is left to the node's own CAs, `roots`.
     pub fn verify(
         &self,
         (own, others): (&CertificateDer<'_>, &[CertificateDer<'_>]),

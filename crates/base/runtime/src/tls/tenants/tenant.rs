@@ -1,5 +1,9 @@
 //! Validates the settings of one *tenant*, a group of clients with a CA and a keyspace of their
 //! own, and parses them for TLS handshakes.
+//!
+//! A `Link` is one parsed certificate of a chain. The `Verifier` checks client certificates against
+//! the tenant's CAs and revocation lists. `Unsupported` describes a feature of a certificate that
+//! cannot be used.
 
 use std::sync::Arc;
 

@@ -46,10 +46,12 @@ impl ForwardSender for Transport {
         mut request: wire::ForwardRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<wire::ForwardResponse, ForwardError>> {
+        // `silence(silences)` completes when the peer stops responding.
         let (node, silences) = match self.present(to) {
             Ok(present) => present,
             Err(error) => return Box::pin(async { Err(error) }),
         };
+        // Tells this node's replica of the range, if it has one, to expect reads.
         if let Some(inbound) = self.inner.inbound.get() {
             inbound.forwarding(RangeId(request.range_id));
         }
@@ -142,6 +144,7 @@ impl Transport {
 
     /// Returns a client for requests outside the streams. Each value of `windows` has its own
     /// connection.
+    /// `windows` has the HTTP/2 flow-control windows of a stream and of the connection.
     pub(super) fn forward_client(
         &self,
         node: &PeerNode,

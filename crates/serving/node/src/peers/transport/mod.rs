@@ -3,6 +3,10 @@
 //!
 //! [`raft`] sends the messages of replicas over these connections, and [`forward`] the requests of
 //! clients. Each connection is driven by one *reactor*, a thread that also runs replicas.
+//!
+//! A *range* is a shard with its own Raft group. An *introduction* is the handshake with which a
+//! starting node proves to its peers that its disk was not wiped or rolled back. The *identity
+//! file* stores what it needs for that. A peer is *lost* when it stops responding.
 
 mod cuts;
 mod forward;
@@ -146,7 +150,8 @@ pub(super) struct Inner {
     /// The clients for forwarded requests, each with its address.
     forwards: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
     watches: watches::WatchConnections,
-    /// The clients whose last report request succeeded, kept for reuse, each with its address.
+    /// The gRPC clients that fetch a node's report on its disk and ranges, each with its address.
+    /// One is kept for reuse if its last request succeeded.
     pub(super) reports: Mutex<BTreeMap<NodeId, (String, PeerClient<Channel>)>>,
     /// Whether another node has opened a stream to this one.
     pub(super) is_reached: AtomicBool,

@@ -3,6 +3,11 @@
 //!
 //! Neither keyspace serves clients, so one transaction swaps the names and begins the drop. Unlike
 //! a drop and a creation, it never leaves the name unused, so it works for a built-in one too.
+//!
+//! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it if the given
+//! revisions are still current. A keyspace's *owner* is the tenant (a client CA) to which its data
+//! belongs. The successor goes to the tenant of its new name, unless `keep_owner` keeps an existing
+//! owner.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::KeyspaceRecord;

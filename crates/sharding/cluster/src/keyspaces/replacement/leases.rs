@@ -8,7 +8,8 @@
 //!
 //! *Suspended* means rejecting all clients. In a `LeaseDigest`, `attached` is a hash of the lease's
 //! keys and locks, or 0 if it has none. `Commands` sends commands to the ranges (shards) of a
-//! keyspace.
+//! keyspace. Its `order` is a fencing number: a range ignores a command with a lower one than it
+//! has seen.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,16 +6,19 @@
 //! records the replacement in the system range (range 0), whose leader executes its steps
 //! (`steps.rs`), each idempotent:
 //!
-//! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
-//!    This waits until neither keyspace has a planned split or an unfinished transaction.
-//! 2. **Resume** the successor's ranges, and swap the names in one transaction. First confirm
-//!    the leases whose keys stay the same (`leases.rs`); step 1 has made all of them stale.
+//! 1. **Suspend** the ranges (shards) of both keyspaces, and raise the successor's revisions above
+//!    all that they have used. This waits until neither keyspace has a planned split or an
+//!    unfinished transaction.
+//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Step 1 has made all
+//!    leases *stale*, so that they cannot be renewed. Those whose keys stay the same are made
+//!    renewable again first (`leases.rs`).
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
 //! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery also
 //! cancels, if the successor has lost all replicas of a range.
 //!
-//! A request with `discard_id` has no steps: see `exchange.rs`.
+//! A request with `discard_id` has none of these steps. It exchanges a suspended etcd keyspace in
+//! one transaction, so that a migration can start over (`exchange.rs`).
 //!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
@@ -83,6 +86,7 @@ impl Keyspaces {
         request: &v1::ReplaceKeyspaceRequest,
         deadline: Deadline,
     ) -> Result<v1::ReplaceKeyspaceResponse, ApiError> {
+        // Fails while this node's disk hangs, since its copy of range 0 then does not advance.
         self.can_see_changes()?;
         let begun_at = self.begin_replacement(request, deadline).await?;
         loop {
@@ -91,6 +95,7 @@ impl Keyspaces {
                 match progress(&records, request) {
                     Ok(Progress::Running) => {}
                     Ok(Progress::Done { successor }) => {
+                        // Waits briefly until the maps of the connected nodes show the change.
                         self.context.follower.await_others(deadline).await;
                         return Ok(response(&records, request, successor));
                     }
@@ -129,6 +134,8 @@ impl Keyspaces {
             let Progress::Absent { successor } = progress(&records, request)? else {
                 return Ok(records.revision);
             };
+            // The successor must not belong to a tenant (a customer with its own CA), whose
+            // credentials would be valid for the next keyspace of that name.
             let has_no_tenant = no_tenant(&records, &request.with, " --keep-data")?;
             let mut transaction = beginning(&records, request, successor)?;
             transaction.compares.push(has_no_tenant);

@@ -4,6 +4,11 @@
 //! *Suspend* makes both keyspaces reject clients, and advances the successor's revisions above the
 //! other's. *Resume* lets the successor serve, and swaps the names. *Cancel* restores the state
 //! from before the replacement.
+//!
+//! A replacement makes the successor's leases *stale*: they can no longer be renewed. Before the
+//! swap, `leases::confirm` exempts those whose holders lose nothing. `Records` is a copy of range
+//! 0, and `Commands` sends log commands to all ranges (shards) of a keyspace. A *recovery* rebuilds
+//! ranges that have lost their majority.
 
 use std::time::Duration;
 
@@ -68,6 +73,7 @@ impl KeyspaceReconciler {
         let store = self.context.system_range.store()?;
         // Ranges ignore delayed commands with a lower `order`: those of an earlier step.
         let commands = Commands { store: &store, records, order: successor.revision };
+        // Before the swap, check again that the replaced keyspace is suspended as planned.
         let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
         let transaction = match plan.step() {
             Step::Suspend => running.with_step(running.suspend(&commands).await?),
@@ -78,6 +84,7 @@ impl KeyspaceReconciler {
                 }
                 commands.resume(&successor.value).await?;
                 let mut swap = running.swap();
+                // Records it if the successor continues an earlier history, as after a restore.
                 running.note_restore(&mut swap, self.context.clock.wall());
                 swap
             }
@@ -98,6 +105,7 @@ impl KeyspaceReconciler {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         // Range 0 may have changed meanwhile. Only the two keyspace records must be unchanged.
         let newest = self.context.system_range.load();
+        // Every transaction rewrites the `cluster` record, so take that from the newest copy.
         let transaction = Transaction { cluster: Transaction::new(&newest).cluster, ..transaction };
         let committed = self.context.system_range.commit(&newest, transaction, deadline).await?;
         if committed && swaps {

@@ -6,6 +6,10 @@
 //!
 //! A *progress report* tells a reader that it has everything up to a revision. A feed is *crowded*
 //! if it has too many readers to send every report to each of them.
+//!
+//! A *range* is a shard. Watches are *equal* if they have the same keyspace, keys and options. A
+//! `Header` is the metadata of a response; a feed's own has the revision up to which its log is
+//! complete. A *token* is the position from which a watch resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -34,6 +38,7 @@ pub(super) struct Logged {
     pub bytes: usize,
     /// `None` if the node has no memory to keep it for slow readers.
     pub permit: Option<OwnedSemaphorePermit>,
+    /// Its share of the node's memory budget for watches, which is returned on drop.
     pub _charge: WatchCharge,
 }
 

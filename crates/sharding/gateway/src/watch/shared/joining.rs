@@ -4,6 +4,10 @@
 //! watches. For each range, the watch joins a feed that covers its start revision, or else opens a
 //! new one. Only one watch of a topic opens feeds at a time, so that the others can join them.
 //! Watches are *equal* if they have the same keyspace, keys and options.
+//!
+//! A `Part` is a range (shard) with its span of the hash ring, and a `Begin` adds the start
+//! revision; `None` means now. A *reader* is a watch's position in one feed. A replica is *stalled*
+//! if it has stopped applying entries or waits for its disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +104,7 @@ impl Joining {
         let Member { topic, id: watch, .. } = &self.member;
         let (service, keyspace) = (&topic.service, &*topic.keyspace);
         topic.with(|state| state.feeds_of(part).next().map(drop))?;
+        // The header at which the watch would begin on this node's own replica, if there is one.
         let here = match service.topology.voter(part.range) {
             Some(replica) if !is_stalled(&replica) => {
                 // The local replica determines the current revision, and whether the watch can
@@ -121,17 +126,21 @@ impl Joining {
             let header = match (here, from) {
                 (Some(header), _) => header,
                 (None, Some(from)) => at(Revision(from.0.saturating_sub(1))),
+                // To begin "now", the feed must have no backlog, and must not start in the future.
                 _ if feed.is_current && feed.is_reached => at(feed.header.revision.max(shown)),
                 _ => return None,
             };
             // After a split, which raises the epoch, the feed's revision may be one that only the
             // lower half has reached.
             let has_split = epoch > header.epoch && epoch.0 > 1;
+            // `admits`: a reader at this revision misses nothing, and waits for no backlog.
             (!has_split && feed.is_healthy() && feed.admits(header.revision)).then_some(header)
         };
         topic.with(|state| {
             let (id, feed, header) =
                 state.feeds_of(part).find_map(|(id, feed)| Some((id, feed, start_in(feed)?)))?;
+            // A resumed watch without a local replica gets a progress report once it has caught up,
+            // unless the feed has too many readers for that (is *crowded*).
             let reports = here.is_none() && from.is_some() && !feed.is_crowded();
             state.join(id, *watch, reader_at(&header, reports));
             Some(header)

@@ -42,7 +42,8 @@ use crate::types::{Call, Watch};
 pub(super) use joining::subscribe;
 use topic::{Topic, TopicKey};
 
-/// The cluster version from which forwarded watches report the revision of the users.
+/// The cluster version from which forwarded watches report which revision of the access rules the
+/// sending node has, as the last invariant above requires.
 pub(super) const SHARING_VERSION: u32 = 6;
 /// Bytes of events that all feeds of a node keep for readers other than their fastest.
 const NODE_LOG_BYTES_MAX: usize = 64 << 20;
@@ -98,8 +99,8 @@ impl Drop for Counted {
     }
 }
 
-/// Whether a watch may use shared feeds: it must accept any source, and only the cluster's access
-/// rules may apply to it.
+/// Whether a watch may use shared feeds. It must allow forwarding to other nodes (`direct` forbids
+/// that) and not be restricted to one range. Only the cluster's access rules may apply to it.
 pub(super) fn may_share(
     service: &WatchService,
     call: &Call,
@@ -113,6 +114,7 @@ pub(super) fn may_share(
         return false;
     }
     // An etcd keyspace may have its own users, and only its replicas know that.
+    // `begins` has the start of the watch in each range. `voter` finds this node's voting replica.
     !topology.is_etcd(&request.keyspace)
         || checked.begins.iter().all(|begin| {
             topology.voter(begin.part.range).is_some_and(|replica| {

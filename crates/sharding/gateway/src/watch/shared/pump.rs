@@ -5,6 +5,11 @@
 //! It also passes on progress reports (everything up to a revision was delivered), and the report
 //! that the range has no leader. A *reader* is one watch in a feed, and a feed is *crowded* if it
 //! has many. A *topic* holds all feeds of equal watches.
+//!
+//! The *source* is the replica that the arm reads. A feed is *current* if its source has no
+//! backlog. It is *paused* while even its fastest reader is too far behind, and `resumes` signals
+//! when a reader has advanced. A reader's `progress_owed` is the revision that the report it has
+//! requested must reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +50,9 @@ pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, re
     feed.request_progress(Revision(0));
     let id = topic.with(|state| state.add_feed(feed, watch, reader));
     let mut pump = Pump { topic: topic.clone(), id, next_report: Deadline::after(REPORT_GAP_MIN) };
+    // The feed holds the sender of `resumes`, so the channel closes when the feed is removed.
     let (mut arm, mut dropped) = (Box::new(arm), resumes.clone());
+    // `contain` catches a panic of the task.
     spawn(contain(Box::pin(async move {
         let _charge = pump.topic.service.budget.charge_anyway(FEED_BYTES);
         tokio::select! {
@@ -72,8 +79,10 @@ impl Pump {
             }
             match item {
                 ArmItem::Events { header, revisions } => self.append(header, revisions),
+                // `Passed` is progress that the arm does not mean to be sent to the client.
                 ArmItem::Progress { header } | ArmItem::Passed { header } => {
                     self.append(header, Vec::new());
+                    // `wanted` is the highest revision for which a report was requested.
                     if self.feed(|feed| feed.header.revision < feed.wanted) == Some(true) {
                         sleep(PROGRESS_RETRY_DELAY).await;
                     }
@@ -82,6 +91,7 @@ impl Pump {
                     self.note_leaderless(error);
                     continue;
                 }
+                // The range has split into `halves`.
                 ArmItem::Divided { halves, .. } => {
                     self.feed(|feed| feed.header.revision = arm.delivered());
                     return self.end(End::Divided(halves));
@@ -139,6 +149,7 @@ impl Pump {
             feed.is_current |= is_report;
             feed.append(header, revisions, bytes_max);
             state.notify(self.id, concerns);
+            // Replaces this feed with another one of the range, if their logs have met.
             state.merge(self.id);
         });
     }

@@ -4,6 +4,10 @@
 //! subscription copies events from its feeds, checks its own caller's permission for every item,
 //! and requests and combines progress reports (responses without events) for its client. A *topic*
 //! holds all feeds of equal watches, and an [`ArmItem`] is an item from one range.
+//!
+//! A `Part` is one range (shard) with the keys that the watch covers in it. When the range splits,
+//! the watch continues in its two *halves*. A *token* is the position from which the client can
+//! resume. A *memory slot* is a permit to copy a large batch of events.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -129,6 +133,7 @@ impl Subscription {
             }
             Read::Progress { header, may_wait: true } => {
                 self.unreported = Some(header);
+                // Not sent to the client: it only advances the token of the next response.
                 ArmItem::Passed { header }
             }
             Read::Progress { header, .. } => ArmItem::Progress { header },

@@ -3,6 +3,10 @@
 //! It holds the *feeds*, each a log of one range's recent revisions, and an *inbox* for each watch,
 //! which lists the feeds that may have something new for that watch. A *reader* is the position of
 //! one watch in one feed.
+//!
+//! A *range* is a shard, and a `Part` is a range with the span of key hashes that a watch covers in
+//! it. A *progress report* tells a watch that it has all events up to a revision. A reader's
+//! `progress_owed` is the revision that a requested report has to reach.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -25,7 +29,8 @@ const FEED_LOG_BYTES_MAX: usize = 2 << 20;
 /// Capacity that the queue of a watch keeps while it is empty.
 const IDLE_QUEUE_MAX: usize = 16;
 
-/// The keyspace, interval and options of equal watches.
+/// The keyspace, key interval and options of watches that can share feeds. The flags are those of
+/// `key_of`.
 pub(super) type TopicKey = (Arc<str>, Bytes, Bytes, [bool; 4]);
 /// A range, and a number that is unique in the topic.
 pub(super) type FeedId = (RangeId, u64);

@@ -23,7 +23,8 @@ use crate::version::Version;
 /// A job is assumed to cost at least as much as rewriting one in this many bytes of a full table.
 const JOB_COST_SHARE: u64 = 8;
 
-/// Returns the number of bytes that may be rewritten to free one.
+/// Returns the number of bytes that may be rewritten to free one. It is higher while a quota or the
+/// disk lacks space.
 pub(crate) fn dead_share(scheduler: &SchedulerState) -> u64 {
     if scheduler.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
 }
@@ -73,6 +74,7 @@ impl Picker<'_> {
         }
         let descends = |level, table: &Arc<Table>| may_hide_below(self.version, level, table, goal);
         let tables = |level| self.version.level(level).iter();
+        // `level0` plans a compaction of level 0. A table is *free* if no other job uses it.
         match (0..LEVELS).find(|level| tables(*level).any(|t| descends(*level, t))) {
             Some(0) => self.level0(),
             Some(level) => tables(level)
@@ -87,6 +89,8 @@ impl Picker<'_> {
         if self.scheduler.surveys.dead.bytes == 0 {
             return None;
         }
+        // Tries the tables from the deepest level up, and then level 0, which is merged into
+        // `base_level`.
         self.deepest(LEVELS - 1, |level, table| self.surveyed_table(level, table)).or_else(|| {
             let level0 = self.version.level(0);
             let hidden = level0.iter().map(|t| self.hidden(t, |_| true)).sum();

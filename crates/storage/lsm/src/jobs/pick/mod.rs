@@ -2,8 +2,9 @@
 //! requested defragmentation (manual compaction), dead data, and *foreign* keys, which belong to
 //! the other half since a split of the range (shard).
 //!
-//! Data is *dead* if no reader at the *watermark* (the oldest readable revision) needs it. *Blob
-//! files* hold large values. There are two strategies for the sizes of the levels.
+//! Data is *dead* if no reader at the *watermark* (the oldest readable revision) needs it. A record
+//! is *shadowed* if its key has a newer one. *Blob files* hold large values. There are two
+//! strategies for the sizes of the levels.
 //!
 //! Leveled: the sizes of the levels follow from the largest one. Each level above it is smaller by
 //! the multiplier, up to the first that would be below the base size; level 0 compacts directly
@@ -53,9 +54,10 @@ const HIDDEN_SHARE: u64 = 8;
 const TOMBSTONE_SHARE_LEVEL0: u64 = 2;
 /// These tombstones have to free at least one in this many of the bytes to be rewritten.
 const FREED_SHARE_LEVEL0: u64 = 64;
-/// Tables of level 0 are moved only if they have, on average, at least one in this many of the
-/// bytes of a full table. Those of memtables that were sealed early (`early.rs`) have that,
-/// unless their records are tiny or compress very well.
+/// Tables of level 0 move to another level without a rewrite only if they have, on average, at
+/// least one in this many of the bytes of a full table. Tables from memtables that were flushed
+/// before they were full (`early.rs`) have that, unless their records are tiny or compress very
+/// well.
 const MOVED_SHARE: u64 = 8;
 
 /// While a quota or the disk lacks space, a compaction has to free only one in this many of the
