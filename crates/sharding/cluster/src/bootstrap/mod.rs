@@ -171,7 +171,7 @@ impl Bootstrap {
             let response = v1::InitResponse {
                 cluster_id: plan.cluster_id.clone(),
                 nodes: plan.nodes.clone(),
-                response_if_member: false,
+                already: false,
             };
             // A stored plan is executed even if the caller cancels its request.
             let bootstrap = self.clone();
@@ -253,7 +253,7 @@ impl Bootstrap {
         Ok(Some(v1::InitResponse {
             cluster_id: cluster.to_bytes().to_vec().into(),
             nodes: map.nodes.values().map(Into::into).collect(),
-            response_if_member: true,
+            already: true,
         }))
     }
 

@@ -103,7 +103,7 @@ mod tests {
         let queue = BulkQueue::default();
         let deadline = Deadline::after(Duration::from_secs(1_000));
         let [first, second, mut same, mut other] =
-            [1, 3, 1, 2].map(|range| Box::pin(queue.permits(RangeId(range), deadline)));
+            [1, 3, 1, 2].map(|range| Box::pin(queue.acquire(RangeId(range), deadline)));
         let (first, _second) = (first.await.unwrap(), second.now_or_never().unwrap());
         assert!(same.as_mut().now_or_never().is_none() && other.as_mut().now_or_never().is_none());
         drop(first);

@@ -225,7 +225,7 @@ mod tests {
                 gathered.respond(&count);
             });
         }
-        respond.await.unwrap()
+        receiver.await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
