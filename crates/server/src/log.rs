@@ -263,7 +263,8 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("holdfast_cluster::tally", "holdfast_cluster::quotas::count"),
     ("holdfast_grpc::accept", "holdfast_grpc::transport::accept"),
     ("holdfast_grpc::connection", "holdfast_grpc::transport::connection"),
-    ("holdfast_grpc::leaving", "holdfast_grpc::transport::leaving"),
+    ("holdfast_grpc::leaving", "holdfast_grpc::transport::paced"),
+    ("holdfast_grpc::transport::leaving", "holdfast_grpc::transport::paced"),
     ("holdfast_node", "holdfast_access"),
     ("holdfast_node", "holdfast_cluster"),
     ("holdfast_node", "holdfast_gateway"),
@@ -274,7 +275,9 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("holdfast_node::system", "holdfast_cluster"),
     ("holdfast_node::users", "holdfast_access::users"),
     ("holdfast_replica", "holdfast_watch"),
+    ("holdfast_replica::keeper", "holdfast_replica::background"),
     ("holdfast_replica::watch", "holdfast_watch"),
+    ("holdfast_runtime::tls::complaints", "holdfast_runtime::tls::refusal_log"),
 ];
 
 /// Returns the filter for `level`. openraft and the transport log every step at `info`; to see
@@ -474,5 +477,19 @@ mod tests {
         assert_eq!(text, b"similar warnings suppressed: 3; the last one was:\n22\n");
         queue.push_warning(Identifier(&PLACE), b"again\n".to_vec(), now + WINDOW);
         assert_eq!(queue.take().0, b"again\n");
+    }
+
+    #[test]
+    fn moved_targets_lead_to_modules_that_exist() {
+        let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (_, target) in MOVED_TARGETS {
+            let (name, modules) = target.split_once("::").unwrap_or((target, "lib"));
+            let path = format!("{}/src/{}", &name["holdfast_".len()..], modules.replace("::", "/"));
+            let exists = std::fs::read_dir(&crates).unwrap().any(|group| {
+                let module = group.unwrap().path().join(&path);
+                module.is_dir() || module.with_extension("rs").is_file()
+            });
+            assert!(exists, "{target}");
+        }
     }
 }

@@ -92,8 +92,8 @@ pub(crate) struct Leadership {
     /// Notified when range time starts to run at a new leader, which may first have to wait for the
     /// nodes to agree on the wall time.
     started: Notify,
-    /// Range time and monotonic time of the last apply, from which a new leader starts if it has
-    /// received no other leader's range time.
+    /// Range time and monotonic time of the last apply. A new leader that has received no other
+    /// leader's range time starts from this or from the last stamp in its log, whichever is later.
     applied_clock_ms: AtomicU64,
     applied_at_nanos: AtomicU64,
     /// The latest term of this leader that is *settled*: it has applied the earlier terms and

@@ -51,7 +51,7 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 pub struct BackupSchedules {
     context: Arc<Context>,
     /// The node's own gateway (request router), which serves leases. Weak, to avoid a reference
-    /// cycle: see [`SystemRange`].
+    /// cycle: see `SystemRange`.
     leases: OnceLock<Weak<dyn Lease>>,
 }
 

@@ -215,7 +215,7 @@ impl Gateway {
         first == second && !audited.is_some_and(|audited| audited.is_recorded())
     }
 
-    /// Returns the result of [`api::Lease::renew`] for each of `ids`, usually at the cost of one.
+    /// Returns the result of [`types::Lease::renew`] for each of `ids`, usually at the cost of one.
     /// They must [renew together](Self::renews_together).
     pub async fn renew_batch(
         &self,

@@ -5,7 +5,8 @@
 //!
 //! Range 0 is the shard with the cluster's metadata. The *rules* are the cluster's users and their
 //! permissions at one revision. `is_right` checks a password on the threads of `password_pool`. A
-//! `Caller` is the claimed name with the remote address, by which logins are queued fairly.
+//! `Caller` is the user's range, the claimed name and the remote address, by which logins are
+//! queued fairly.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -8,8 +8,9 @@
 //!
 //! The `Tree` is the state of the LSM tree. Its *generation* is its current directory; a commit
 //! fails if a Raft snapshot has replaced that meanwhile. The `floor` of an edit is the watermark
-//! with which its tables were written. *Blobs* are large values in separate files, which are not
-//! copied. `ranges` are range tombstones, which delete key intervals.
+//! with which its tables were written, or 0 if no version was dropped. *Blobs* are large values in
+//! separate files, which are copied only if their file is being collected. `ranges` are range
+//! tombstones, which delete key intervals.
 
 use std::sync::Arc;
 
