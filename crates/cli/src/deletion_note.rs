@@ -1,8 +1,9 @@
 //! Records each `del --prefix` in a local file, so that `undelete` can reverse it.
 //!
 //! This *note* lists the revisions at which each range deleted keys. There is one for each keyspace
-//! of each cluster. It is written before the deletion begins and after each step, so that it also
-//! describes a deletion whose process was killed.
+//! of each cluster. A large deletion proceeds in *steps*, each of which deletes some keys of one
+//! range at one revision. The note is written before the deletion begins and after each step, so
+//! that it also describes a deletion whose process was killed.
 //!
 //! A *range* is a shard with its own revision counter. It owns a *span* of key hashes, and a split
 //! gives the upper half of that span to a *child*.

@@ -42,7 +42,7 @@ const HEADS: [&str; 9] = [
     "waiting for",
 ];
 
-/// Returns why ranges wait to move or split.
+/// Returns why ranges wait to move or split, by range ID.
 pub fn reasons(statuses: &Statuses) -> BTreeMap<u64, String> {
     holdfast_health::waits(statuses.values().flatten())
 }

@@ -1,7 +1,8 @@
 //! Finds the *occupant* of a node's address: the node that runs there now.
 //!
-//! After a disk replacement, a new node runs under the service, the data directory and the address
-//! of the old one. Advice about the old node's machine depends on who is there.
+//! After a disk replacement, a new node runs under the system service, the data directory and the
+//! address of the old one. Advice about the old node's machine depends on who is there. The *map*
+//! is the cluster's list of its nodes and their addresses.
 
 use std::time::Duration;
 

@@ -14,6 +14,7 @@ use crate::output::word;
 /// # Errors
 /// An endpoint, deadline or token is invalid.
 pub fn client(cli: &Cli) -> Result<Client, Error> {
+    // With `--direct`, the first endpoint must serve each request itself, without forwarding.
     let first = if cli.direct { 1 } else { cli.endpoints.len() };
     Client::builder(cli.endpoints.iter().take(first).cloned())
         .keyspace(cli.keyspace.clone())
@@ -58,7 +59,7 @@ pub fn level(read: &ReadArgs) -> Result<ReadLevel> {
     }
 }
 
-/// Checks the options of a read that `flag` makes atomic.
+/// Checks the read level for the command-line option `flag`, which makes a read atomic.
 ///
 /// # Errors
 /// The read is not linearizable.

@@ -1,9 +1,11 @@
 //! `holdfast cluster status`, which shows the health of each node, and `holdfast cluster wait`,
 //! which waits until the cluster is healthy.
 //!
-//! The *verdict* is the summary of the cluster's health. The *margin* is the number of voters, and
-//! the zones, that the ranges (shards) can still lose. A backup *schedule* is a named series of
-//! backups, and its *condition* holds the reported failures and damage.
+//! The *verdict* is the summary of the cluster's health. The *margin* is the number of voters that
+//! every range (shard) can still lose, with the *critical zones*, whose loss would cost some range
+//! its quorum. A backup *schedule* is a named series of backups, and its *condition* holds the
+//! reported failures and damage. Its *runner* is the process that creates the backups, and
+//! `cut_wall_ms` is the time of the state that a backup has copied.
 
 use std::time::{Duration, Instant};
 

@@ -1,12 +1,14 @@
 //! `holdfast undelete`: restores deleted keys from the old versions that their ranges (shards)
 //! retain, or from backups. Each range counts its own revisions.
 //!
-//! The deletions are selected by options, or by the *note* that the last `del --prefix` left on
-//! this machine. A *survey* first finds them without changing anything. A *gap* is a series of
-//! revisions that no source covers. A deletion is *uncertain* if its time is not known precisely
-//! enough to tell whether it is selected. A survey's *obstacle* is a gap or an uncertainty that the
-//! options do not accept. A key is `kept` if it exists again, and `left_out` if its TTL or lease
-//! has expired.
+//! The deletions are selected by options, or by the *note*, the local record of the keys and
+//! revisions of the last `del --prefix` on this machine. A *survey* first finds them without
+//! changing anything. A *gap* is a series of revisions that neither the ranges nor the backups
+//! have. A deletion is *uncertain* if its time is not known precisely enough to tell whether it is
+//! selected. A survey's *obstacle* is a gap or an uncertainty that the options do not accept. A key
+//! is `kept` if it exists again, and `left_out` if its TTL or lease has expired.
+//!
+//! `wall` returns the time since the Unix epoch. A *suspended* keyspace rejects all clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -83,8 +83,8 @@ impl Verdict {
     /// Classifies a typed error. `is_known` is set if the cached map has a range for the request.
     pub(crate) fn of(info: &ErrorInfo, is_known: bool) -> Self {
         if info.outcome_unknown && info.bound > 0 {
-            // It ran at the revision `bound`, but its results are lost, so no retry will return
-            // them.
+            // Here `bound` is the revision at which the operation ran. But its results are lost, so
+            // no retry will return them.
             return Self::Refused { by_outcome: true };
         }
         if info.outcome_unknown {
@@ -123,7 +123,8 @@ pub(crate) struct Attempts {
     pub(crate) prefer: Prefer,
     /// The deadline of the whole call.
     pub(crate) limit: Limit,
-    /// Whether an attempt with an unknown outcome may be retried.
+    /// The kind of operation, which decides whether an attempt with an unknown outcome may be
+    /// retried.
     kind: Kind,
     /// Whether the server blocks on purpose, as for a lock, so that a slow response is normal.
     pub(crate) waits: bool,
@@ -133,7 +134,7 @@ pub(crate) struct Attempts {
     /// Grows with each attempt, including one that is followed by the next at once.
     backoff: Backoff,
     timeouts: u32,
-    /// Whether a leader hint has already been followed without a delay.
+    /// Whether the call has already been retried without a delay at the leader that an error named.
     hinted: bool,
     /// The node that the next attempt avoids if there is another one.
     avoided: Option<Arc<Connection>>,

@@ -7,8 +7,8 @@
 //! A *schedule* is the name under which the cluster tracks a series of backups, and its *runner* is
 //! the process that takes them.
 //!
-//! A mark is kept under the name of a *holder*. A range's *cursor* is the position of its last
-//! import, and the next import applies only if it expects that cursor.
+//! A mark is kept under a name, its *holder*, such as that of a schedule. A range's *cursor* is the
+//! position of its last import, and the next import applies only if it expects that cursor.
 //!
 //! A `Plan` has the routing and retry options of a request: its `Target`, which node to `Prefer`,
 //! and its `Kind`. `Kind::Read` may be retried even if the outcome of an attempt is unknown.
@@ -84,7 +84,8 @@ impl Backups {
         self.fill(&method::BACKUP_IMPORT, &request, request.range_id).await
     }
 
-    /// Raises the revision of a suspended range above all that have been used.
+    /// Raises the revision of a suspended range above all that clients may have seen before the
+    /// restore, so that none is used twice.
     pub async fn advance(&self, request: v1::AdvanceRequest) -> Result<v1::FillResponse, Error> {
         self.fill(&method::BACKUP_ADVANCE, &request, request.range_id).await
     }
@@ -99,6 +100,7 @@ impl Backups {
         // A cut whose response is lost is of no use, and the next one releases its marks.
         let plan = self.plan(Target::Anyone, Prefer::Leader, Kind::Read);
         // With `all_available`, the node waits for an unavailable keyspace before skipping it.
+        // `waits` lets one attempt last until the deadline.
         self.call(&method::CLUSTER_CUT, &request, Plan { waits: request.all_available, ..plan })
             .await
     }

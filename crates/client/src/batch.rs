@@ -4,8 +4,9 @@
 //! range (shard) into *chunks*, and [`crate::items`] executes batch writes. A *shared* request
 //! carries the chunks of several ranges that have the same leader.
 //!
-//! A `Limit` is the deadline of a request. A `Plan` has its routing and retry options, and
-//! `Attempts` tracks its retries. The *position* of a key is its hash, which selects its range.
+//! A `Limit` is the deadline of a request. A `Plan` has its routing and retry options, where
+//! `waits` means that the server blocks on purpose. `Attempts` tracks its retries. The *position*
+//! of a key is its hash, which selects its range.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,8 @@ impl BatchGet {
     /// of the affected key.
     pub async fn send(mut self) -> Result<Vec<Result<BatchGetAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
+        // The options may list a minimum revision for each range. If that list is too long, a
+        // linearizable read replaces it.
         linearize_if_too_many_points(&mut self.read);
         let limit = self.client.limit();
         let key_hash = |index: usize| self.keys.get(index).map_or(0, |key| position(key));

@@ -5,7 +5,8 @@
 //! items, and the overhead of a request would dominate.
 //!
 //! A shared request is sent only once. Items that have no final result afterwards are retried range
-//! by range, so the logic for retries, sessions and leaders only has to handle a single range.
+//! by range, so the logic for retries, their deduplication and leader changes only has to handle a
+//! single range.
 //!
 //! The *map* is the client's cached list of ranges and nodes. A connection is *suspect* if its node
 //! failed a moment ago, and *doubtful* if its address is not yet known to work. A `Limit` is the
@@ -136,6 +137,7 @@ async fn probe_leaders(chunks: &[Chunk], limit: Limit) {
     for Peer { node, connection } in chunks.iter().filter_map(Chunk::known_leader) {
         // A doubtful address is one that a node advertises, but that is not known to work.
         if connection.is_doubtful() {
+            // Tests the connection in the background, unless it was tried too recently.
             connection.probe(Traffic::Calls, Urgency::WhenDue);
             doubtful.insert(*node, connection);
         }

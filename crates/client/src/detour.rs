@@ -2,13 +2,15 @@
 //!
 //! Behind NAT, a port forward or a load balancer, only the *endpoints* (the addresses that the user
 //! configured) may work. Every node forwards requests, so any address that leads to the cluster
-//! will do, at the cost of one more hop. A background *probe* connects to an advertised address and
-//! checks the cluster id. Until the probe succeeds, the address is *doubtful*. It is *suspect*
-//! shortly after a failure, and *foreign* if a node of another cluster has responded there.
+//! will do, at the cost of one more hop. A background *probe* connects to an *advertised* address,
+//! the one that the cluster lists for a node, and checks the cluster id. Until the probe succeeds,
+//! the address is *doubtful*. It is *suspect* shortly after a failure, and *foreign* if a node of
+//! another cluster has responded there.
 //!
 //! A *range* is a shard. `Attempts` is the retry state of a request, which `avoids` the node that
-//! failed last. `Urgency::WhenDue` probes only after the backoff of a failed probe. *Seeds* are the
-//! connections to the endpoints.
+//! failed last. `Urgency::WhenDue` skips a probe while the backoff of a failed one lasts, and `Now`
+//! does not. `Inner` is the client's shared state, and its `seeds_for` returns the connections to
+//! the endpoints.
 //!
 //! Invariants:
 //! * No request is sent to an advertised address before a probe has confirmed it. A request is
@@ -37,14 +39,15 @@ impl Inner {
         attempts: &mut Attempts,
         traffic: Traffic,
     ) -> Arc<Connection> {
-        // The connection on which the last attempt failed may be being replaced.
+        // If the HTTP/2 connection on which the last attempt failed is being reopened, wait briefly
+        // for the new one.
         attempts.wait_for_redial().await;
         let routed = if chosen.is_doubtful() {
             self.detour(chosen, range, attempts, traffic).await
         } else {
             chosen
         };
-        // Records which underlying connection this attempt uses, for `wait_for_redial`.
+        // Records which HTTP/2 connection this attempt uses, for `wait_for_redial`.
         attempts.dial = Some(routed.dial(traffic));
         routed
     }

@@ -1,8 +1,9 @@
 //! Leader election for applications, built on a [`FairQueue`] with a single slot.
 //!
-//! The candidate that holds the slot is the leader, and stores its value in the slot's key. The
-//! revision of that write is its *fencing token*, a number that grows with every new leader.
-//! Observers read the key and then watch it.
+//! The queue is stored in ordinary keys, and grants its *slot*, a key with a lease, to the waiting
+//! candidates in order of arrival. The candidate that holds the slot is the leader, and stores its
+//! value in the slot's key. The revision of that write is its *fencing token*, a number that grows
+//! with every new leader. Observers read the key and then watch it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl Client {
     /// Returns a handle for the election `name`, which must be 1 to 200 bytes of UTF-8.
     ///
     /// The election is stored in keys that begin with `election/{name}/`. If the name contains a
-    /// `{tag}` (a part in braces), only that tag is hashed to choose their range.
+    /// `{tag}` (a part in braces), only that tag is hashed to choose their range (shard).
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -70,6 +71,7 @@ impl From<Entry> for Leader {
 }
 
 impl Election {
+    // Adds the builder method `deadline`, the time limit of each request.
     with_deadline!();
 
     /// Sets how long a leadership lasts after its last renewal. The default is 10 s, and the
@@ -99,6 +101,7 @@ impl Election {
     ///   background, or expires after its TTL.
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Leadership, Error> {
         check_deadline(self.client.deadline)?;
+        // A client whose reads are linearizable.
         let client = self.reader();
         let keys = self.keys()?;
         let ttl = self.ttl;

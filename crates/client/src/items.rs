@@ -2,8 +2,8 @@
 //!
 //! Each item gets a sequence number in the client's *session* with its range (shard), and keeps it
 //! through all retries, so that the range can deduplicate it. A [`Ticket`] holds the numbers of one
-//! range's items, which form a *chunk*. The first attempt may be a request that is shared with
-//! other ranges (see [`crate::chunks`]).
+//! range's items, which form a *chunk*. A `Request::Alone` carries one chunk. The first attempt may
+//! instead be a `Request::Shared`, which carries the chunks of several ranges that one node leads.
 //!
 //! If a range has split since the batch was planned, items without a number are regrouped by range.
 //! Items with a number keep it, and the nodes route them.
@@ -122,6 +122,7 @@ impl Client {
     ) -> (Vec<Written>, Vec<Request<Unwritten>>) {
         let mut done = Vec::new();
         let mut left = match unwritten {
+            // `is_current` is false if the range has split since the batch was planned.
             Unwritten::New(Some(range), pending) if !range.is_current() => {
                 Unexecuted::Split(pending)
             }

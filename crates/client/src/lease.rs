@@ -48,6 +48,7 @@ impl Client {
     /// Returns a handle for an existing lease, such as one that was granted to another client or
     /// before a restart.
     pub fn lease(&self, id: LeaseId) -> Lease {
+        // The time until which the lease is certain to live is not known yet.
         let ends = KnownExpiry::default();
         Lease { client: self.clone(), id, ttl: Duration::ZERO, ends }
     }
@@ -110,7 +111,8 @@ impl GrantLease {
         let id = LeaseId(response.lease_id);
         let ttl = Duration::from_millis(response.ttl_ms);
         let ends = KnownExpiry::default();
-        // Counted from the request, so the lease certainly lives until then.
+        // The TTL is counted from when the request was sent, so the lease certainly lives until
+        // then.
         ends.move_to(sent_at + ttl);
         Ok(Lease { client, id, ttl, ends })
     }

@@ -47,9 +47,10 @@
 //!
 //! # Retries and errors
 //!
-//! The client routes each request to the right node, and retries it until its deadline, which is
-//! 5 s by default. A write is applied only once, however often it is sent. If the client cannot
-//! find out whether a write was applied, it returns [`Error::Unknown`].
+//! The client routes each request to the right node, and retries it until its deadline, which is 5
+//! s by default. A write is applied only once, however often it is sent, because the client's
+//! *session* in each range stores the results of its recent writes. If the client cannot find out
+//! whether a write was applied, it returns [`Error::Unknown`].
 //!
 //! # Logging
 //!

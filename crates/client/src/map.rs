@@ -39,7 +39,8 @@ use crate::transport::{Connection, Traffic};
 
 /// Timeout of a request for the map, after which the next node is tried.
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which the nodes are asked for their maps before the endpoints are asked as well.
+/// Time for which only the nodes in the map are asked for their maps, before the seeds are asked
+/// too.
 const MAJORITY_HEAD_START: Duration = Duration::from_millis(100);
 /// Maximum number of hidden ranges whose state is kept. A hidden range cannot be told from a
 /// dropped one, so they would accumulate. The oldest ranges are forgotten first.
@@ -62,7 +63,8 @@ pub(crate) struct RangeState {
     epoch: AtomicU64,
     /// The highest epoch that a response has shown, if that was ahead of the routes.
     pub(crate) seen_epoch: AtomicU64,
-    /// This client's sessions in the range, with which the range deduplicates its writes.
+    /// This client's *sessions* in the range. In a session, each write has a sequence number, by
+    /// which the range recognizes its retry.
     pub(crate) session: RangeSessions,
     /// Whether the range's operations in the last batch request exceeded their deadline.
     pub(crate) is_late: AtomicBool,
@@ -85,8 +87,9 @@ pub(crate) struct Range {
     pub(crate) state: Arc<RangeState>,
     /// The revision of the map that it is from.
     pub(crate) map_revision: Revision,
-    /// The number of maps up to that one which dropped a range where a write might still be
-    /// executed.
+    /// The number of map updates, up to that one, that removed a range while a write to it had no
+    /// response. When it grows, the client takes a new session ID, so that a retry cannot run a
+    /// second time in a new keyspace of the same name.
     pub(crate) departures: u64,
 }
 

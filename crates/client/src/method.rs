@@ -1,12 +1,17 @@
 //! The gRPC methods: paths with message types for unary methods, and plain paths for streams.
 //!
 //! Terms in their names (a *range* is a shard):
-//! * A *session* lets a range recognize retried writes.
-//! * The *map* lists the nodes, keyspaces and ranges. A *move* takes a replica to another node.
+//! * A *session* numbers a client's writes, so that a range recognizes retries.
+//! * The *map* lists the nodes, keyspaces and ranges. `Map` returns one node's copy, and
+//!   `CurrentMap` one that is up to date. A *move* takes a replica to another node.
 //! * A *cut* captures all ranges at one instant, and its *marks* make them retain that state.
-//! * To *fill* a range is to restore it: suspend it, import data, advance its revision, and resume
-//!   it.
+//! * To *fill* a range is to restore it: *suspend* it so that it rejects clients, import data,
+//!   *advance* (raise) its revision, and resume it.
 //! * A *schedule* is a named series of backups, which one process *claims* in order to run it.
+//!
+//! To *drain* a node is to move all replicas off it. A node under *maintenance* is not replaced
+//! while it is unreachable. To *replace* a keyspace is to give its name to another one. A
+//! *recovery* rebuilds ranges that have permanently lost their majority.
 
 use std::marker::PhantomData;
 

@@ -52,6 +52,8 @@ impl Client {
         limit: Limit,
     ) -> Result<S, Error> {
         let target = Target::Position(&self.keyspace, position);
+        // The routing and retry options. `Kind::Once` never resends a request that may have run,
+        // and `Deduplicated` does. `waits` is only for requests that block, such as for a lock.
         let mut plan =
             Plan { target, prefer: Prefer::Leader, kind: Kind::Once, limit, waits: false };
         if !self.inner.config.sessions {
@@ -62,10 +64,12 @@ impl Client {
         for _ in 0..SESSIONS_MAX {
             // The ticket reserves one sequence number until the write has its response.
             let numbered = self.inner.number_at(&self.keyspace, target, 1, limit).await?;
+            // `None` means that the client does not route, and so cannot use a session.
             let Some((_, mut ticket)) = numbered else { break };
             request.set_session(ticket.tag());
             let mut attempts = Attempts::new(&plan);
             if request.is_slow() {
+                // Gives the first attempt half of the whole time limit.
                 attempts = attempts.beginning_with(limit.total / 2);
             }
             match self.inner.attempt(method, &request, target, &mut attempts).await {

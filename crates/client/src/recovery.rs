@@ -53,7 +53,7 @@ pub struct RangeRecovery {
     pub keyspace: String,
     /// The ID of its keyspace.
     pub keyspace_id: KeyspaceId,
-    /// The hash positions that it owns.
+    /// The interval of key hashes that it owns.
     pub span: Span,
     /// The action that the recovery takes.
     pub action: RecoveryAction,
@@ -126,8 +126,8 @@ impl RecoveryPlan {
         self.message.backups.is_some()
     }
 
-    /// Whether a rebuilt system range gets the users and settings of the offered backups. Nodes
-    /// before version 0.4.0 ignore these.
+    /// Whether a rebuilt system range gets the users and settings from the backups that were passed
+    /// to `Recovery::plan_with_backups`. Nodes before version 0.4.0 ignore these.
     pub fn fills_system_range(&self) -> bool {
         self.message.backups.as_ref().is_some_and(|backups| backups.system_revision > 0)
     }

@@ -26,7 +26,7 @@ use crate::transport::{Connection, Failure, Traffic};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream that has lasted this long counts as working, even if no message has arrived yet.
 const PROVEN_AFTER: Duration = Duration::from_secs(1);
-/// Pause before a stream whose token has expired is opened again.
+/// Pause before a stream whose authentication token has expired is opened again.
 const TOKEN_PAUSE: Duration = Duration::from_millis(200);
 /// The deadline that the header of a finite stream asks for; the longest that is allowed.
 const STREAM_DEADLINE: Duration = Duration::from_secs(60);
@@ -82,6 +82,7 @@ impl StreamRouter {
             // A stream changes nothing, so it can be reopened any number of times.
             kind: Kind::Read,
             limit: Limit::after(Duration::ZERO),
+            // The server does not block on purpose, as it does for a lock.
             waits: false,
         };
         Self {
@@ -110,6 +111,7 @@ impl StreamRouter {
         S: Message + Default + Send + Sync + 'static,
     {
         self.reopen_at.wait().await;
+        // Fetches a newer map if the failed attempts call for it.
         client.inner.renew_map(&self.attempts, limit.deadline).await;
         let range = client.range_of_stream(key_hash, limit).await;
         // Finding the range fails shortly before the deadline, so an immediate retry would spin.

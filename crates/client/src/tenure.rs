@@ -122,6 +122,7 @@ impl Renewed {
         match error {
             // The application may replace the token in time.
             Error::Unauthenticated(_) => Ok((left / RENEWALS_PER_TTL).max(usual).min(left)),
+            // The request itself is at fault, so no retry can succeed.
             _ if error.is_callers() => Err(error),
             _ => Ok(usual.min(left)),
         }

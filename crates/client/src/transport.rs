@@ -61,7 +61,8 @@ const SLEPT_MAX: Duration = Duration::from_secs(30);
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// After a failed connect, calls fail at once for this long instead of connecting again.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// An address counts as taken over once only another cluster has responded there for this long.
+/// If every connection to an address has led to another cluster for this long, the address counts
+/// as belonging to that cluster, and not to a load balancer with one stray backend.
 const TAKEN_OVER_AFTER: Duration = Duration::from_secs(2);
 /// Longest time for which a retry waits for the replacement of the connection that has failed.
 const REDIAL_WAIT_MAX: Duration = Duration::from_millis(250);

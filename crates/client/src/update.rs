@@ -17,7 +17,8 @@ impl Client {
     ///
     /// The function gets the current value, or `None` if the key does not exist. If the key changes
     /// before the write, the function runs again, so it should have no other effects. The key keeps
-    /// its TTL or lease, which requires cluster version 6 if it has one.
+    /// its TTL or lease, which requires cluster version 6 (the feature level that all nodes have
+    /// enabled) if it has one.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -53,6 +54,7 @@ pub struct Update<'a, E> {
 }
 
 impl<E: From<Error>> Update<'_, E> {
+    // These add the builder methods `deadline` and `guard`.
     with_deadline!();
     with_guard!();
 

@@ -25,14 +25,17 @@ pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<(Config, Vec<String>
     if arguments.insecure {
         flags.push(("--insecure", "listen.insecure=true".to_owned()));
     }
+    // The configuration sections that the node crate does not know, with their defaults.
     let mut others = EtcdOptions::defaults();
     others.extend(ConsoleOptions::defaults());
     let sources = Sources {
         file: arguments.config.as_deref().map(read).transpose()?,
         environment: variables(std::env::vars_os())?,
         flags,
+        // The `section.key=value` arguments of `--set`.
         sets: arguments.sets.clone(),
         others,
+        // The memory and file limits to which default sizes are scaled.
         machine: machine::machine(),
     };
     let warnings = sources.warnings();
@@ -45,7 +48,7 @@ pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<(Config, Vec<String>
     Ok((config, warnings))
 }
 
-/// Loads `sources`, and checks the sections of the crates above the node.
+/// Loads `sources`, and checks the sections of the etcd API and the web console.
 fn checked(sources: &Sources) -> Result<Config, String> {
     let config = Config::load(sources).map_err(|error| error.to_string())?;
     EtcdOptions::of(&config.others)
@@ -64,7 +67,7 @@ fn read(path: &Path) -> anyhow::Result<(String, String)> {
 }
 
 /// Returns the variables of `environment` that begin with `HOLDFAST_`. Only those that are
-/// configuration have to be text.
+/// configuration (`HOLDFAST_SECTION__KEY`) have to be text.
 ///
 /// # Errors
 /// Fails if the value of a configuration key is not UTF-8.

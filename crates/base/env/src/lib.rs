@@ -6,12 +6,13 @@
 //!   ([`sim`]) implementations.
 //! * Hooks for tests: deliberate bugs ([`defects`]), coverage of rare states ([`marks`]), limits
 //!   that a simulation shrinks ([`squeeze`]), and fault injection points ([`buggify`]).
-//! * [`lock`]s that show whether a panic happened under one; the reserve of space on copy-on-write
-//!   disks ([`Ballast`]); waits for file descriptors; the [`TokenBucket`] of rate limits.
+//! * [`lock`]s that record whether a thread panicked while it held one; disk space that is reserved
+//!   on copy-on-write file systems ([`Ballast`]); retries while the process is out of file
+//!   descriptors; the [`TokenBucket`] of rate limits.
 //!
 //! Must never know: tokio, what the bytes mean.
 //! Invariants:
-//! * Nothing below `server` and `cli` uses time, files or randomness except through these
+//! * No crate that `server` and `cli` build on uses time, files or randomness except through these
 //!   interfaces.
 //! * A `sync_*` call that returns `Ok` promises durability, nothing less.
 //! * Disks and simulations need the feature `server`, and Linux. The SDK uses only the rest, which

@@ -14,7 +14,9 @@
 //! A *round* is one exchange of messages, such as the heartbeats that confirm a leader for reads. A
 //! *session* deduplicates a client's retries, and *range time* is a range's replicated clock.
 //! *Sums* are key counts stored in tables, and *blob files* hold large values. A *joint* membership
-//! has both the old and the new voters.
+//! has both the old and the new voters. The *map* is the cluster's published list of nodes and
+//! ranges. During its *boot delay*, a restarted voter refuses votes, because it may have granted a
+//! leader lease before.
 //!
 //! Invariants:
 //! * Every name is in [`ALL`], once, with a sentence that says what happened.

@@ -2,7 +2,9 @@
 //!
 //! The *observer* (the CLI or the console) collects one [`Observation`] per node. The assessment
 //! has the health of each node and range (shard), a list of findings, and a one-line verdict. The
-//! *margin* of a range is the number of voters, and the zones, that it can still lose.
+//! *margin* of a range is the number of voters, and the zones, that it can still lose. A *zone* is
+//! a group of nodes that can fail together. The *map* is the cluster's list of nodes, keyspaces and
+//! ranges, and a *finding* is one problem to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,6 +110,7 @@ impl Assessment {
     /// Returns the IDs of the ranges that are not known to accept all writes.
     pub fn unwritable(&self) -> Vec<u64> {
         self.ranges_where(|range| {
+            // `is_blocked`: it rejects clients until a command such as a restore has finished.
             range.availability != Availability::Writable || range.is_blocked()
         })
     }

@@ -4,9 +4,9 @@
 //! observed, a follower's report is used. A *suspended* range rejects all clients, for example
 //! during a restore. Its *margin* is the number of voters, and the zones, that it can still lose.
 //!
-//! `Observations` has the status of each node, if it could be obtained. A node is `Unobserved` if
-//! it runs but its status could not, and *stalled* if it cannot append to its Raft logs. A `View`
-//! is the state of the connections and disks of all nodes.
+//! `Observations` has the status of each node that responded. A node is `Unobserved` if it runs but
+//! its status could not be fetched, and *stalled* if it cannot append to its Raft logs. A `View` is
+//! the state of the connections and disks of all nodes.
 
 use std::collections::BTreeMap;
 
@@ -28,10 +28,10 @@ pub struct RangeHealth {
     pub margin: Option<RangeMargin>,
     /// Whether half of its voters or more are down or have failed.
     pub is_majority_lost: bool,
-    /// The reason why it is suspended although its keyspace is in service, with the remedy.
+    /// The reason why it is suspended although its keyspace is not, with the remedy.
     pub suspension: Option<String>,
-    /// Whether it is suspended because its etcd keyspace was exported. That is intended, and can
-    /// last.
+    /// Whether it is suspended because its keyspace was exported to an etcd snapshot, to move back
+    /// to etcd. That is intended, and can last.
     pub is_exported: bool,
 }
 

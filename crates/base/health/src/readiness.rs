@@ -5,11 +5,12 @@
 
 use holdfast_wire::v1::StatusResponse;
 
-/// The problem of a node whose disk hangs.
+/// The problem of a node whose disk hangs. The *journal* is the node's write-ahead log.
 pub const DISK_HANGS: &str = "the disk is not responding: writes to the journal are stalled";
 
-/// Whether the node passes its readiness check. A *growth warning* says that it is unready only
-/// while its ranges (shards) are still gaining voters.
+/// Whether the node passes its readiness check. `unready` lists the reasons why it does not. One
+/// more reason is reported among the warnings instead, as the *growth warning*: ranges (shards) are
+/// still adding voters.
 pub fn is_ready(status: &StatusResponse) -> bool {
     status.state == "serving"
         && status.unready.is_empty()

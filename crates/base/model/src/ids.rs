@@ -1,6 +1,7 @@
 //! Identifiers as newtypes, so that a node id can never be passed where a replica id is meant.
 //!
-//! A *range* is one shard of a keyspace. It owns a *span*, an arc of the ring of key hashes.
+//! A *range* is one shard of a keyspace. Keys hash to 64-bit *positions* on a *ring*, and each
+//! range owns a *span*, an arc of that ring.
 
 use std::fmt;
 
@@ -79,7 +80,8 @@ id_u64!(
     ""
 );
 id_u64!(
-    /// The number of span changes (splits) of a range; orders map copies of the range.
+    /// A number that increases when a range splits, and so shows which of two descriptions of the
+    /// range is newer.
     RangeEpoch,
     "e"
 );
@@ -102,7 +104,7 @@ id_u128!(
     StoreId
 );
 id_u128!(
-    /// Random identity of an SDK client, under which its sessions are opened.
+    /// Random identity of an SDK client. Ranges deduplicate its retried writes under this id.
     ClientId
 );
 

@@ -1,7 +1,7 @@
 //! The formats that the server and the tool `holdfast etcd` share for a migration from etcd.
 //!
 //! The tool copies etcd's data into a keyspace, and stores its progress there as a *cursor*. The
-//! *cut-over* is the final step, which moves the clients from etcd to the copy.
+//! *cut-over* is the final step, which moves the clients from etcd to that keyspace, the *copy*.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,9 +17,9 @@ const POSITION_OFFSET: usize = 35;
 /// The last phase of a cut-over: the copy is complete, and is about to start serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Switch {
-    /// The time until which the copy confirms lease renewals, in milliseconds of the keyspace's
-    /// replicated clock. It is 0 while the cut-over can roll back, because etcd would not honor
-    /// them.
+    /// The time until which the copy accepts lease renewals, although it serves no reads or writes
+    /// yet, in milliseconds of the keyspace's replicated clock. It is 0 while the cut-over can
+    /// still roll back to etcd, which would not know of these renewals.
     pub renews_until_ms: u64,
 }
 

@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Reset a channel whose receiver counts its polls in `polls`.
+    /// Returns a channel whose receiver counts its polls in `polls`.
     fn channel(polls: &AtomicUsize) -> (mpsc::Sender<u32>, BoxStream<'_, u32>) {
         let (sender, mut receiver) = mpsc::channel(4);
         let items = stream::poll_fn(move |context| {

@@ -1,5 +1,9 @@
 //! Conversions between protobuf messages and the types of `holdfast_model`, such as the cluster map
 //! and its nodes, keyspaces and ranges. Conversions from messages validate the fields.
+//!
+//! The *cluster map* is the routing table, and a *range* is a shard of a keyspace. Among the
+//! settings of a keyspace, `History` is the retention of old versions, `Compaction` is the LSM
+//! strategy, and `Splits` says whether its ranges split never, on request or automatically.
 
 use std::time::Duration;
 

@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 
 use crate::v1::{ErrorCode, ErrorInfo};
 
-/// The metadata key that marks the error of a suspended keyspace in the etcd API, whose errors have
-/// no details.
+/// The metadata key that marks the error of a suspended keyspace (one that rejects all clients) in
+/// the etcd API, whose errors have no details.
 pub const SUSPENDED_KEY: &str = "holdfast-suspended";
 const TYPE_URL: &str = "type.googleapis.com/holdfast.v1.ErrorInfo";
 

@@ -3,7 +3,9 @@
 //! A *schedule* is a named series of backups, which only one process (its *runner*) takes; others
 //! stand by. A *cut* is the consistent state that a backup captures. A *salvage* is a backup taken
 //! without a quorum. Verification yields a *verdict* for each backup, and a *fault* for each
-//! corrupt or missing object.
+//! corrupt or missing object. A backup is *sound* if neither it nor one that it depends on has a
+//! fault. A *tenant* is an etcd keyspace with its own CA, and a *span* is the data of one range
+//! (shard).
 
 use holdfast_backup::create::{Created, Event, Observer};
 use holdfast_backup::format::{Summary, format_time};
@@ -52,6 +54,7 @@ impl Observer for Log {
             Event::Running => {
                 self.line("running", &format!("running schedule {schedule}"), json!({}));
             }
+            // Not logged: the start of an incremental backup, and a request to another runner.
             Event::Started { full_because: None, .. } | Event::Asked { .. } => {}
             Event::Started { id, full_because: Some(reason) } => {
                 let text = format!("creating full backup {id}, because {reason}");

@@ -52,10 +52,12 @@ pub async fn cluster(cli: &Cli, catalog: &Catalog) {
 }
 
 /// Applies the profile (the user's configuration file). If its settings are unusable, the command
-/// runs without endpoints, and so reports nothing.
+/// runs without endpoints, and so reports nothing. `names_endpoints` says that the user has given
+/// the endpoints, so the profile does not replace them.
 pub fn configure(cli: &mut Cli, names_endpoints: bool) {
     let is_complete = profile::complete(cli, names_endpoints).is_ok();
-    // Taken, because otherwise a certificate that cannot be read would fail the command.
+    // The TLS files are removed from `cli` and loaded here, because otherwise an unreadable
+    // certificate would fail the command.
     let tls = cli.tls.take();
     if !is_complete || tls.is_some_and(|files| network::encrypt(&files).is_err()) {
         cli.endpoints.clear();

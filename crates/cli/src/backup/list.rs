@@ -107,6 +107,7 @@ fn chains(catalog: &Catalog, shows_all: bool) -> String {
     let count = counted(catalog.backups().len(), "backup");
     let mut text = format!("cluster {}: {count}\n", catalog.cluster());
     for backups in catalog.chains().values() {
+        // "restores" is the period from a backup's first cut to its last, and "times" their number.
         let mut table = Table::new(["backup", "kind", "restores", "times", "size", "state"]);
         let hidden = SHOWN_AT_EACH_END..backups.len().saturating_sub(SHOWN_AT_EACH_END);
         let hidden = if shows_all || hidden.len() < 2 { 0..0 } else { hidden };

@@ -1,7 +1,8 @@
 //! The grammar of `holdfast etcd`. Doc comments are the help text.
 //!
 //! A *suspended* keyspace rejects all clients. In a cut-over, the *switch* is the step that stops
-//! etcd and points its addresses at Holdfast.
+//! etcd and points its addresses at Holdfast. A *keyspace* appears to etcd's clients as one etcd
+//! cluster, and a *tenant* is a keyspace with its own CA.
 
 use std::path::PathBuf;
 use std::time::Duration;

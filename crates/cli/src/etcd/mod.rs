@@ -1,8 +1,9 @@
 //! `holdfast etcd`: migration from etcd, and back.
 //!
 //! `import` and `export` use snapshot files. `follow` keeps a copy of a running etcd up to date,
-//! and `cut-over` replaces etcd with that copy. The `holdfast-migrate` crate does the work; these
-//! modules parse the arguments, ask for confirmation and print the results.
+//! and `cut-over` replaces etcd with that copy, which is a Holdfast keyspace. The
+//! `holdfast-migrate` crate does the work; these modules parse the arguments, ask for confirmation
+//! and print the results.
 
 pub mod args;
 mod connect;

@@ -1,6 +1,8 @@
 //! Shows the progress of a migration from etcd: as one changing line on a terminal, or as a log.
 //!
-//! The *switch* is the step in which etcd is stopped and its addresses are pointed at Holdfast.
+//! The *copy* is the Holdfast keyspace that gets etcd's data. It is loaded from a snapshot, and
+//! then *follows* etcd's changes. The *switch* is the step in which etcd is stopped and its
+//! addresses are pointed at Holdfast.
 
 use std::cell::Cell;
 use std::mem::{Discriminant, discriminant};

@@ -1,7 +1,7 @@
 //! `holdfast etcd import` and `holdfast etcd export`, which read and write etcd snapshot files.
 //!
-//! Each prints a *plan* for the user to confirm where needed. A *suspended* keyspace rejects all
-//! clients.
+//! Each prints a *plan*, a description of what it will do, if the user has to confirm that. A
+//! *suspended* keyspace rejects all clients.
 //!
 //! The *runner ID* is a random number that distinguishes this process from concurrent commands on
 //! the keyspace.
@@ -41,6 +41,7 @@ pub fn open(path: &Path, may_lack_hash: bool) -> Result<Snapshot> {
 }
 
 /// Runs `holdfast etcd import`. With `is_exact`, revisions continue from that of the snapshot.
+/// Otherwise they jump far ahead, past any that etcd's clients may have seen since.
 pub async fn import(
     cli: &Cli,
     keyspace: &ClusterKeyspace,
@@ -92,6 +93,8 @@ pub async fn import(
     report(cli, &document, &format!("imported {keys}; keyspace {name} is at revision {revision}"))
 }
 
+/// Returns warnings about changes that are `superseded` by another of the same key and revision,
+/// and about `orphans`, the keys whose lease is missing from the snapshot.
 fn warnings(contents: &Contents) -> Vec<String> {
     let superseded = format!(
         "the history will lack {} that a later change in the same revision replaces",

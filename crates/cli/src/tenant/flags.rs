@@ -1,7 +1,8 @@
 //! Builds the flags with which kube-apiserver and etcdctl connect to a tenant's keyspace.
 //!
-//! A *tenant* is an etcd keyspace with its own CA. If it has *server names*, its clients dial these
-//! and get the tenant's server certificate. Otherwise they dial the nodes' addresses.
+//! A *tenant* is an etcd keyspace (a set of keys that clients see as one etcd cluster) with its own
+//! CA. If it has *server names*, its clients dial these and get the tenant's server certificate.
+//! Otherwise they dial the nodes' addresses.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf, absolute};
@@ -24,7 +25,9 @@ pub struct Flags {
     /// In the order of [`Names`]. `None` stands for a file that only the tenant has.
     values: [Option<String>; 4],
     has_server_names: bool,
-    /// The reason why clients cannot be given the file with the server certificate's CA.
+    /// The reason why clients cannot use the user's file with the server certificate's CA: it has a
+    /// private key, a byte order mark or an encoding other than UTF-8, or can be read only once.
+    /// They then need a *plain* copy, a regular UTF-8 file with only the certificates.
     obstacle: Option<String>,
 }
 
@@ -44,6 +47,8 @@ impl Flags {
             client_ca = Some(PemFile::read(&path)?);
         }
         let has_server_names = !tenant.server_names.is_empty();
+        // The CA of the client certificates also verifies the server, if it has issued that
+        // certificate.
         let issuer =
             client_ca.filter(|ca| has_server_names && ca.has_issuer_of(&tenant.certificate));
         let (file, obstacle) = match issuer.as_ref().map(PemFile::for_clients).transpose() {

@@ -1,6 +1,7 @@
 //! `holdfast tenant`: etcd keyspaces whose clients have their own CA.
 //!
-//! A tenant and its keyspace are changed by separate requests. Each command validates the tenant
+//! A *keyspace* is a named set of keys. A *tenant* is the record that binds a CA to the keyspace of
+//! the same name. The two are changed by separate requests. Each command validates the tenant
 //! before it changes either, and orders its steps so that running it again completes it.
 //!
 //! A tenant's *access* is the settings of its connections (server names, CAs and certificates), and
@@ -27,11 +28,13 @@ use crate::{auth, session};
 
 /// A snapshot of the cluster's tenants, roles, keyspaces and nodes.
 struct ClusterState {
-    /// The SDK handle for low-level administrative requests, which also lists users and tenants.
+    /// The SDK handle that backups use. It also has the requests that list tenants and keyspaces.
     requests: Backups,
     tenants: Vec<v1::Tenant>,
+    /// The names of the most recently removed tenants.
     removed_tenants: Vec<String>,
     roles: Vec<v1::Role>,
+    /// The cluster's nodes, keyspaces and shards.
     map: v1::MapResponse,
 }
 

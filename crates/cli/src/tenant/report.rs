@@ -1,7 +1,8 @@
 //! `holdfast tenant list` and `show`, and the text and JSON forms of a tenant.
 //!
 //! A tenant is an etcd keyspace with its own CA. A [`ClusterState`] lists the tenants and
-//! keyspaces.
+//! keyspaces. Among a tenant's settings, *history* is the retention of old versions, and *server
+//! names* are the TLS names (SNI) that its clients dial.
 
 use anyhow::Result;
 use holdfast_backup::format::format_time;
@@ -117,9 +118,11 @@ fn other_limits(cluster: &ClusterState, tenant: &Tenant) -> String {
 fn state(cluster: &ClusterState, tenant: &Tenant) -> &'static str {
     match cluster.keyspace(&tenant.name) {
         None => "no_keyspace",
-        // The keyspace with the tenant's name belongs to another owner.
+        // The keyspace of this name holds the data of another tenant that had the name.
         Some(keyspace) if warnings::is_foreign(keyspace, tenant) => "no_keyspace",
+        // The server certificate's key is missing, as after a restore from an unencrypted backup.
         Some(_) if tenant.lacks_private_key => "needs_key",
+        // The keyspace rejects all clients, as during a restore.
         Some(keyspace) if keyspace.suspended => "suspended",
         Some(_) => "active",
     }

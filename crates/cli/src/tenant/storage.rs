@@ -89,13 +89,14 @@ pub async fn is_as_created(
     if existing != Existing::Empty {
         return Ok(false);
     }
-    // An empty keyspace can still have deleted keys in its history.
-    // The response has the current revision in `upto`, and times of deletions in `timeline`.
+    // An empty keyspace may have had keys that were deleted. The response to a backup read has the
+    // current revision in `upto`. Its `timeline` has *time marks*: each says that all deletions up
+    // to its `revision` happened by `before_wall_ms`.
     let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
     let read = requests.read(read).await?;
-    // The keyspace is unused if it is still at its first revision. After a restore, new keyspaces
-    // begin at a high revision, so also accept a time mark (a revision with the time before it) at
-    // the current revision whose time is 0, which means that nothing was deleted so far.
+    // The keyspace is unused if it is still at its first revision. But after a restore, new
+    // keyspaces begin at a high revision. So also accept a mark at the current revision with the
+    // time 0, which means that nothing was deleted so far.
     let is_undeleted = |mark: &v1::TimeMark| mark.revision >= read.upto && mark.before_wall_ms == 0;
     Ok(read.upto <= 1 || read.timeline.iter().flat_map(|all| &all.marks).any(is_undeleted))
 }

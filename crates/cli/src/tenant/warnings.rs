@@ -1,8 +1,12 @@
 //! Warnings about tenants whose clients cannot connect, now or soon.
 //!
-//! A *tenant* is a CA whose clients can access only the etcd keyspace of the same name. That
-//! keyspace records the tenant as its *owner*. Nodes recognize a tenant's connections by the
-//! *server name* that they dial, by a dedicated port, or else by their client certificate.
+//! A *tenant* is an etcd keyspace of the same name with its own CA, whose clients can access
+//! nothing else. A name can be reused, so the keyspace records whose data it holds: its *owner*.
+//! Nodes recognize a tenant's connections by the *server name* (TLS SNI) that they dial, by a
+//! dedicated port, or else by their client certificate.
+//!
+//! `ClusterState` is the tenants and the *map* (the nodes and keyspaces), as fetched from the
+//! cluster. `listed` formats names as "tenants a, b", and returns `None` if there are none.
 
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
@@ -117,6 +121,7 @@ pub(super) async fn print_for_change(
                     trust that CA; issue a new certificate with --ca-key";
         warnings.push(text.into());
     }
+    // The certificates that the old lists revoke, and the new ones do not.
     let count = readmitted(&before.revoked, revoked);
     if count > 0 {
         warnings.push(format!(

@@ -38,7 +38,7 @@ const RENEWALS_AT_ONCE: usize = 8;
 /// Maximum number of idle sessions that are kept alive. Each renewal is a log entry that wakes its
 /// range, so a client with more of them lets them expire, and opens new ones on demand.
 const IDLE_SESSIONS_MAX: usize = 1_024;
-/// Interval at which idle sessions are renewed; they expire after 15 minutes of range time.
+/// Interval at which idle sessions are renewed; they expire after 15 minutes by the range's clock.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(240);
 /// The interval in use. Simulations may shorten it, independently of the ranges' session timeout.
 fn renewal_interval() -> Duration {
@@ -55,8 +55,9 @@ pub(super) async fn renew_sessions(client: Weak<Inner>, stop: Stop) {
 
 impl Inner {
     /// Assigns sequence numbers to `count` operations in the session of the range of `target`.
-    /// Returns that range and a [`Ticket`] that holds the numbers, or `None` in direct mode, which
-    /// does not route. The numbers are valid only for keys in the range's span.
+    /// Returns that range and a [`Ticket`] that holds the numbers, or `None` in *direct mode*,
+    /// where the client sends all requests to one endpoint without routing. The numbers are valid
+    /// only for keys in the range's span.
     ///
     /// # Errors
     /// As [`Inner::session`].

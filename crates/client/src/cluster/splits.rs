@@ -1,7 +1,8 @@
 //! Cluster administration: the split settings of a keyspace, manual splits, and their progress.
 //!
 //! A *range* is a shard that owns a *span* (interval) of key hashes. A split halves that span, and
-//! increases the range's *epoch*.
+//! increases the range's *epoch*. A *keyspace* is a named set of keys, which is divided into
+//! ranges. The *cluster map* lists them all.
 
 use holdfast_model::{KeyspaceDescriptor, RangeEpoch, RangeId, Splits};
 use holdfast_wire::v1;
@@ -35,7 +36,9 @@ pub struct Split {
     pub epoch: RangeEpoch,
     /// The range that takes the upper half, or `None` if the split has not begun.
     pub child: Option<RangeId>,
-    /// The reason: `manual`, `ranges`, `size`, `nodes` or `load`.
+    /// The reason: `manual` (an operator's request), `ranges` (the keyspace has fewer than
+    /// requested), `size` (its files are too large), `nodes` (it is too large to spread evenly over
+    /// the nodes) or `load` (it keeps one thread busy while another is idle).
     pub cause: String,
     /// The time of the request or decision, in milliseconds since the Unix epoch.
     pub since_ms: u64,
@@ -46,7 +49,8 @@ impl Cluster {
     /// keyspace `default` that [`Cluster::init`] creates.
     ///
     /// By default, a keyspace that is created with a number of ranges keeps them. Any other one
-    /// starts with one range and [`Splits::Auto`], if the cluster and its kind allow that.
+    /// starts with one range and [`Splits::Auto`], if the cluster's version and the keyspace's kind
+    /// allow splits.
     #[must_use]
     pub fn splits(mut self, splits: Splits) -> Self {
         self.splitting.splits = Some(splits);
@@ -122,7 +126,8 @@ impl Cluster {
         response.split.map(Split::from).ok_or_else(|| unreadable("no split"))
     }
 
-    /// Returns the same as [`Cluster::moves`], and the splits that are requested or in progress.
+    /// Returns the replica moves between nodes, as [`Cluster::moves`] does, and the splits that are
+    /// requested or in progress.
     ///
     /// # Errors
     /// See [`Cluster::moves`].

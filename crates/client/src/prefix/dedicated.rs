@@ -5,14 +5,15 @@
 //! *epoch*.
 //!
 //! A deletion usually reaches all ranges, so it needs one client id that has a session in all of
-//! them. The client's regular id changes with the first write to the child of a split. During a
-//! series of splits, there may never be enough time to open it everywhere.
+//! them. The client's regular id does not suit: the client replaces it when it first writes to the
+//! child of a split. During a series of splits, it may never stay the same long enough to be opened
+//! everywhere.
 //!
 //! A dedicated id is used for this one step only, so a child can safely inherit its session. Once
 //! opened, the session is therefore valid in the whole span, however often that splits.
 //!
 //! A *step* is one request of the deletion. A `Ticket` holds its sequence number, and a `Limit` is
-//! its time limit.
+//! its time limit. The client's *routes* (`cache`) are its copy of the list of ranges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,8 +60,8 @@ impl Client {
                 continue;
             }
             let Some(ticket) = self.inner.sessions.begin_now(&session, 1) else { break };
-            // If the client gives up on the deletion, its next write to each range first makes that
-            // range reject this sequence number.
+            // Ties the session to each range. If the client gives up on the deletion, its next
+            // write to a range then first makes that range reject this sequence number.
             ranges.iter().for_each(|range| range.state.session.adopt(&session));
             // If a range has split meanwhile, release the unused number and wait for the new
             // routes.

@@ -1,9 +1,13 @@
 //! The sessions that a range (shard) has inherited from its parent in a split.
 //!
-//! A *session* lets a range deduplicate a client's writes by their sequence numbers. Its *window*
-//! lists the numbers in flight, and the lowest of them is the *watermark*: the range rejects lower
-//! numbers. An operation is *abandoned* if the client has stopped waiting for it, and *fenced* once
-//! the range has received a watermark above it. A *generation* numbers the client's successive ids.
+//! Terms:
+//! * A *session* lets a range deduplicate a client's writes by their sequence numbers. It is
+//!   identified by a client id, and a *generation* numbers the client's successive ids.
+//! * Its *window* lists the numbers in flight. The lowest is the *watermark*, which the client
+//!   sends along. The range forgets the results below it, and rejects such numbers.
+//! * An operation is *abandoned* if the client has stopped waiting for it. It is *fenced* once the
+//!   range has received a watermark above it, so that it cannot run late.
+//! * A range's *span* is its interval of key hashes, and its *epoch* increases with each split.
 //!
 //! When a split moves a key to the child, an operation in flight keeps its session and sequence
 //! number, and its window stays with the parent. New operations on the child use another client id.
@@ -12,8 +16,7 @@
 //!
 //! `RangeSessions` has this client's sessions in one range: the `current` one, and the `earlier`
 //! ones, which were `replaced` by a new id or `inherited`. Its `generation_min` is the lowest
-//! generation that the range may open. A range's *span* is its interval of key hashes, and its
-//! *epoch* increases with each split.
+//! generation that the range may open.
 //!
 //! Invariants:
 //! * A child opens no id under which this client has numbered operations in an ancestor.
@@ -72,6 +75,7 @@ impl RangeSessions {
             // This locks the window, so any session with a numbered operation is seen as open
             // below.
             inherited.extend(Inherited::of(session));
+            // A session that was opened before the split also exists in the child.
             if session.opened.get().is_some_and(|opened| *opened <= epoch) {
                 generation_min = generation_min.max(session.identity.generation + 1);
             }
@@ -81,7 +85,8 @@ impl RangeSessions {
         self.earlier.lock().inherited.append(&mut inherited);
     }
 
-    /// Records that the present operations of `session`, which belongs to no range, may run here.
+    /// Records that the present operations of `session` may run here. It belongs to no single
+    /// range, because it numbers a deletion that is sent to several.
     pub(crate) fn adopt(&self, session: &Arc<RangeSession>) {
         let mut earlier = self.earlier.lock();
         earlier.inherited.retain(Inherited::may_execute);

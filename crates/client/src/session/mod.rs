@@ -14,8 +14,9 @@
 //! For example, writes 5 and 6 are in flight, so both carry watermark 5. Write 6 succeeds, and
 //! write 5 is abandoned. Write 7 then carries watermark 7, which fences a delayed copy of write 5.
 //!
-//! A *replacement* gives the name of a keyspace to another one. In a split, the new range
-//! *inherits* the sessions of the old one. `RangeSessions` has this client's sessions in one range.
+//! A *replacement* gives the name of a keyspace to another one, as in a restore. An operation is
+//! *unanswered* until its response arrives. In a split, the new range *inherits* the sessions of
+//! the old one. `RangeSessions` has this client's sessions in one range.
 //!
 //! Owns: the client id, the numbers of operations, the watermark of every range.
 //! Invariants:
@@ -72,8 +73,8 @@ impl Identity {
 pub(crate) struct Sessions {
     identity: ArcSwap<Identity>,
     next_seq: AtomicU64,
-    /// The number of dropped ranges with unanswered operations that [`Sessions::renew_after`] has
-    /// handled.
+    /// The number of *departures* that [`Sessions::renew_after`] has handled. A departure is a
+    /// range that left the cluster map while an operation in it was unanswered.
     departures: AtomicU64,
     entropy: Arc<dyn Entropy>,
     /// Held only while a range's session or the identity is replaced.

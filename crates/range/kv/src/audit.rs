@@ -5,8 +5,11 @@
 //! *part* is the prepared work of another range. A step is reported whenever a replica applies it,
 //! so an observer sees each step several times.
 //!
-//! Invariant: outside a simulation, a report does nothing. It costs one thread-local read, as does
-//! the check whether the stricter assertions of apply are enabled.
+//! The same thread-local also enables expensive assertions in the state machine; see
+//! `checks_invariants`.
+//!
+//! Invariant: outside a simulation, a report does nothing. It costs one thread-local read, and so
+//! does `checks_invariants`.
 
 use std::cell::RefCell;
 
@@ -22,9 +25,10 @@ pub enum Step {
     Decided {
         /// The chosen branch.
         branch: Option<bool>,
-        /// For each part, a position on the hash ring that its range owns.
+        /// For each part, a key hash that its range owns, by which the range is found even after
+        /// splits.
         parts: Vec<u64>,
-        /// The ID of the client's session, and the number of the request.
+        /// The client ID and the sequence number by which a retry of the request is deduplicated.
         session: Option<(u128, u64)>,
     },
     /// A stored part ran this branch, and was deleted.
@@ -40,7 +44,7 @@ pub enum Step {
 pub struct Applied {
     /// The ID of the attempt.
     pub attempt: u128,
-    /// The arc of the hash ring that the range owned at that entry.
+    /// The interval of key hashes that the range owned at that entry.
     pub span: Span,
     /// The index of the entry.
     pub index: u64,

@@ -1,9 +1,13 @@
 //! The replicated state that a range (one shard) has for backups and restores.
 //!
 //! A backup reads a *cut*, which is one revision of each range. A *kept mark* protects the history
-//! from that revision on against compaction, so that the backup and its next increment can read it.
-//! During a restore, the range is *suspended*: it rejects clients and accepts imports. *Range time*
-//! is the replicated clock that log entries carry.
+//! from that revision on against compaction, so that this backup and the next incremental one can
+//! read it. During a restore, the range is *suspended*: it rejects clients and accepts *imports*,
+//! the commands that load restored keys, leases and users. *Range time* is the replicated clock
+//! that log entries carry.
+//!
+//! A *recovery* rebuilds a range that has lost its majority. Restores and recoveries raise the
+//! range's revision, so that revisions which clients have seen are not used again.
 //!
 //! Invariants:
 //! * A mark is kept at the current revision, which is never below the compacted one. So the oldest
@@ -54,7 +58,8 @@ pub(crate) struct BackupState {
     /// A revision at which the range was known never to have stored a deletion.
     #[prost(uint64, tag = "6")]
     pub undeleted_revision: u64,
-    /// Whether auth records have been imported since the range was suspended.
+    /// Whether the users or roles of an etcd keyspace have been imported since the range was
+    /// suspended.
     #[prost(bool, tag = "7")]
     pub has_imported_users: bool,
     /// Leases and locks have a *generation*: the value of this field when a lease was granted, or a

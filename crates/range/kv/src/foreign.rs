@@ -11,6 +11,10 @@
 //! | lease | of the lease, also for its attachments |
 //! | expiry | of the entry's subject; none for a session |
 //! | session, meta | none: both halves keep them |
+//!
+//! The *attachments* of a lease are the records that list its keys and locks. The *subject* of an
+//! expiry entry is the key, lease, lock or client session that expires. The ID of a lease contains
+//! its position. `meta` holds the state of the range as a whole.
 
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Span, position};

@@ -12,18 +12,22 @@
 //! It leaves out what may differ between replicas with the same state:
 //! * old versions, and the records of the other half of a split, which compaction drops at any
 //!   time;
-//! * the sequence numbers of internal records, and the division of session results into chunks;
+//! * the sequence numbers of internal records, and how session results are grouped into stored
+//!   records (*chunks*);
 //! * the log position of the state.
 //!
-//! `Published` is the state that is kept in memory, such as the configuration and the users. A
-//! *read point* identifies a state by its revision, log index and replicated clock.
+//! The *clock* is the replicated time by which keys expire. The *backup state* says which revisions
+//! are retained for backups, and whether a restore is in progress. `Published` is the state that is
+//! kept in memory, such as the configuration and the users. A *read point* identifies a state by
+//! its revision, log index and replicated clock.
 //!
 //! Terms:
 //! * A *family* is a column family of the storage engine.
 //! * *History marks* are samples of the revision at past times. `deletions` has the approximate
 //!   wall times of past deletions.
 //! * The `Lineage` is the origin of the range and its latest split.
-//! * The *obstacles* to a split (`loose`) are leases and transactions whose keys it could separate.
+//! * The *obstacles* to a split (`loose`) are leases and transactions whose keys have hashes so far
+//!   apart that a split could put them into different ranges.
 //! * A *part* is a prepared share of a transaction across ranges, and a *decision* records a
 //!   commit.
 //! * A *session* stores the results of a client's writes, to deduplicate retries. Its `watermark`
@@ -96,6 +100,7 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     if !published.alarms.is_empty() {
         field(hash, &AlarmsRecord::of(&published.alarms).encode_to_vec());
     }
+    // `is_fresh`: users and roles were never changed.
     if !published.auth.is_fresh() {
         users(hash, &published.auth);
     }
@@ -108,7 +113,7 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     if published.lineage != Lineage::default() {
         field(hash, &published.lineage.to_record().encode_to_vec());
     }
-    // The leases and transactions that a split could break.
+    // The obstacles to a split.
     if let Some(loose) = published.loose.to_record() {
         field(hash, &loose.encode_to_vec());
     }

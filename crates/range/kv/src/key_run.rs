@@ -13,8 +13,9 @@ use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 
 use crate::{Event, EventKind, Previous};
 
-/// Maximum number of changes of a revision for which a watch gets separate events. It covers every
-/// request within the default limits.
+/// Maximum number of changes of a revision for which a watch gets one event per key. Beyond it,
+/// deletions are *packed*: one event holds a run. Only a keyspace that has raised the default limit
+/// of 100,000 deleted keys per request exceeds it.
 pub const UNPACKED_EVENTS_MAX: usize = RANGE_DELETE_KEYS_MAX + 5_000;
 
 /// Keys in ascending order. Clones and slices share their memory.
@@ -33,7 +34,7 @@ impl KeyRun {
         self.indexes.len()
     }
 
-    /// The size of the keys in byte budgets.
+    /// The memory that the keys count for in the limits of watch buffers, bytes.
     pub fn weight(&self) -> usize {
         let bytes = self.offset(self.indexes.end) - self.offset(self.indexes.start);
         bytes + self.count() * size_of::<usize>()

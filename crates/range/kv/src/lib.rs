@@ -24,21 +24,24 @@
 //! returns the outcome and a watch event.
 //!
 //! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTLs,
-//! leases, locks with fencing tokens, client sessions, history, watch events, users and their
-//! permissions, the size of live data, backup reads and imports, splits, the range's side of
-//! two-phase commit, and the layout of all this in the engine.
+//! leases, locks with fencing tokens, client sessions (which deduplicate retries), history, watch
+//! events, users and their permissions, the size of live data, backup reads and imports, splits,
+//! the range's side of two-phase commit, and the layout of all this in the engine.
 //! Must never know: openraft, tonic, a wall clock, randomness, floating point, the network.
 //! Invariants:
 //! * The state after an entry depends only on the entries up to it: not on how they were divided
 //!   among `apply` calls, what is cached, or what compaction has dropped.
 //! * All changes of one `apply` call form one atomic engine batch.
-//! * The revision grows by one for every transaction that changes something. Otherwise only an
-//!   import or an advance raises it.
+//! * The revision grows by one for every transaction that changes something. Otherwise only two
+//!   commands of a restore raise it: `Import`, which loads data, and `Advance`, which skips ahead.
 //! * Range time never decreases, and only the timestamps of entries make something expire.
 //! * A mutation in a session is executed at most once. Its result is stored until the client
-//!   acknowledges it by raising the session's watermark.
-//! * A range that was never configured serves nothing, and no range serves a key outside its span.
-//! * No result and no digest depends on whether a record outside the span is still stored.
+//!   acknowledges it by raising the session's *watermark*, the lowest sequence number that it still
+//!   waits for.
+//! * A range that has not yet applied `Configure`, which sets its span, serves nothing, and no
+//!   range serves a key outside its span.
+//! * No result and no *digest* (a hash by which replicas are compared) depends on whether a record
+//!   outside the span is still stored.
 //! Source: the exactly-once table follows Raft thesis §6.3; revisions follow etcd's data model.
 
 mod apply;

@@ -4,6 +4,8 @@
 //! A *read point* identifies a state by its revision, log index and *range time*, the replicated
 //! clock that entries carry.
 //!
+//! A *session* is the record with which a client's retried writes are deduplicated.
+//!
 //! A *range* is the shard that the state machine belongs to. A transaction across ranges uses
 //! two-phase commit: each participant stores its prepared steps as a *part*, and the coordinating
 //! range stores the commit *decision*.
@@ -76,7 +78,7 @@ pub struct ApplyResult {
     pub config: Option<RangeConfig>,
     /// The compacted revision, if an entry moved it.
     pub compacted: Option<Revision>,
-    /// Whether an entry made the range (the shard) reject clients, or raised its revision, as a
+    /// Whether an entry made the range reject all clients, or made its revision jump forward, as a
     /// restore does. All watches must end then, and no events up to `point` may be served from
     /// memory, because a restore emits none.
     pub ends_watches: bool,
@@ -90,8 +92,8 @@ pub struct ApplyResult {
     pub has_new_decisions: bool,
     /// Whether an entry deleted a decision.
     pub has_ended_decisions: bool,
-    /// The earliest range time at which anything that these entries added or resumed may expire;
-    /// `None` if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
+    /// The earliest range time at which a key, lease, lock or session may expire because of these
+    /// entries; `None` if none can. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
     pub due_ms: Option<u64>,
     /// The same for leases, locks and sessions only. See
     /// [`Reader::next_urgent_due_ms`](crate::Reader::next_urgent_due_ms).

@@ -2,15 +2,15 @@
 //!
 //! Keys and leases have *positions* on a hash ring, and a range owns a *span* of it. An
 //! *attachment*, a key or lock that belongs to a lease, must stay in the same range as its lease.
-//! It is *loose* if the two positions differ in their upper 32 bits, because a split could then
-//! separate them.
+//! It is *loose* if a split could separate the two. That is the case if their positions differ in
+//! the upper 32 bits, which are all that a lease ID stores of its position.
 //!
-//! A keyspace that may split behaves like one with eight fixed ranges, each of which owns an
-//! *eighth* of the ring. It therefore accepts any attachment within the lease's eighth. Loose
-//! attachments are counted per eighth. The first three levels of splits fall between eighths and
-//! separate nothing, and each half then knows its own counts without a scan. For example, a range
-//! with eighths 0 and 1 can split despite a loose attachment in eighth 1. The new range with only
-//! eighth 1 cannot split until that attachment is gone.
+//! A keyspace without splits has eight ranges by default, each of which owns an *eighth* of the
+//! ring. One that may split behaves the same, and so accepts any attachment within the lease's
+//! eighth. Loose attachments are counted per eighth. The first three levels of splits fall between
+//! eighths and separate nothing, and each half then knows its own counts without a scan. For
+//! example, a range with eighths 0 and 1 can split despite a loose attachment in eighth 1. The new
+//! range with only eighth 1 cannot split until that attachment is gone.
 //!
 //! A transaction is loose if the positions of its keys differ in the same way. The range cannot
 //! know whether a client will send it again, so it flags its eighth until a split divides that

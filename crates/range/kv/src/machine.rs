@@ -54,8 +54,9 @@ const UNINDEXED_MAX: u64 = 4_096;
 /// The first state of the new range (the *child*) in a split, relative to the state of its parent.
 pub struct Seed {
     pub split: Split,
-    /// The records that turn the parent's state just before the split into the child's. They put
-    /// its applied position and its membership at the split's index, with term and leader 0.
+    /// The writes that turn the parent's state just before the split into the child's. They record
+    /// the child's last applied entry and its membership at the split's log index, with term 0 and
+    /// leader 0.
     pub batch: Batch,
     /// The child's first read point.
     pub point: ReadPoint,
@@ -66,6 +67,7 @@ pub struct Seed {
 /// `apply` is called by one task; readers are cloned from it and run concurrently.
 pub struct StateMachine {
     engine: Arc<Engine>,
+    /// The state that readers see, including the published copy.
     shared: Arc<SharedState>,
     /// The last applied log position, and the last durable one.
     progress: Progress,
@@ -81,7 +83,7 @@ pub struct StateMachine {
     /// Number of scans that were started to measure the live data (the newest version of each key).
     /// It identifies the latest one.
     counts_begun: u64,
-    /// Whether such a scan has finished since the last entry.
+    /// Whether such a scan has finished since the last entry, so that its result is not stored yet.
     has_unstored_count: bool,
     /// Whether an apply or a reload failed half-way, so that the machine must be reopened.
     poisoned: bool,
@@ -117,8 +119,9 @@ impl StateMachine {
     /// installed. Otherwise readers would briefly apply the old span to the snapshot's state.
     pub fn withdraw(&self) {
         self.shared.published.store(Arc::new(Published::withdrawn()));
-        // `parts` are this range's shares of prepared cross-range transactions, which are unknown
-        // meanwhile. The expiry index is valid from revision `indexed_since` on, so now for none.
+        // Until the snapshot is loaded, readers must rely neither on the list of prepared
+        // cross-range transactions (`parts`) nor on the expiry index. They use that index only for
+        // revisions from `indexed_since` on.
         self.shared.parts.show(None);
         self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
     }

@@ -27,7 +27,7 @@ pub enum Outcome {
     Txn(TxnOutcome),
     /// A part of a transaction was prepared, and this is its vote.
     Voted(Box<Vote>),
-    /// The decision of an attempt: whether its compares held, or `None` for an abort.
+    /// The commit decision of an attempt: whether its compares held, or `None` for an abort.
     Resolved(Option<bool>),
     /// An etcd transaction ran.
     Etcd(EtcdOutcome),
@@ -37,7 +37,8 @@ pub enum Outcome {
     Renewed(Vec<Renewal>),
     /// A lock operation was applied.
     Lock(LockOutcome),
-    /// A session was opened, kept alive or closed.
+    /// A session, with which the range recognizes a client's retries, was opened, kept alive or
+    /// closed.
     Session {
         /// Idle range time after which the session ends, milliseconds; 0 after a close.
         idle_max_ms: u64,
@@ -62,11 +63,11 @@ pub enum Outcome {
     Configured(RangeConfig),
     /// The range gave the upper half of its span (its interval of key hashes) to a new range.
     Split {
-        /// The epoch of both halves.
+        /// The epoch of both halves, which increases with each split.
         epoch: RangeEpoch,
     },
-    /// The state at a `Mark`, which records the range's revision for a backup, or at a
-    /// `ReleaseMarks`.
+    /// The state at a `Mark` command, which can retain the history from this revision on for a
+    /// backup, or at `ReleaseMarks`, which ends such a retention.
     Marked {
         /// The range's revision at this command.
         revision: Revision,
@@ -82,12 +83,12 @@ pub enum Outcome {
         /// key, although the transaction that relies on it may still commit.
         has_overdue_part: bool,
     },
-    /// The state of the range after a command of a restore (`Suspend`, `Import`, `Advance` or
-    /// `Resume`), which may have been ignored.
+    /// The state of the range after a command of a restore, which may have been ignored: `Suspend`
+    /// (stop serving clients), `Import` (add data), `Advance` (raise the revision) or `Resume`.
     Filled {
         /// Whether the range is suspended: it rejects clients, and accepts imports.
         suspended: bool,
-        /// The cursor of the last import.
+        /// The progress marker that the last import has stored.
         cursor: Bytes,
         /// The range's revision.
         revision: Revision,
@@ -110,13 +111,14 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
-/// A lease, for the comparison with its copy in another keyspace.
+/// A summary of a lease. A restore compares it with the lease's copy in another keyspace, to find
+/// out whether it is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseDigest {
     pub id: LeaseId,
     /// A hash of its locks, and of its keys with their revisions; 0 if it has none.
     pub attached: u64,
-    /// Whether it can no longer be renewed.
+    /// Whether a restore or a recovery has invalidated it, so that it cannot be renewed.
     pub is_stale: bool,
 }
 

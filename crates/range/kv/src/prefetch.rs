@@ -8,8 +8,8 @@
 //! If the version is cold, a blocking thread reads both.
 //!
 //! Apply itself reads whatever was not prefetched. That costs time, but never changes the result.
-//! The prefetch also estimates this cost, so that the caller can apply *long* entries on another
-//! thread.
+//! The prefetch also estimates this cost, so that the caller can apply *long* entries, which take
+//! milliseconds or wait for the disk, on another thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -74,7 +74,7 @@ pub(crate) struct Prefetched {
 pub(crate) struct Scope {
     /// The key hashes that the range owns. Apply skips the records outside.
     pub span: Span,
-    /// Whether splits are allowed already. Allowing them scans all leases.
+    /// Whether the range may already split. The command that first allows it scans all leases.
     pub may_split: bool,
     /// Whether the size of the live data is counted for a quota: apply then needs the lengths of
     /// expired keys.
@@ -94,8 +94,8 @@ enum Need {
     Attached(LeaseId),
     /// The keys of an interval.
     Interval(Bytes, Bytes),
-    /// The entries of the expiry index, either of keys or of everything else, between two times and
-    /// up to a number of entries.
+    /// The entries of the expiry index (which orders records by the end of their TTL), either of
+    /// keys or of everything else, between two times and up to a number of entries.
     Expiring(ExpiryClass, u64, u64, usize),
 }
 
@@ -109,7 +109,8 @@ struct ApplyCost {
     /// Whether apply must read a long value, one that is not held in memory, or one of an
     /// older revision; or look up a key with a long value again.
     reads_values: bool,
-    /// Whether apply may take seconds, because a keyspace has raised its limits.
+    /// Whether apply may take seconds, because an etcd transaction may exceed the default limits on
+    /// deleted keys (100,000) or operations (128).
     is_bulk: bool,
 }
 
@@ -141,7 +142,8 @@ pub struct Prepared {
     engine: Arc<Engine>,
     /// The records that still have to be read from the disk.
     cold: BTreeSet<Need>,
-    /// Number of cold parts that were taken and not yet returned to [`Prepared::warm`].
+    /// Number of batches of cold records that threads are reading, and have not yet returned to
+    /// [`Prepared::warm`].
     parts_pending: usize,
     cost: ApplyCost,
     scope: Scope,

@@ -1,12 +1,13 @@
 //! Tracks the last applied log position, and the last one that would survive a crash.
 //!
-//! The engine knows only the log index up to which it has flushed. Raft also needs the term and
-//! leader of that entry, and the membership at that index. So this module keeps the first position
-//! of each *run* of entries with the same term and leader, and the memberships, until they are
-//! flushed.
+//! The storage engine knows only the log index up to which it has flushed. Raft also needs the term
+//! and leader of that entry, and the membership at that index. So this module keeps the first
+//! position of each *run* of entries with the same term and leader, and the memberships, until they
+//! are flushed.
 //!
-//! A *read point* identifies a state of the storage engine by its revision, log index and
-//! replicated clock.
+//! A *read point* identifies a state of the engine by its revision, log index and the replicated
+//! clock of the *range* (shard). A range starts at revision 1, to which `at_least_one` raises the
+//! read point of an empty engine. `Applied` combines a log position, a membership and a read point.
 
 use std::collections::VecDeque;
 

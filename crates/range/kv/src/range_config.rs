@@ -18,15 +18,16 @@ pub struct RangeConfig {
     pub history: History,
     /// The version of the command semantics; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
     pub apply_version: u32,
-    /// Whether it accepts a split. A key or lock must then be in the same eighth of the ring as its
-    /// lease, so that the first three splits cannot separate them.
+    /// Whether it accepts a split. A key or lock must then be in the same one of eight equal arcs
+    /// of the ring as its lease, so that three rounds of halving cannot separate them.
     pub may_split: bool,
 }
 
 impl RangeConfig {
-    /// Returns the multiplier of the range's limits for watches and waiting requests. A range that
-    /// may split must accept as much as the several ranges of a keyspace that cannot. The factor
-    /// does not shrink with the span: either half of a split may inherit all of them.
+    /// Returns the multiplier of the range's limits for watches and waiting requests. A keyspace
+    /// that may split can start with one range, which must accept as much as all the ranges of a
+    /// keyspace that cannot. The factor does not shrink with the span, because either half of a
+    /// split may inherit all watches and requests.
     pub fn limit_factor(&self) -> usize {
         if self.may_split { SPLITTABLE_FACTOR } else { 1 }
     }

@@ -1,6 +1,9 @@
 //! The storage format of everything in a range (one shard) other than its keys: sessions, the
 //! expiry index, leases, locks and metadata.
 //!
+//! A *session* stores the results of a client's recent writes, so that a retry is not executed
+//! twice.
+//!
 //! Each of these has its own column *family* in the engine. Times are in *range time*, the
 //! replicated clock that log entries carry. In the keys below, numbers are sizes in bytes, and `‖`
 //! is concatenation. Integers are big-endian, so that their bytes sort like numbers.
@@ -59,17 +62,19 @@ pub(crate) const RANGE_CONFIG: Bytes = Bytes::from_static(b"truth");
 pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
 /// `meta`: samples of the revision at past times, for the compaction of history.
 pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
-/// `meta`: the times of deletions.
+/// `meta`: the approximate wall times of the revisions that deleted keys.
 pub(crate) const DELETIONS: Bytes = Bytes::from_static(b"deletions");
 /// `meta`: the revisions that are retained for backups, and the state of a restore.
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 /// `meta`: the split that created the range, and its own latest split.
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
-/// `meta`: the leases and transactions that a split could break.
+/// `meta`: a summary of what is *loose*: keys and locks whose hash differs from that of their
+/// lease, and transactions on keys with different hashes. A split could separate these.
 pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
-/// `meta`: the latest changes of the leader.
+/// `meta`: the latest *runs*, each the consecutive log entries of one leader in one term. They
+/// expose a replica whose committed history has diverged.
 pub(crate) const RUNS: Bytes = Bytes::from_static(b"runs");
-/// `meta`: the prefix of prepared transactions.
+/// `meta`: the prefix of *parts*, this range's prepared steps of transactions across ranges.
 pub(crate) const PART: &[u8] = b"part/";
 /// `meta`: the prefix of the commit decisions of transactions.
 pub(crate) const DECISION: &[u8] = b"decision/";

@@ -34,14 +34,14 @@ pub struct Run {
     /// The index of its first entry.
     #[prost(uint64, tag = "3")]
     pub first_index: u64,
-    /// The [`Run::fingerprint_of`] its first command; 0 if that is unknown, or has yet to come.
+    /// A hash of the stamp of its first command ([`Run::fingerprint_of`]); 0 if that is unknown, or
+    /// has yet to come.
     #[prost(fixed64, tag = "4")]
     pub fingerprint: u64,
 }
 
 impl Run {
-    /// Returns the fingerprint of a run whose first command has this timestamp and lag behind wall
-    /// time; never 0.
+    /// Returns the *fingerprint* of a run: a hash of the stamp of its first command, never 0.
     ///
     /// A replica on a rolled-back disk can win the same term twice. Its two runs then have the same
     /// log IDs, but they begin at different times.
@@ -55,7 +55,7 @@ impl Run {
     }
 }
 
-/// The runs, oldest first. This is also their record.
+/// The runs, oldest first. They are stored in this form.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Runs {
     #[prost(message, repeated, tag = "1")]

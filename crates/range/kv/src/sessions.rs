@@ -55,15 +55,16 @@ const ENDED_KEPT: Duration = Duration::from_secs(300);
 pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
 /// Bytes counted for a stored result.
 const RESULT_BYTES: u64 = 128;
-/// Bytes counted for a *vote* in a result. The result of a transaction across ranges stores, for
-/// each other range, the state on which that range ran its steps.
+/// Bytes counted for a *vote* in a result. In a transaction across ranges, each other range votes
+/// with the revision on which it ran its steps. A retry rebuilds the results of those steps from
+/// there.
 const VOTE_BYTES: u64 = 64;
 /// Maximum number of votes that a result stores. With more, a retry gets no results for its steps.
 const VOTES_MAX: usize = 128;
 /// Bytes counted for a session, without its results.
 const SESSION_BYTES: u64 = 256;
-/// Number of results up to which the client of a session can count as sending one request at a
-/// time.
+/// A session with more stored results than this does not count as *sequential*, that is, as sending
+/// one request at a time. Only a sequential session can be reopened in a new child.
 const SEQUENTIAL_RESULTS_MAX: usize = 8;
 
 const _: () = assert!(
@@ -119,7 +120,7 @@ pub(crate) struct CachedResult {
 
 impl CachedResult {
     fn vote_count(&self) -> u64 {
-        // A *base* is the state on which one range ran its steps.
+        // There is one of `bases` for each vote.
         self.votes.as_ref().map_or(0, |votes| votes.bases.len() as u64)
     }
 }

@@ -6,8 +6,9 @@
 //! along, and so knows its exact size without reading anything. For example, the counts `1 2 3 4 5
 //! 6 7 8` become `1 2 3 4` and `5 6 7 8`.
 //!
-//! A range with one arc left is counted again before its next split, while its total stays exact.
-//! If it splits regardless, each half continues from half of the total, as an estimate.
+//! A range with one arc left is counted again, by a scan of its keys, before its next split, while
+//! its total stays exact. If it splits regardless, each half continues from half of the total, as
+//! an estimate.
 //!
 //! Invariants:
 //! * The number of arcs is 0 or a power of two.
@@ -96,7 +97,7 @@ impl Arcs {
         let index = match self.0.len() {
             0 => return,
             1 if span == Span::ALL => 0,
-            // A position before the span wraps around to one after it.
+            // A *position* is the hash of a key. One before the span wraps around to one after it.
             count => {
                 u128::from(position(key).wrapping_sub(span.start)) * count as u128 / span.width()
             }
@@ -111,12 +112,13 @@ impl Arcs {
     }
 }
 
-/// The live data as far as the state machine knows it.
+/// The size of the live data, as far as the state machine knows it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     sizes: Arcs,
+    /// Whether `sizes` goes back to half of a total, and so is not exact.
     is_estimate: bool,
-    /// The ID of the scan that is in progress, and the changes since it began.
+    /// The ID of the scan that is counting the keys, and the changes since it began.
     begun: Option<(u64, Arcs)>,
 }
 

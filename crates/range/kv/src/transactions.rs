@@ -2,16 +2,18 @@
 //! decisions.
 //!
 //! * An *attempt* is one run of the protocol. The *home* is the range that coordinates it.
-//! * A *share* is the compares and steps that concern one range. Its *base* is the state on which
-//!   it runs.
+//! * A transaction has *compares* (conditions), and *steps* (operations) in two *branches*:
+//!   success, if all compares hold, and failure. A *share* is the compares and steps that concern
+//!   one range. Its *base* is the state on which it runs.
 //! * A *part* is a share that a range other than the home has prepared. It holds *claims*, which
 //!   are locks on keys and leases.
 //! * A *decision* is the home's record that an attempt has committed.
 //!
-//! For a transfer from `alice` in range 1 to `bob` in range 2, range 2 stores a part with a claim
-//! on `bob` from `Prepare` to `Finish`. Range 1 stores a decision from `Decide` to `Forget`.
-//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives
-//! way*). This *wait-die* rule prevents deadlocks.
+//! `Prepare`, `Decide`, `Finish` and `Forget` are the protocol's log commands. For a transfer from
+//! `alice` in range 1 to `bob` in range 2, range 2 stores a part with a claim on `bob` from
+//! `Prepare` to `Finish`. Range 1 stores a decision from `Decide` to `Forget`. Another attempt that
+//! needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives way*). This *wait-die*
+//! rule prevents deadlocks.
 //!
 //! All parts and decisions are kept in memory, and written through to the engine's `meta` column
 //! family. Times are in *range time*, the replicated clock that log entries carry.
@@ -31,7 +33,7 @@ use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, Span
 use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
-/// Range time for which the automatic compaction of history retains the base of a share. The
+/// Range time for which the automatic removal of old key versions spares the base of a share. The
 /// coordinator may still read key intervals at that state, or rebuild results that it has lost.
 const BASE_KEPT_MS: u64 = 10_000;
 /// Minimum range time between two recorded bases.

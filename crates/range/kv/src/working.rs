@@ -1,14 +1,15 @@
-//! The write buffer of one `apply` call: the engine's state, overlaid with the changes of the log
-//! entries applied so far.
+//! The write buffer of one `apply` call: the state of the engine (the LSM tree), overlaid with the
+//! changes of the log entries applied so far.
 //!
 //! Reads see those changes, so a later command observes an earlier one of the same batch. A
 //! transaction takes a savepoint, and rolls back to it if a step is refused. At the end, the buffer
 //! becomes one engine batch and a list of watch events.
 //!
 //! Keys are in the engine's `data` column family, and have versions. The *internal* families hold
-//! leases, locks, sessions, the expiry index and metadata, without versions. A *run* is a bulk
-//! deletion, stored as one write with a packed list of keys. A record is *foreign* if it belongs to
-//! another range (shard) since a split.
+//! leases, locks, sessions, the expiry index and metadata, without versions. A *run* is a deletion
+//! of very many keys in one revision, stored as one write with a compact list of them. To *clear*
+//! an interval of an internal family is to delete its records with one range tombstone. A record is
+//! *foreign* if it belongs to another range (shard) since a split.
 //!
 //! Owns: reads that see earlier changes of the same `apply` call, savepoints, the final batch.
 //! Must never know: the meaning of an operation.
@@ -84,6 +85,7 @@ impl Version {
 
     /// Returns the version as the previous one in the event of the write that replaces it.
     pub fn into_previous(self) -> Previous {
+        // `OnDemand`: it is read from the engine if a watcher asks for it.
         if self.has_value { Previous::Loaded(Some(self.entry)) } else { Previous::OnDemand }
     }
 }

@@ -19,8 +19,8 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::options::ENTRY_BYTES_MAX;
 use crate::probes::ProbeBudget;
 
-/// The journal reserve of the system range (range 0, which stores the cluster's metadata) is that
-/// of other ranges divided by this.
+/// A range's entries must leave some journal space free, its *reserve*. That of the system range
+/// (range 0, which stores the cluster's metadata) is the usual one divided by this.
 const SYSTEM_SHARE: u64 = 16;
 /// Time entries may wait for journal space before the wait is logged.
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(1);

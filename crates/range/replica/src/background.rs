@@ -1,10 +1,14 @@
 //! The background tasks of a replica. Each stops with the replica.
 //!
-//! * [`expire`]: the leader proposes `Expire`, which removes keys, leases, locks and sessions that
-//!   are *due*: their expiry time has passed by *range time*, the leader's clock.
+//! * [`expire`]: the leader proposes `Expire`, which removes keys, leases, locks and client
+//!   sessions (records that deduplicate retries) that are *due*: their expiry time has passed by
+//!   *range time*, the leader's clock.
 //! * [`compact`]: the leader proposes `Compact`, which removes old versions of keys.
 //! * [`purge`]: every replica discards log entries that are durable in its storage engine.
 //! * [`end_on_failure`] stops a replica that has failed.
+//!
+//! A *range* is the shard that the replica belongs to. A *backlog* is more due keys than one
+//! `Expire` removes. Its *lateness* is the time since its oldest key became due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +24,9 @@ use crate::replica::Inner;
 /// Keys removed by one `Expire`: a fraction of a millisecond of apply, which clients'
 /// commands wait for.
 const EXPIRE_KEYS_MAX: u32 = 64;
-/// Pause after an `Expire` that left part of a backlog, as a multiple of the time that it took.
-/// Many keys that expire at once thus get a fifteenth of the node, and less the busier it is.
-/// Clients no longer see these keys, and do not wait for their removal.
+/// Pause after an `Expire` that left a backlog, as a multiple of the time that it took. Many keys
+/// that expire at once thus get a fifteenth of the node, and less the busier it is. Clients no
+/// longer see these keys, and do not wait for their removal.
 const EXPIRE_PAUSE_FACTOR: u32 = 14;
 /// The same if keys expire faster than this removes them.
 const EXPIRE_PAUSE_FACTOR_LATE: u32 = 1;
@@ -49,7 +53,7 @@ const PURGE_EVERY: Duration = Duration::from_secs(2);
 /// The compaction and purge checks happen only at multiples of this time, so that an idle node
 /// wakes up for many replicas at once.
 const CHECKS_STEP: Duration = Duration::from_millis(250);
-/// Longest wait for openraft to note that entries became durable.
+/// Longest wait for openraft to record a snapshot of the durable entries, which lets it purge them.
 const SNAPSHOT_NOTED_MAX: Duration = Duration::from_secs(1);
 /// Log that is kept although all of it is durable, so that followers that lag a little need no
 /// snapshot. It applies while the journal (the node's shared log) is less than half full.
@@ -66,7 +70,7 @@ pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
              keys from a backup"
         );
     }
-    // Cancels its watches.
+    // Cancels the clients' watches, which get their events from the `hub`.
     inner.progress.hub.stop();
     inner.end_raft().await;
 }
@@ -126,9 +130,8 @@ async fn begin_term(inner: &Inner) {
 }
 
 /// Runs one `Expire` under the node's backlog lock, and then pauses to leave the node to other
-/// work. The lock is held during the pause. Returns whether there is more to remove.
-/// A *backlog* is more due keys than one `Expire` removes. The lock lets only one range of the node
-/// work on its backlog at a time.
+/// work. The lock, which is held during the pause, lets only one range of the node work on its
+/// backlog at a time. Returns whether there is more to remove.
 async fn expire_of_backlog(inner: &Inner) -> bool {
     let backlog_lock = tokio::select! {
         backlog_lock = inner.admission.backlog_turn() => backlog_lock,

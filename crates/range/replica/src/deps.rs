@@ -1,4 +1,6 @@
 //! Dependencies that a replica gets from its node: storage, network, clocks and threads.
+//!
+//! To *apply* is to execute a batch of committed log entries on the replica's storage engine.
 
 use std::fmt;
 use std::sync::Arc;
@@ -68,7 +70,8 @@ pub struct ApplyPools {
     pub reads: Pool,
     /// Applies batches that touch many keys.
     pub long: Pool,
-    /// Applies batches above the default limits, which can take seconds.
+    /// Applies batches that can take seconds and much memory, such as an etcd transaction in a
+    /// keyspace that has raised its limit on deleted keys or on operations.
     pub bulk: Pool,
 }
 

@@ -1,4 +1,5 @@
-//! Elections beyond plain Raft: the boot delay, quick campaigns, and leadership transfer.
+//! Elections beyond plain Raft: the boot delay, quick campaigns, and leadership transfer. They
+//! concern one *range*, a shard with its own Raft group.
 //!
 //! A follower that acknowledges a heartbeat promises not to vote for another candidate for a short
 //! time. This promise is the *leader lease*. To *campaign* is to request votes.
@@ -107,7 +108,8 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
         }
         let info = info_of(&now);
         let membership = now.membership_config.membership().clone();
-        // The leader or the members have changed, so an idle range must wake up.
+        // An idle range *sleeps*: it stops its own timers and heartbeats. The leader or the members
+        // have changed, so it must wake up.
         inner.sleep.note_activity();
         if info.leader.map(|(replica, _)| replica) == Some(own) {
             // Restarts the timers that an idle replica has stopped. A leader needs them for

@@ -6,8 +6,9 @@
 //! caller guarantees that no other replica of the range ever communicates with this one again.
 //!
 //! Invariants:
-//! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority.
-//!   The exception is a `Split` that would drop the last copy of the upper half.
+//! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority. The
+//!   exception is a `Split`, which gives the upper half of the keys to a new range, if applying it
+//!   would drop the last copy of those keys.
 //! * The membership is the last entry. After a crash before it, the replica is like a deposed
 //!   leader with the newest log of its range, and is forced again.
 //! * Range time, the clock by which data expires, continues as after a restart of all nodes.
@@ -77,6 +78,8 @@ impl Replica {
             let read =
                 move || last_stamp(&inner.journal, inner.group, &inner.health, &inner.reader);
             let last = self.inner.pool.run(read).await.ok()?;
+            // `clock_ms` is the range time of that command, and `lag_ms` is how far that was behind
+            // wall time.
             let lag_ms = last.lag_ms.unwrap_or(0);
             (last.clock_ms != 0).then(|| last.clock_ms.saturating_add_signed(lag_ms))
         })
@@ -116,7 +119,7 @@ impl Replica {
         is_seedable: impl Fn(GroupId) -> bool + Send,
     ) -> Result<bool> {
         let inner = &self.inner;
-        // Its `may_split` is ignored: an entry that is not applied yet may allow splits.
+        // The setting `may_split` is ignored: an entry that is not applied yet may allow splits.
         let Some(config) = inner.reader.range_config() else { return Ok(false) };
         let (journal, group) = (inner.journal.clone(), inner.group);
         let applied = inner.reader.point().index.0;
@@ -125,6 +128,8 @@ impl Replica {
         let splits = splits.map_err(|error| Error::Stopped(error.to_string()))?;
         let splits = splits.map_err(Error::Journal)?;
         let committed = inner.journal.committed(group).map_or(0, |position| position.index);
+        // Each split halves the span (the range's arc) and raises the epoch. A `Split` for another
+        // epoch has no effect.
         let (mut span, mut epoch) = (config.span, config.epoch.0);
         for (index, split) in splits {
             let Some((lower, upper)) = span.halves().filter(|_| split.epoch == epoch) else {

@@ -1,4 +1,4 @@
-//! Detects *forks*: replicas of one range that have committed different entries.
+//! Detects *forks*: replicas of one range (shard) that have committed different entries.
 //!
 //! Raft rules them out unless a voter forgets what it has acknowledged, as on a rolled-back disk.
 //! openraft then notices nothing: it takes everything up to its commit index as matching. So each
@@ -6,8 +6,9 @@
 //!
 //! A *run* is the consecutive entries of one leader. A leader describes its log by its latest runs,
 //! which reach back beyond the purged entries (`runs.rs` in `kv`). A leader of version 0.3.0 sends
-//! none, so only the log IDs in its messages are compared. Two runs are *twins* if one replica won
-//! the same term twice; their *fingerprints*, taken from their first commands, then differ.
+//! none, so only the log IDs in its messages are compared. After a rollback, one replica can win
+//! the same term twice. The two runs are then *twins*: they have the same log IDs, but differ in
+//! their *fingerprints*, which are taken from their first commands.
 //!
 //! For example, A and B commit entry 10 in term 2 while C is down. B's disk is rolled back, and B
 //! and C elect C, which commits another entry 10 in term 3. When A sees that C's run starts at or
@@ -19,8 +20,9 @@
 //! * A deposed leader proves nothing, since it may lack entries that were committed later.
 //! * A follower uses a read index only if it has compared its log with that leader's up to there,
 //!   or will do so before it applies the entry.
-//! * A candidate that lacks a voter's committed entry never counts that vote, so a forked
-//!   minority cannot retire the majority. If no history has a majority, the operator chooses one.
+//! * A candidate that lacks a voter's committed entry never counts that vote, so a forked minority
+//!   cannot win an election and make the majority stop. If no history has a majority, the operator
+//!   chooses one.
 //!
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §3.5 (log matching), §3.6.1 (leader
 //! completeness).

@@ -4,6 +4,9 @@
 //! Corrupt data *retires* the replica: it stops permanently, and has to be replaced. A bad sector
 //! only fails the read, and the cluster replaces the replica.
 //!
+//! A *range* is the shard that the replica is a copy of. The *journal* is the node's write-ahead
+//! log, which holds the Raft logs of all its replicas.
+//!
 //! Owns: the durable record that a replica is corrupt; the reason for an unexpected stop.
 //! Invariants:
 //! * From the moment that its log or state is found to be corrupt, a replica casts no vote,
@@ -31,8 +34,9 @@ pub struct Failure {
     /// Whether data of the replica is not what was written: it must then be replaced, if its
     /// range has another voter. Otherwise it may continue after a restart.
     pub is_damage: bool,
-    /// Whether it has *forked*: it has committed entries that its leader lacks. Its node must keep
-    /// its files, and retire its log; until then, a restart finds the fork again.
+    /// Whether it has *forked*: it has committed entries that its leader lacks, as after the
+    /// rollback of a disk. Its node must keep its files, and record the retirement in the journal;
+    /// until then, a restart finds the fork again.
     pub is_fork: bool,
 }
 
@@ -51,7 +55,9 @@ pub(crate) struct Health {
     group: GroupId,
     /// The node's write-ahead log.
     journal: Arc<Journal>,
+    /// Exits the process.
     fatal: FatalHook,
+    /// Reports an unreadable sector to the node, so that the replica is replaced.
     bad_sector: SectorHook,
     failure: OnceLock<Failure>,
     /// Whether the replica has failed or was retired.

@@ -21,8 +21,8 @@ use crate::leadership::Role;
 use crate::replica::Replica;
 use crate::status::Status;
 
-/// A follower counts as caught up if it is at most this many entries behind, or keeps pace with the
-/// leader. It must also be within [`LAG_BYTES_MAX`].
+/// A follower counts as caught up if it is at most this many entries behind, or has stayed within a
+/// few seconds of the leader. It must also be within [`LAG_BYTES_MAX`].
 const LAG_ENTRIES_MAX: u64 = 500;
 /// The most bytes that a caught-up follower may lack: a few of the largest values.
 const LAG_BYTES_MAX: u64 = 64 << 20;
@@ -32,14 +32,14 @@ const SAMPLED_KEYS: usize = 256;
 /// A replica of this node, with its descriptors and its storage.
 pub struct Hosted {
     pub group: GroupId,
-    /// The descriptor it was created from.
+    /// The stored description from which the replica was created.
     pub descriptor: ReplicaDescriptor,
     /// Its range as of its creation. Splits change span and epoch: see [`Hosted::range_config`].
     pub range: RangeDescriptor,
     pub replica: Replica,
     /// The storage engine that holds its data.
     pub engine: Arc<Engine>,
-    /// The node's journal, which holds its log.
+    /// The write-ahead log that all replicas of the node share.
     pub journal: Arc<Journal>,
 }
 
@@ -121,7 +121,7 @@ impl Hosted {
         own_bytes(&self.engine.stats())
     }
 
-    /// Returns the bytes the replica holds, with all records of other ranges.
+    /// Like `data_bytes`, but includes the records that a split has given to other ranges.
     pub fn stored_bytes(&self) -> u64 {
         self.engine.stats().held_bytes()
     }

@@ -6,9 +6,13 @@
 //! node's shared log), a committed history that differs from the leader's (a *fork*), and leader
 //! leases that openraft does not know of.
 //!
-//! A *range* is the shard that the replica belongs to. `Inner` is the state that a replica shares
-//! with its tasks, and `tail` tracks the end of its log. A *sleeper* is the leader of an idle
-//! range. Entries are *admitted* once the node has the resources for them.
+//! Terms:
+//! * A *range* is the shard that the replica belongs to.
+//! * A *leader lease* is the time for which a voter has promised to elect no other leader.
+//! * A *sleeper* is the leader of an idle range, whose heartbeats bypass openraft.
+//! * Entries are *admitted* once the node has journal space and memory for them.
+//! * `Inner` is the state that a replica shares with its tasks, and `tail` tracks the end of its
+//!   log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -75,7 +79,7 @@ impl Replica {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(fatal) => convert::append_fatal_to_wire(fatal.to_string()),
             };
-            // The leader may delay commit notifications if nothing here waits for them.
+            // The leader may delay commit notifications if no watch or read here waits for them.
             peer::AppendResponse { commit_can_wait: !inner.is_watched(), ..response }
         });
         responses.take_until(async move { stop.wanted().await }).boxed()
@@ -119,9 +123,9 @@ impl Replica {
 
     /// Serves a request for a vote or pre-vote.
     ///
-    /// Refused during the boot delay after a restart, because this replica has forgotten the leader
-    /// leases that it granted. A transfer from the leader that it follows is exempt, since that
-    /// leader has given up its lease.
+    /// Refused for a while after a restart (the *boot delay*), because this replica has forgotten
+    /// the leader leases that it granted. A transfer from the leader that it follows is exempt,
+    /// since that leader has given up its lease.
     ///
     /// # Errors
     /// [`Error::Malformed`]; [`Error::Stopped`] also for the refusal.

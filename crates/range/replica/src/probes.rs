@@ -2,7 +2,8 @@
 //!
 //! A follower read is served from local state, and reports a *staleness bound*: the greatest
 //! possible age of that state. A *read round*, in which a quorum confirms the leader's commit
-//! index, proves such a bound. So a range runs rounds periodically while follower reads arrive.
+//! index, proves such a bound. So a *range* (a shard with its own Raft group) runs rounds
+//! periodically while follower reads arrive.
 //!
 //! A single scan reads every range of a keyspace. If each of a thousand ranges then probed at the
 //! full rate, the probes would overload the node. Ranges with few reads therefore share a budget,
@@ -24,9 +25,9 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 const PROBE_IDLE: Duration = Duration::from_secs(10);
 /// Number of probing ranges up to which all of them probe at the full rate.
 const RANGES_AT_FULL_RATE: u32 = 64;
-/// Time between two probes of a node that has more such ranges.
+/// Time between any two probes of a node on which more than `RANGES_AT_FULL_RATE` ranges probe.
 const CROWDED_GAP: Duration = Duration::from_millis(16);
-/// Number of reads since its last probe from which a range does not wait for the budget.
+/// A range with this many reads since its last probe probes again without waiting for the budget.
 const FREQUENT_READS: u32 = 16;
 /// Time for which reads are expected after a client of this node has sent a request to the leader.
 const EXPECTED_FOR: Duration = Duration::from_secs(10);

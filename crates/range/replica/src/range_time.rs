@@ -19,6 +19,10 @@
 //!    that entry records a lag, and the nodes agree on the wall time again.
 //! 3. The agreed wall time, in a new range.
 //!
+//! A *range* is a shard with its own Raft group. Its *applied range clock* is the range time that
+//! its state machine has reached. A leader's *promise* is the TTL that it has granted to a key or
+//! lease.
+//!
 //! Invariants:
 //! * A leader's clock never goes back, and never starts before the range clock it has applied. Nor
 //!   does it start before the entries it has yet to apply: it would stand still until it is there.
@@ -87,8 +91,9 @@ impl LeaderTime {
     ///
     /// * The drift that is possible between the sending of the two messages. This cannot wait for
     ///   another message: this one may carry a write with a TTL, and be the leader's last.
-    /// * Up to [`FALL_MAX`] for a clock that has stopped, but nothing after a `silence`: if the
-    ///   clock has stopped, the next message shows it again.
+    /// * Up to [`FALL_MAX`] for a clock that has stopped, but nothing after a gap between messages
+    ///   of at least `silence`, the minimum election timeout: if the clock has stopped, the next
+    ///   message shows it again.
     ///
     /// The time of a newer leader replaces this one. That leader may have started far behind, after
     /// an outage that this node was not part of, and its promises count from there.
@@ -143,7 +148,8 @@ impl LeaderTime {
         }
     }
 
-    /// Returns the same time for the child of a split, whose own terms begin after 0.
+    /// Returns the same time for the new range that a split creates, whose own Raft terms begin
+    /// after 0.
     pub(crate) fn for_child(self) -> Self {
         Self { term: Term(0), ..self }
     }

@@ -7,7 +7,9 @@
 //!
 //! A *range* is one shard, and the `Reader` reads its applied state. In a transaction across
 //! ranges, a *share* is what one range executes, and a *part* is a share that is prepared and
-//! stored until `Finish`. A *bulk* transaction has a raised limit of deleted keys, `bulk_keys_max`.
+//! stored until `Finish`. A *bulk* transaction of the etcd API may delete up to `bulk_keys_max`
+//! keys, more than the default of 100,000. A *command* is one client request, and its `items` are
+//! its operations. A lease's `attached` counts the keys that its revocation deletes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

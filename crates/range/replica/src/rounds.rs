@@ -11,7 +11,9 @@
 //! in flight. It joins the *next* round, because B may have responded, and then elected another
 //! leader, before that get arrived.
 //!
-//! A finished round also proves a staleness bound for follower reads ([`Proofs`]).
+//! A finished round also bounds the staleness of *follower reads*, which use the local state
+//! without a round: once its index is applied, that state has every write acknowledged before the
+//! round began. [`Proofs`] stores these bounds. A *range* is a shard with its own Raft group.
 //!
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §6.4.
 
@@ -111,7 +113,7 @@ pub(crate) struct RoundTask {
     pub(crate) assurance: Assurance,
     pub(crate) raft: Group,
     pub(crate) leadership: Arc<Leadership>,
-    /// The applied index, and the other results of apply.
+    /// The progress of the state machine, such as the applied index.
     pub(crate) progress: Arc<Progress>,
     pub(crate) network: Arc<NetworkShared>,
     pub(crate) proofs: Arc<Proofs>,
@@ -119,7 +121,8 @@ pub(crate) struct RoundTask {
     pub(crate) timings: Timings,
     /// Wakes the leader of an idle range, whose lease may have expired.
     pub(crate) sleep: Arc<Sleep>,
-    /// The entries in flight that start a TTL, for which reads may have to wait.
+    /// The entries in flight that start a TTL. Reads wait for those whose data may expire before it
+    /// is applied.
     pub(crate) unapplied: Arc<Unapplied>,
 }
 

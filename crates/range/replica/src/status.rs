@@ -1,5 +1,8 @@
 //! The status of a replica: its role and log positions, and whether it is in contact with its
 //! leader and making progress.
+//!
+//! A *range* is a shard with its own Raft group. The *engine* stores a replica's applied state. A
+//! *command* is a log entry's request to the state machine, such as a write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,8 +95,8 @@ impl Replica {
     /// followers may respond to heartbeats and still be unable to append.
     pub fn is_commit_stalled(&self) -> bool {
         let role = self.inner.leadership.info().role;
-        // The backlog timer restarts with each new leader, so a split that cannot copy its data to
-        // the new range is checked separately.
+        // `stalled_seed`: a split has failed for seconds to pass its data to the new range, which
+        // blocks apply. `backlog_for` can miss that, because it restarts with each new leader.
         self.backlog_for(role) > BACKLOG_MAX
             || role == Role::Leader && self.stalled_seed().is_some()
     }

@@ -32,7 +32,9 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
         // Anything may have expired while the range rejected clients for a restore.
         Operation::Resume(_) => Some(0),
-        // None of the others starts a lifetime that a read must wait for.
+        // None of the others starts a lifetime that a read must wait for: deletions, renewals,
+        // client sessions, configuration, etcd requests, backup and restore (`Mark` to `Advance`),
+        // splits, and the other steps of two-phase commit (`Prepare` to `Replay`).
         Operation::Delete(_)
         | Operation::DeleteRange(_)
         | Operation::Renew(_)

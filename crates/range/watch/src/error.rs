@@ -14,14 +14,16 @@ pub enum WatchError {
     /// The range has reached its limit of waiters for locks.
     #[error("the range has reached the limit of {limit} waiters for locks")]
     TooMany { limit: usize },
-    /// The history could not be read; the watch is over. Resume at `resume`.
+    /// The old versions of keys could not be read from storage; the watch is over. Resume at
+    /// `resume`.
     #[error("history cannot be read")]
     Failed {
         /// First revision that was not delivered.
         resume: Revision,
     },
-    /// The range rejects clients, because it is being restored or was replaced. Once it serves
-    /// again, a watch can resume unless the restore has raised the revision.
+    /// The range rejects clients, because it is being restored or another keyspace has taken the
+    /// name of its keyspace. Once it serves again, a watch can resume unless the restore has raised
+    /// the revision.
     #[error("range is suspended")]
     Suspended,
     /// The range has split since the watch began. Resume in each half at the same revision.

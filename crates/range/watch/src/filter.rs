@@ -1,7 +1,7 @@
 //! The filter of a watch: which keys, revisions and kinds of events it delivers.
 //!
-//! An event usually has one key. That of a bulk deletion has a *run*, a sorted list of keys, of
-//! which the filter selects a slice.
+//! An event usually has one key. To save memory, a deletion of very many keys is instead reported
+//! by events with a *run*, a sorted list of the deleted keys, of which the filter selects a slice.
 
 use std::ops::{Bound, Range};
 
@@ -90,6 +90,7 @@ impl WatchFilter {
             None => Some(Event {
                 kind: event.kind,
                 entry: event.entry.clone(),
+                // `OnDemand`: the key's previous version is not attached.
                 previous: if self.previous { event.previous.clone() } else { Previous::OnDemand },
                 run: None,
             }),

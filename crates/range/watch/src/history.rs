@@ -9,8 +9,9 @@
 //! 9,000 as a segment, while the others wait. Then all take their pages from it.
 //!
 //! A *range* is a shard, and the *engine* is its LSM tree. A *live* watch is one that has caught
-//! up. An `Outline` is the events of one revision, perhaps without their long values. A *bulk
-//! deletion* removes very many keys, and is packed into one event with a list of them, a *run*.
+//! up. An `Outline` is the events of one revision. If the revision is *large* (has many bytes), it
+//! omits their long values. A *bulk deletion* removes very many keys, and is packed into one event
+//! with a list of them, a *run*.
 //!
 //! Owns: the cached segments, for all replicas of a node.
 //! Must never know: how a watch delivers its events.
@@ -41,7 +42,7 @@ use crate::outline::Outline;
 const SEGMENTS_MIN: usize = 4;
 /// Maximum number of segments, however small they are.
 const SEGMENTS_MAX: usize = 256;
-/// Bookkeeping per event, besides its weight, bytes.
+/// Bytes of bookkeeping per event, which are added to the event's own size.
 const EVENT_BYTES: usize = size_of::<Event>() + size_of::<Outline>();
 /// A filter that accepts at most one in this many events finds them through the index by key.
 const SPARSE_SHARE: usize = 16;
@@ -57,7 +58,7 @@ pub struct WatchHistory {
     memory_slots: MemorySlots,
     /// The memory budget of large revisions in the buffers of live watches, one permit per byte.
     live_budget: Arc<Semaphore>,
-    /// One permit, for reading a bulk deletion that is larger than a segment.
+    /// One permit, so that only one bulk deletion that is larger than a segment is read at a time.
     bulk: Arc<Semaphore>,
 }
 

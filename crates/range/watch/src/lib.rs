@@ -3,7 +3,8 @@
 //! A *range* is one shard, and numbers its changes with *revisions*. Each replica has a [`Hub`], to
 //! which it publishes every change that it applies. A watch that keeps up is *live*, and gets its
 //! events from a bounded buffer. A watch that is behind reads *history*, the old versions in the
-//! storage engine. The gateway merges the watches of several ranges into one stream for the client.
+//! storage engine. The gateway (the request router) merges the watches of several ranges into one
+//! stream for the client. A client that waits for a lock is notified through the same `Hub`.
 //!
 //! Owns: the events of watches and their order, their buffers, the cache of history, and the
 //! notification of waiters for locks.
@@ -11,8 +12,8 @@
 //! Invariants:
 //! * A watch gets each revision that matches its filter once, whole and in order, or an item that
 //!   cancels it.
-//! * All watches of a replica together hold a bounded number of bytes, and one revision for each
-//!   watch that has nothing else to deliver.
+//! * The buffers of all watches of a replica together are limited in bytes. Beyond that limit, a
+//!   watch that has nothing else to deliver may hold the events of one revision.
 //! * A watch covers the keys that its range had when it began. After a split it is cancelled, and
 //!   never delivers only half of a revision.
 //! * A watch that is not polled, because its client does not read, blocks no other one.

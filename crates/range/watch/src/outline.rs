@@ -66,7 +66,7 @@ impl Outline {
         filter.select(&self.revision).map(|selected| self.of(selected.events))
     }
 
-    /// Returns a copy that keeps no memory alive but its own.
+    /// Returns a deep copy, which does not keep the buffers of a log entry or block in memory.
     pub(crate) fn detached(&self) -> Self {
         Self { revision: detached(self.revision.revision, &self.revision.events), ..*self }
     }
@@ -86,7 +86,8 @@ impl Outline {
     /// packed, and without previous versions, if there are too many keys for separate events.
     ///
     /// # Errors
-    /// [`Error::Compacted`]: history has lost a value. Others: those of the engine.
+    /// [`Error::Compacted`]: an omitted value belongs to a version that has been compacted since.
+    /// Others: those of the engine.
     pub(crate) fn read(
         self,
         reader: &Reader,
@@ -114,7 +115,7 @@ impl Outline {
     }
 }
 
-/// Whether a revision has so many bytes that few of its kind may wait in memory.
+/// Whether a revision is large, so that it is buffered whole only within the memory budget.
 pub(crate) fn is_large(events: &[Event]) -> bool {
     Event::weight_of(events) >= LARGE_BYTES
 }

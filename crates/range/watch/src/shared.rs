@@ -4,7 +4,8 @@
 //! few hundred watches would take gigabytes of memory, and block the replica's thread for seconds.
 //! So each gets a *share*, a reference to one copy, and extracts its events when it delivers them.
 //!
-//! The copy is an [`Outline`], which can omit the long values of a large revision.
+//! The copy is an [`Outline`], which can omit the *long* values (above 4 KiB) of a *large* revision
+//! (512 KiB or more).
 //!
 //! The *weight* of an event is its size in bytes for memory budgets. Its *previous* version is the
 //! key's entry before the change; `Previous::OnDemand` means that it is read only when needed.
@@ -31,6 +32,7 @@ const COPIED_SHARE: usize = 16;
 pub(crate) struct SharedRevision {
     outline: Outline,
     bytes: usize,
+    /// The total bytes in the buffers of all watches, which include `bytes`.
     buffered: Arc<AtomicUsize>,
     /// The permits that a large revision holds in the node's memory budget.
     budget: Option<Arc<OwnedSemaphorePermit>>,
@@ -77,8 +79,8 @@ impl SharedRevision {
         Self::new(outline, buffered, budget)
     }
 
-    /// Returns a share with all events. It hardly counts toward the buffer of a watch, whose filter
-    /// may match none of them.
+    /// Returns a share with all events. The watch's buffer is charged only the size of an `Event`,
+    /// because its filter may match none of them.
     pub(crate) fn whole(self: &Arc<Self>) -> Share {
         Share { revision: self.clone(), bytes: size_of::<Event>() }
     }

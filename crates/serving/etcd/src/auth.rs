@@ -1,9 +1,10 @@
 //! etcd's service `Auth`: the users of a keyspace, their roles and permissions.
 //!
-//! Users are part of the keyspace's replicated state. Every request but [`authenticate`] is an
-//! entry in its Raft log, ordered with the writes of keys, and the caller's permission is checked
-//! when the entry is applied. The node that receives a password hashes it, so the log contains
-//! none.
+//! A *keyspace* appears to its clients as a separate etcd cluster, and the `gateway` routes
+//! requests to its replicas. Users are part of the keyspace's replicated state. Every request but
+//! [`authenticate`] is an entry in its Raft log, ordered with the writes of keys, and the caller's
+//! permission is checked when the entry is applied. The node that receives a password hashes it, so
+//! the log contains none.
 //!
 //! [`authenticate`]: auth_server::Auth::authenticate
 
@@ -94,8 +95,9 @@ impl auth_server::Auth for Service {
             let result = self.gateway.authenticate(call, keyspace, name, password).await;
             let ApiResponse { header, value: token } = result?;
             let builder = match header.range.0 {
-                // Range 0 holds the cluster's own users. Such a user may have no access to the
-                // keyspace of this request, so the header does not identify it.
+                // Range 0, the shard with the metadata, holds the users of the whole Holdfast
+                // cluster. Such a user may have no access to the keyspace of this request, so the
+                // header does not identify it.
                 0 => ResponseBuilder::of(header.cluster, KeyspaceId(0)),
                 _ => self.builder(&context),
             };

@@ -1,14 +1,16 @@
 //! etcd's service `KV`: reads, writes, transactions and compaction.
 //!
 //! Here, as in etcd, a *range* is a read of a key or an interval, not a shard. A single get, put or
-//! delete uses Holdfast's native operation if it can. All other requests run as an etcd transaction
-//! in the state machine; read-only ones bypass the Raft log.
+//! delete uses the equivalent operation of Holdfast's own API if it can. All other requests run as
+//! an etcd transaction in the state machine; read-only ones bypass the Raft log.
 //!
 //! A large response reserves memory from the node's budget (`held`). If it exceeds the size of one
 //! read, or no memory is free, [`crate::large`] builds it in parts.
 //!
 //! The gateway routes each request to a replica. `Service::done` counts the result in the metrics.
-//! A [`Form`] names the message type in which the result is returned.
+//! `Service::builder` builds etcd's responses. A read runs as a transaction of one step, and its
+//! [`Form`] says in which message the result is returned: that of the step itself (`Step`), or a
+//! chunk of a stream (`Stream`).
 
 use std::convert::identity;
 use std::time::Duration;

@@ -4,16 +4,17 @@
 //! An etcd keyspace has a single range (shard), and appears to its clients as a separate etcd
 //! cluster. [`adapter`] adds the services to a client port.
 //!
-//! An `Adapter` has the functions that build them for each thread of the port. A `Guard` limits the
-//! size of a service's requests, and `Counted` adds its metrics. `recipe` is the queue on which
-//! etcd's locks and elections are built.
+//! An `Adapter` has the functions that build the gRPC services and HTTP pages for each thread of
+//! the port. A `Guard` limits the size of a service's requests, and `Counted` adds its metrics. The
+//! module `recipe` has the queue of waiters on which etcd's locks and elections are built.
 //!
 //! Owns: etcd's messages in both directions, the order of its checks, its error texts and codes.
 //! Must never know: Raft, storage, which node holds what.
 //! Invariants:
 //! * Texts of [`EtcdError`] match etcd's byte for byte: its clients look errors up by them.
 //! * Requests that etcd rejects before it proposes them are rejected here, in the same order.
-//! * A keyspace of one range is one etcd cluster: its revisions are dense and order everything.
+//! * A keyspace of one range is one etcd cluster: its revisions have no gaps, and order all its
+//!   changes.
 //! Source: etcd 3.7.1, `api/v3rpc`, `etcdserver/txn`, `rpctypes`.
 
 mod auth;

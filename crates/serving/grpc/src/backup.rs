@@ -1,12 +1,12 @@
 //! The gRPC service `Backup`, with which backups read a range and restores write to one.
 //!
 //! A *range* is one shard of a keyspace. To *fill* it is to load restored data into it. A restore
-//! suspends the range, so that it rejects clients, imports the data, advances its revision, and
-//! resumes it.
+//! suspends the range, so that it rejects clients, imports the data, advances its revision beyond
+//! all that clients may have seen, and resumes it.
 //!
 //! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
-//! another node. The gateway routes the request, and `Service::done` counts the result in the
-//! metrics.
+//! another node. The *gateway* routes the request to a replica, and `Service::done` counts the
+//! result in the metrics.
 
 use holdfast_gateway::api::{BackupPage, Fill, Operation};
 use holdfast_model::RangeId;
@@ -28,6 +28,7 @@ impl v1::backup_server::Backup for Service {
         let call = self.call(&request, false);
         let result = async { self.gateway.backup_read(&call?, request.into_inner()).await };
         let response = self.done(Operation::Cluster, None, started, result.await)?;
+        // `held` reserves the page's memory in the node's budget until the response is sent.
         let BackupPage { page, held } = response.into_inner();
         Ok(until_sent(Some(held), Response::new(page)))
     }

@@ -6,7 +6,8 @@
 //! `Service::written` also reserves memory for a large response.
 //!
 //! A read may return `held`, its reservation in the node's memory budget for large responses, which
-//! is kept until the response has been sent.
+//! `until_sent` keeps until the response has been sent. A read's `level` is its consistency level,
+//! which labels its metrics.
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;

@@ -1,10 +1,12 @@
 //! The gRPC service `Lease`. A lease is a renewable TTL that several keys share.
 //!
-//! Renewals arrive on a stream. Consecutive ones that the gateway can renew together form a batch.
+//! Renewals arrive on a stream. Consecutive ones form a batch if their leases are in the same
+//! shard, and the audit log needs no record of each.
 //!
 //! `Service::call` extracts a request's caller and deadline; its `false` allows forwarding to
-//! another node. The gateway routes the request, and `Service::done` counts the result in the
-//! metrics.
+//! another node. The *gateway* is the node's request router. `Service::done` counts the result in
+//! the metrics; its `None` means that the request has no read level. A `session` identifies a
+//! write, so that a retry is not executed twice.
 
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;

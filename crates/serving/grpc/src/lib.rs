@@ -59,9 +59,10 @@ pub type Directly = Arc<dyn Fn(&Gateway) -> Vec<Box<dyn Direct>> + Send + Sync>;
 /// Services of another protocol on the client port, besides our own.
 #[derive(Clone)]
 pub struct Adapter {
-    /// The keyspace of requests that do not specify one.
+    /// The keyspace (named set of keys) of requests that do not specify one.
     pub keyspace: String,
-    /// Builds the services that get most of the requests. Called once for every reactor.
+    /// Builds the services that get most of the requests, and so bypass tonic's router. Called once
+    /// for every reactor.
     pub directly: Directly,
     /// Adds the remaining services. Called once for every reactor.
     pub mount: Mount,
@@ -115,8 +116,11 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
     let limit = gateway.limits().request_bytes_max;
     // The node's memory budget for incoming requests.
     let arrivals = gateway.arrivals();
+    // These services serve many connections, so each request brings its own `ends`, the description
+    // of its connection.
     let service = || Service { gateway: gateway.clone(), ends: None };
-    // The guard refuses over-long messages first, with a better error; tonic's limit is a fallback.
+    // `Guard` checks a message's size and charges it to that budget. It refuses long messages
+    // first, with a better error; tonic's limit is a fallback.
     macro_rules! guarded {
         ($server:ty) => {
             Guard::new(<$server>::new(service()).max_decoding_message_size(limit), limit, arrivals)

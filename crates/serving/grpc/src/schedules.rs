@@ -1,8 +1,10 @@
-//! The gRPC service `BackupSchedules`. The cluster records each schedule, and a process must claim
-//! a schedule before it runs its backups.
+//! The gRPC service `BackupSchedules`. A *schedule* is a named series of backups, which the cluster
+//! records. A process must *claim* a schedule, that is, take an expiring lock on it, before it runs
+//! its backups. `update` reports the schedule's status or requests an extra backup, and `forget`
+//! deletes its record.
 //!
 //! `Service::administer` passes a request with its caller and deadline to the given method of the
-//! gateway, and counts it in the metrics.
+//! gateway (the node's request router), and counts it in the metrics.
 
 use holdfast_gateway::api::Gateway;
 use holdfast_wire::v1;

@@ -5,6 +5,10 @@
 //! client does not read, its watches are no longer polled, and later catch up from history at the
 //! client's pace. So memory stays bounded. Only small responses queue up: a large one is the only
 //! response in memory until it has been sent.
+//!
+//! The `Gateway` routes requests to *ranges* (shards), and a `Call` is the caller's identity and
+//! deadline. A watch yields *items*, such as its creation, events, or a *progress* report: the
+//! revision up to which everything was delivered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,6 +109,7 @@ pub(super) fn serve(
     let (watches, items) = (BTreeMap::new(), SelectAll::new());
     let on_panic = sender.clone();
     let multiplexer = Multiplexer { gateway, call, sender, progress, watches, items };
+    // `contain` catches a panic, which the client then gets as the internal error `Defect`.
     let serving = contain(Box::pin(multiplexer.run(requests)));
     spawn(async move {
         if let Err(Panicked(request)) = serving.await {
@@ -124,6 +129,7 @@ struct TaggedItem {
 /// An open watch, which ends and is no longer counted when this is dropped.
 struct OpenWatch {
     handle: AbortHandle,
+    /// Counts the open watches for the metrics.
     observer: Arc<dyn Observer>,
     /// Whether the client can reassemble a response that is sent in parts.
     parts: bool,

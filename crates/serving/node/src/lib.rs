@@ -7,14 +7,15 @@
 //! identity, configuration, metrics and audit log, and its start and graceful shutdown.
 //! Must never know: what a key means, what range 0 says, etcd, HTTP.
 //! Invariants:
-//! * Nothing is served, refused or deleted because of a copy of the cluster map. Only the end of a
-//!   split waits for it.
+//! * Nothing is served, refused or deleted because of a copy of the cluster map, which may be
+//!   stale. Only the last step of splitting a range in two waits for the map.
 //! * A directory that was wiped or rolled back never participates under its old identity.
 //!
 //! Modules, from the top down. Each uses only those that are listed after it:
 //! * `lifecycle`: starts and stops a node, and wires the other modules together.
 //! * [`metrics`], `loads`: measure the node, for Prometheus and for splits and balancing.
-//! * [`registry`]: the local replicas, with the journal and the storage engines.
+//! * [`registry`]: the local replicas, with their storage engines and their shared write-ahead log
+//!   (the *journal*).
 //! * [`peers`]: the transport between nodes.
 //! * `audit`: writes the audit log.
 //! * [`identity`]: detects nodes whose data was wiped, rolled back or cloned.

@@ -23,11 +23,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Readings that span a minute.
 const READINGS: usize = 13;
 
-/// For each range that got requests: their number in the sample, and how evenly a split would
-/// divide them ([`holdfast_model::smaller_half_milli`]).
+/// For each range that got requests: their number in the sample, and the thousandths of them that
+/// the smaller half would get in a split (called `parted` below).
 type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
 
-/// Returns the requests of the last minute to the ranges with the given spans.
+/// Returns the requests of the last minute to the given ranges. A range's *span* is the interval of
+/// key hashes that it owns.
 type RequestSample = dyn Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync;
 
 /// Returns the requests per second of each range in the last minute.

@@ -3,11 +3,12 @@
 //! The write runs in a *session*, in which a range (shard) remembers its result and returns it for
 //! a retry. The session's client ID is a hash of the key, so every node finds the same session.
 //!
-//! From cluster version 5 on, the hash also covers the user, so that the keys of different users do
-//! not collide. A write and its retry may lie on different sides of that upgrade. Around it, a node
-//! therefore checks for a session with the other kind of ID, both before and after it opens its
-//! own. If two nodes open different sessions at the same time, at least one sees the other's and
-//! fails.
+//! The *cluster version* is the feature level of all nodes, which rises when an upgrade is
+//! finalized. From version 5 on, the hash also covers the user, so that the keys of different users
+//! do not collide. A write and its retry may lie on different sides of that upgrade. Around it, a
+//! node therefore checks for a session with the other kind of ID, both before and after it opens
+//! its own. If two nodes open different sessions at the same time, at least one sees the other's
+//! and fails.
 //!
 //! A range has a limited number of sessions. So each node has a *quota* (`key_quota`) of
 //! idempotency keys for each range. A `Problem` is an HTTP error response: `forgotten` says that
@@ -48,6 +49,7 @@ pub(crate) async fn session(
     let (mut client, mut other) = clients(request, name);
     // A write is sent only after its session was opened in all its ranges.
     let first = ranges.first().copied();
+    // If the first attempt used the other kind of ID, continue in its session.
     if has_session(request, first, other).await.map_err(not_opened)?
         && let Some(other) = &mut other
     {
@@ -90,8 +92,9 @@ async fn open(
 ) -> Result<(), Problem> {
     let is_large = request.gateway.version() >= MORE_SESSIONS_VERSION
         && request.gateway.may_split(&request.keyspace);
-    // The size of this node's quota of idempotency keys in each range.
+    // A range that may split allows more sessions, so this node's quota in it is larger.
     let size = if is_large { ShareSize::Large } else { ShareSize::Normal };
+    // Counts the key against the quotas, and returns the ranges in which it is new.
     let new = request.key_quota.admit(client, ranges, size, request.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.iter().copied().map(|range| {

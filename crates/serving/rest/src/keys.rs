@@ -1,9 +1,9 @@
 //! The handlers that read keys: a single key, a page of a listing, and the history of a key.
 //!
 //! A [`Tag`] is an ETag, which identifies the revision of a value. Expiry times use the replicated
-//! clock of a range (shard); `ahead_ms` converts them into wall-clock time. `held` is the
-//! reservation of a large response in the node's memory budget, and a [`Problem`] is an error
-//! response.
+//! clock of a range (shard); `ahead_ms` is the wall clock's lead over that clock, and is added to
+//! them for clients. `held` is the reservation of a large response in the node's memory budget, and
+//! a [`Problem`] is an error response.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -53,6 +53,7 @@ pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
     if !required.is_none_or(is_current) {
         return Err(Problem::condition(Some(entry.revision)));
     }
+    // The current time of the range's clock.
     let now_ms = request.gateway.range_time_ms(&answer.header, now_ms);
     let as_json = accepts_json(&request.headers);
     let tag = Tag::of(&request, &answer.header, entry.revision);
@@ -95,6 +96,8 @@ fn headers_of(entry: &Entry, tag: Tag, now_ms: u64, staleness: Option<Staleness>
 #[derive(Serialize)]
 struct Listing<'a> {
     entries: Vec<EntryJson<'a>>,
+    /// With a `delimiter`, the common prefixes that are listed in place of their keys, like
+    /// directories.
     prefixes: Vec<&'a str>,
     /// The prefixes that are not UTF-8.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -102,6 +105,7 @@ struct Listing<'a> {
     /// On the first page, the ID after which a watch delivers exactly the later changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     watch_id: Option<String>,
+    /// The value of the parameter `page` for the next page, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }

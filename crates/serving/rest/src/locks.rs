@@ -7,7 +7,8 @@
 //! Each grant has a *fencing token*, which increases with every grant, and a *guard*, a string with
 //! which a write can require that the grant still holds.
 //!
-//! The `subject` of a request is the lock name in its path, and a [`Problem`] is an error response.
+//! The `gateway` routes a request to the lock's shard. The `subject` of a request is the lock name
+//! in its path, and a [`Problem`] is an error response.
 //!
 //! A request's `Effect` determines whether it is safe to repeat: `Once` changes something once
 //! however often it is sent, and `Each` does so every time.
@@ -97,7 +98,8 @@ fn owner_id(owner: &str) -> Result<Bytes, Problem> {
 fn lock_of(request: &ApiRequest, owner: &str) -> Result<LockName, Problem> {
     let keyspace = request.keyspace.clone();
     let name = request.subject.clone();
-    // `hidden_owner` returns the form of the owner that no caller can see in the lock's state.
+    // An owner is normally visible in the lock's state to the user that it is marked for.
+    // `hidden_owner` marks it for no user.
     Ok(LockName { keyspace, name, owner: request.gateway.hidden_owner(owner_id(owner)?) })
 }
 

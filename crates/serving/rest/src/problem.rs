@@ -110,8 +110,8 @@ impl Problem {
                 let detail = "the keyspace's users or roles changed during the request; try again";
                 (StatusCode::SERVICE_UNAVAILABLE, "Unavailable", detail.to_owned())
             }
-            // The session of the `Idempotency-Key` has seen a different write. That error has no
-            // code of its own.
+            // The `Idempotency-Key` was used for a different write. That error has no code of its
+            // own.
             _ if effect == Effect::Once && error.is_sequence_number_reused() => {
                 let detail = "the Idempotency-Key was already used for a different request; use a \
                               new one for each write";

@@ -1,10 +1,10 @@
 //! Entity tags (ETags), such as `"7"` or `"7-12.c0ffee42"`, for conditional requests.
 //!
 //! A tag begins with the revision of the value. Revisions start again when a keyspace is dropped
-//! and created again. So in a keyspace that can be dropped, the tag also has a *scope*: the ID of
-//! the range (shard), which is never reused, and 32 bits of the cluster ID. Even a keyspace that
-//! was never dropped adds it, so that its tags cannot match in a successor. The raw and the JSON
-//! representation share a tag; `Vary` distinguishes them.
+//! and created again. So in every keyspace that can be dropped, the tag also has a *scope*: the ID
+//! of the range (shard), which is never reused, and 32 bits of the cluster ID. A tag then cannot
+//! match in a later keyspace of the same name. The raw and the JSON representation share a tag;
+//! `Vary` distinguishes them.
 //!
 //! When a range splits, its values keep their revisions, and its tags also match in the new range.
 //!
@@ -65,7 +65,8 @@ impl Tags {
         Some(Self::Listed(tags))
     }
 
-    /// Whether they match the value that has `revision` in `range`.
+    /// Whether they match the value that has `revision` in `range`. A tag with a scope must name
+    /// that range, or one from which it was split.
     pub fn include(&self, request: &ApiRequest, range: RangeId, revision: Revision) -> bool {
         let Self::Listed(tags) = self else { return true };
         let is_of_range = |tag: &Tag| {
@@ -120,7 +121,8 @@ impl Tag {
         Some(Self { revision, scope })
     }
 
-    /// Returns the range in which it can match, with its children; `None` if it names none.
+    /// Returns the range in which it can match, as it can in those split from that range; `None` if
+    /// it has no scope.
     pub fn range(self, request: &ApiRequest) -> Option<RangeId> {
         // For a tag of another cluster, this is an id that no range has.
         let nowhere = RangeId(u64::MAX);

@@ -59,7 +59,8 @@ pub enum Proof {
     Certificate,
     /// The API key with this id.
     Key(Arc<str>),
-    /// A token that was issued at this revision of the users.
+    /// A token that was issued at this *revision of the users*: the version of the cluster's record
+    /// of users and roles, which every change raises.
     Token(u64),
 }
 

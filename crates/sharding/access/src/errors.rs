@@ -68,9 +68,9 @@ pub enum ApiError {
     /// No such keyspace.
     #[error("keyspace {0:?} does not exist")]
     UnknownKeyspace(String),
-    /// The keyspace does not have the range that a session names. This has the error code of an
-    /// unknown keyspace, after which SDKs refresh their cluster map: their map may be of a keyspace
-    /// that was dropped.
+    /// The keyspace does not have the range that a session request names. This has the error code
+    /// of an unknown keyspace, after which SDKs refresh their cluster map: their map may be of a
+    /// keyspace that was dropped.
     #[error("{0}")]
     UnknownRange(String),
     /// The keyspace, node or cluster is in a state that does not allow the request.
@@ -82,8 +82,8 @@ pub enum ApiError {
     /// The revision is compacted.
     #[error("revision is compacted: the oldest readable revision is {oldest}")]
     Compacted { oldest: u64 },
-    /// The token from which a watch or scan is to resume has revisions of another cluster. The
-    /// client recovers as after a compaction.
+    /// The token (saved position) from which a watch or scan is to resume has revisions of another
+    /// cluster. The client recovers as after a compaction.
     #[error("the resume token belongs to another cluster; start again without it")]
     TokenOfOtherCluster,
     /// The revision does not exist yet.
@@ -115,7 +115,8 @@ pub enum ApiError {
         key: String,
         lease: u64,
     },
-    /// A watch that starts at the same revision in all its ranges would lose events.
+    /// A watch over several ranges was to start at one revision in all of them, but one range has
+    /// not reached it. That range's events up to there would be skipped.
     #[error(
         "a watch from revision {from} would skip events, because each range has its own revisions \
          and one is only at {newest}; scan the prefix and watch from its watch token"

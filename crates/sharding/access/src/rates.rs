@@ -36,7 +36,8 @@ const COUNT_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub struct Rates {
     budgets: ArcSwap<Budgets>,
-    /// The last revision of the cluster map in which no keyspace was found to have a rate limit.
+    /// The last revision of the cluster map (the list of nodes, keyspaces and ranges) in which no
+    /// keyspace was found to have a rate limit.
     none_at: AtomicU64,
 }
 
@@ -55,7 +56,8 @@ pub struct Budget {
     limits: KeyspaceLimits,
     ranges: Vec<RangeId>,
     used: Mutex<Used>,
-    /// One permit, so that only one list of keys is read at a time; see [`Budget::list_turn`].
+    /// One permit, so that only one list of keys is read at a time. Its size is known only
+    /// afterwards, so concurrent lists would all be admitted before one is charged.
     lists: Semaphore,
 }
 
@@ -122,7 +124,8 @@ impl Budgets {
         let mut next = Self { revision: map.revision, ..Self::default() };
         for keyspace in map.keyspaces.values().filter(|keyspace| keyspace.limits.has_rate()) {
             let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
-            // The child of a split serves requests before the map lists it as a range of its own.
+            // The *child*, the new range of a split, serves requests before the map lists it as a
+            // range of its own.
             let children = ranges.iter().filter_map(|range| range.child.as_ref());
             let children: Vec<RangeId> = children.map(|child| child.id).collect();
             let ranges: Vec<RangeId> = ranges.iter().map(|range| range.id).collect();

@@ -2,9 +2,9 @@
 //! this crate that serve them.
 //!
 //! A *cut* is one revision of each range (shard), which together form a consistent state for a
-//! backup or a scan. A *mark* makes a range retain the data of such a revision. The `follower`
-//! keeps this node's copy of the cluster's metadata current, and its `look_for_*` methods refresh a
-//! copy that lacks a keyspace or a range.
+//! backup or a scan. A *mark* makes a range retain the data of such a revision. The `follower` is a
+//! task that keeps this node's copy of the cluster's metadata current, and its `look_for_*` methods
+//! refresh a copy that lacks a keyspace or a range.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use holdfast_wire::v1;
 
 use crate::system::System;
 
-/// Implements the API's [`ClusterAdmin`] on [`System`], the node's control plane.
+/// Implements the API's [`ClusterAdmin`] on [`System`], the node's control plane, which has one
+/// field for each feature.
 #[derive(Clone)]
 pub struct Admin(pub Arc<System>);
 
@@ -28,7 +29,9 @@ impl ClusterAdmin for Admin {
 
     fn status(&self) -> v1::StatusResponse {
         v1::StatusResponse {
+            // This node's disk sync time, and its round trips to the other nodes.
             latencies: Some(self.0.fitness.latencies()),
+            // Includes the reason why this node should not lead, if there is one.
             leadership: Some(self.0.transfers.leadership()),
             ..self.0.health.status()
         }

@@ -6,7 +6,8 @@
 //!
 //! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
 //! metadata. `Hosted` is a running replica on this node, and a `GroupId` names a range and one of
-//! its replicas.
+//! its replicas. The *cluster map* lists the nodes, ranges and replicas. The *cluster version*
+//! determines which formats and features the nodes use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,8 @@ use holdfast_wire::v1::{self, MapResponse};
 use crate::skew::ClockSkew;
 use crate::versions::Versions;
 
-/// The dependencies of [`System`](crate::System).
+/// The dependencies of [`System`](crate::System), the node's control plane: the loops that
+/// bootstrap the cluster, and move, split and check its ranges.
 #[derive(Clone)]
 pub struct SystemDeps {
     pub clock: Arc<dyn Clock>,
@@ -120,7 +122,8 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// The replicas that do not run, each with the reason.
     fn not_running(&self) -> BTreeMap<GroupId, String>;
 
-    /// Those of them that are *retired*: they are reported as damaged, so that they are replaced.
+    /// Those of them that are *retired*: stopped permanently, as after corruption. They are
+    /// reported as damaged, so that they are replaced.
     fn retired(&self) -> Vec<GroupId>;
 
     /// The forked replicas (whose committed history differs from their range's) whose files are
@@ -154,7 +157,7 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// After an error it may be noted: repeat the call.
     fn note_removed(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The level of free disk space.
+    /// Free disk space as one of three levels: enough, scarce or none.
     fn room(&self) -> Room;
 
     /// Details of the disk space for data. Cost: a few atomic loads.
@@ -178,8 +181,9 @@ pub trait RecoveringReplicas: Send + Sync + 'static {
     /// Returns the highest replica of each range that was removed from this node.
     fn removed(&self) -> Vec<RemovedReplica>;
 
-    /// Restarts the replicas that the stored recovery fence covers, so that no earlier message
-    /// reaches them.
+    /// Restarts the replicas that the stored *fence* covers, so that no earlier message reaches
+    /// them. The fence is the record by which this node refuses lost nodes and earlier recovery
+    /// attempts.
     /// Each is restarted once until [`RecoveringReplicas::end_hold`].
     fn hold(&self) -> BoxFuture<'_, Result<(), String>>;
 

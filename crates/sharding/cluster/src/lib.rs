@@ -5,6 +5,11 @@
 //! state of the cluster in records under `sys/`. Every node runs control loops, which compare those
 //! records with the actual state and take the missing steps.
 //!
+//! A *move* takes a replica to another node, and a *split* divides a range in two. A *cut* is one
+//! revision of each range, which together form a consistent state for a backup or a scan.
+//! [`System`] is the struct that holds this whole control plane. The *cluster version* selects the
+//! formats and features that all nodes use.
+//!
 //! Owns: the records under `sys/`, and which node writes them when; the node's work of bringing its
 //! ranges to the desired state, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
 //! Must never know: how a client's request is served, sockets, disks.
@@ -27,8 +32,10 @@
 //! * `shared`: the `Context` that every part holds, and the services and pure functions that
 //!   several parts use.
 //! * `system_range`: the records of range 0, and this node's copy of them.
-//! * `control`, `own_node`: the driver of control loops; this node's identity and phase.
-//! * `deps`, `skew`, `versions`: the traits and types through which the crate reaches the node.
+//! * `control`, `own_node`: the driver of control loops; this node's identity, and its phase, such
+//!   as starting or serving.
+//! * `deps`, `skew`, `versions`: the traits and types through which the crate reaches the node; the
+//!   offset of its clock from the others; the cluster versions.
 //!
 //! No part holds [`System`]. A part that needs another one gets it as an argument from `system`, as
 //! `consistency` gets the transfers of `leaders`.

@@ -49,7 +49,7 @@ pub struct System {
     pub bootstrap: Arc<Bootstrap>,
     /// The users of the cluster.
     pub users: Arc<Users>,
-    /// The cluster's version.
+    /// The cluster version, which determines the formats and features in use, and its upgrades.
     pub upgrades: Arc<Upgrades>,
     /// The backup schedules.
     pub backups: BackupSchedules,
@@ -59,11 +59,11 @@ pub struct System {
     pub transfers: Arc<Transfers>,
     /// This node's side of a recovery from a lost majority.
     pub participant: Arc<Participant>,
-    /// The status of replica moves.
+    /// The status of *moves*, which transfer replicas to other nodes.
     pub moves: Arc<MoveStatus>,
-    /// The status of splits.
+    /// The status of *splits*, which divide a range in two.
     pub splits: Arc<SplitStatus>,
-    /// The results of consistency checks.
+    /// The results of consistency checks, which compare the data of a range's replicas.
     pub verdicts: Arc<Verdicts>,
     /// The status and the readiness of this node.
     pub health: Arc<Health>,
@@ -79,7 +79,7 @@ pub struct System {
     pub(crate) split_commands: SplitCommands,
     /// Compares the replicas of a range.
     pub(crate) checker: Arc<Checker>,
-    /// Creates the replicas that range 0 still wants.
+    /// Creates the replicas that range 0 lists, but that do not exist yet.
     creator: Arc<ReplicaCreator>,
     /// The stalled replacements, in which one keyspace takes the name of another, as in a restore.
     replacements: Arc<ReplacementProblems>,

@@ -16,8 +16,8 @@
 //!
 //! Invariants:
 //! * The version is raised only once every node has reported that it supports it. Raising it and
-//!   admitting a node are both decisions (conflicting transactions on range 0), so each fails if
-//!   the other was made meanwhile.
+//!   admitting a node are both *decisions*: transactions that rewrite the same record of range 0.
+//!   So each fails if the other was made meanwhile.
 //! * A node's data directory records the version before the node uses its formats, and every other
 //!   node's does before anything is written that those nodes have to read.
 
@@ -45,6 +45,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports and raises the cluster's version.
 pub struct Upgrades {
+    /// The node's shared services: its own `versions`, its copy of range 0 (`system_range`), and
+    /// its connections to other nodes.
     context: Arc<Context>,
 }
 

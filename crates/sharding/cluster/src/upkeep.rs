@@ -7,13 +7,16 @@
 //!
 //! While its disk hangs, a node only rejects writes that add data, and transfers its leaderships.
 //!
-//! A *round* is one pass of this loop, and `Hosted` is a replica on this node. A range's *apply
-//! version* selects how its state machine executes commands. The *child* of a split is its new
-//! range.
-//!
-//! A *range* is a shard. `Records` is this node's copy of range 0, the cluster's metadata, from
-//! which it derives the *cluster map*. The range's entry there is its *copy*. The `registry` holds
-//! this node's replicas.
+//! Terms:
+//! * A *range* is a shard. Range 0 stores the cluster's metadata. `Records` is this node's view of
+//!   it, from which the node derives its routing table, the *cluster map*.
+//! * A range's *copy* is the record of its members and leader in range 0. To *publish* is to write
+//!   it.
+//! * A range's *apply version* selects how its state machine executes commands. It follows the
+//!   *cluster version*, the feature level of all nodes.
+//! * The *child* of a split is its new range.
+//! * A *round* is one pass of this loop.
+//! * The `registry` holds this node's replicas, each as a `Hosted`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +55,8 @@ pub(crate) struct RangeUpkeep {
     quotas: Arc<Quotas>,
     /// Transfers leaderships away if this node has a fault.
     evacuation: Evacuation,
-    /// Isolates replicas whose data differs from that of their range.
+    /// Keeps a local replica whose data differs from the others' from leading, serving reads and
+    /// sending snapshots.
     quarantine: Quarantine,
     /// Transfers leaderships to the nodes that should have them.
     balancer: Balancer,

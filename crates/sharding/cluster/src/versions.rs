@@ -3,8 +3,10 @@
 //! One number governs everything that nodes write for each other and for later binaries: messages,
 //! log entries, snapshots and files. The system range (range 0) stores the version of the cluster,
 //! which `holdfast cluster upgrade --finalize` raises (`upgrade.rs`). Every node also stores it in
-//! the `VERSION` file of its data directory, so that an older binary does not start there.
+//! the `VERSION` file of its data directory, so that an older binary does not start there. The node
+//! has then *reached* that version.
 //!
+//! A *range* is a shard, and *placement* is the choice of nodes for its replicas and its leader.
 //! The *apply version* of a range selects how its state machine executes commands. It must be the
 //! same on all replicas, so it rises only once all nodes have reached the matching cluster version.
 //!
@@ -19,9 +21,11 @@
 //! | 7 | as 6, apply version 5, preferences for leaders, owners of keyspaces |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
-//! version 3, with which they can split. From version 6 on, placement spreads each keyspace,
-//! and range 0 can store *tenants* (etcd keyspaces with their own CA). A keyspace's *owner* is the
-//! tenant whose data it has. A *recovery* rebuilds ranges that have lost their majority.
+//! version 3, with which they can split. From version 6 on, placement spreads each keyspace, and
+//! range 0 can store *tenants* (etcd keyspaces with their own CA). A keyspace's *owner* is the
+//! tenant whose data it has. A *recovery* rebuilds ranges that have lost their majority. The
+//! *lineage* is the record of recoveries and restores, and a *schedule condition* is the detailed
+//! status of recurring backups.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -59,7 +63,7 @@ pub(crate) const REACHED_RECORD: u32 = 5;
 /// The first version in which range 0 notes when a consistency check last found that replicas agree
 /// again, and deleted the record of their divergence.
 pub(crate) const AGREEMENTS: u32 = 5;
-/// The first version whose nodes all reach it while they take part in a bootstrap.
+/// The first version that all nodes reach during a bootstrap, if the cluster starts at it.
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
 /// The first version whose nodes require authentication during a bootstrap that enables it.
 pub(crate) const INITIAL_AUTH: u32 = 6;
@@ -73,8 +77,9 @@ pub(crate) const LINEAGE: u32 = 6;
 /// The first version in which placement spreads each keyspace over the nodes, and considers request
 /// load. All nodes must want the same leaders, or they would transfer them back and forth.
 pub(crate) const SPREADING: u32 = 6;
-/// The first version in which every planner gives ranges the zone tolerance that the nodes allow.
-/// Before it, waiting for that tolerance could block a rolling upgrade.
+/// The first version in which placement on every node makes ranges survive the loss of a zone (a
+/// failure domain), if the nodes allow that. Before it, a node that waited for this to become ready
+/// could block a rolling upgrade.
 pub(crate) const ZONE_TOLERANCE: u32 = 7;
 /// The first version in which range 0 stores the operator's preferences for leaders.
 pub(crate) const LEADER_PREFERENCES: u32 = 7;
@@ -94,7 +99,7 @@ pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which LSM tables have summaries of their contents. Snapshots are copies of
 /// tables, so all nodes must have reached it.
 pub const SUMMARIES: u32 = 5;
-/// The first version in which forwarded reads share a stream.
+/// The first version in which the reads that one node forwards to another share a gRPC stream.
 pub const READ_STREAMS: u32 = 6;
 
 /// The remedy for a cluster whose version is too old for a request.

@@ -2,7 +2,8 @@
 //!
 //! Two cases need another node. If this node's cluster map lacks a keyspace or range, the map may
 //! be lagging, so range 0, which stores it, is consulted. And an etcd keyspace can have its own
-//! users, whom only its replicas know. All other users and roles are the *cluster's rules*.
+//! users, whom only its replicas know. The cluster-wide users and roles, which every node knows,
+//! are the *cluster's rules*.
 //!
 //! A *range* is a shard, and range 0 holds the cluster's metadata. A `Call` is a request's caller
 //! and deadline. It is *direct* if this node must serve it without forwarding. A `Locator`
@@ -55,7 +56,8 @@ impl Admission {
         self.topology.local.admit()?;
         // Checked before any message repeats the name.
         at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
-        // Only callers with permission may learn whether a keyspace exists.
+        // Only callers with some permission in a keyspace (`Verb::Any`) may learn whether it
+        // exists.
         let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
         // A caller that the cluster's rules reject may still be one of the keyspace's own users.
         match self.authorizer.permit(&call.identity, access) {
@@ -140,7 +142,8 @@ impl Admission {
             // are ignored: they could fail this check only for a keyspace that exists, and so
             // reveal it.
             let deadline = call.deadline.max(Deadline::after(CALLER_CHECK_MIN));
-            // `direct: false` allows forwarding to other nodes.
+            // Checks with a linearizable read, which may be forwarded to another node, whether the
+            // caller is one of the keyspace's users.
             let call = &Call { identity: who.clone(), deadline, direct: false };
             self.router
                 .read(call, locator, &ReadSpec::default(), &Query::Role(role))

@@ -2,11 +2,17 @@
 //!
 //! A request is described before it runs, because running consumes it. Its records are written when
 //! it completes, or when its caller disconnects. Those of a stream are written with its first item.
-//! The description, `Steps`, has the request's class, its method, and its keys or other target.
+//! The description, `Steps`, has the request's class (such as read, write or admin), its method,
+//! and its keys or other target.
 //!
 //! A rejected caller gets its error only after its records are written, and possibly after a
 //! further delay; see [`Authorizer::refuse`]. `Steps::Whole` describes a request whose target is
-//! not a key. A `Call` has the caller's identity and the deadline.
+//! not a key. A `Call` has the caller's identity and the deadline. The cluster's own requests
+//! (`is_system`) are never recorded.
+//!
+//! `Audit` is the audit log with its settings, and an `AuditedCall` is the description of a request
+//! that those settings may record. The `note…` methods return an `AuditContext`, which the caller
+//! passes to `recorded` on the request's future.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -129,6 +135,7 @@ impl Auditor {
         self.begun(call, self.audited(call, None, describe))
     }
 
+    /// Returns the context of a request that starts now.
     #[inline]
     fn begun<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> AuditContext<'a> {
         let refused_from = self.authorizer.refused_from(&call.identity);
@@ -136,6 +143,7 @@ impl Auditor {
         AuditContext { authorizer: &self.authorizer, refused_from, noted }
     }
 
+    /// Returns the records to write once the request completes; `None` if auditing is disabled.
     fn noted<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<PendingRecords<'a>> {
         Some(PendingRecords {
             auditor: self,

@@ -1,4 +1,5 @@
-//! Validates the messages of backups and imports, and converts them to and from the types of `kv`.
+//! Validates the messages of backups and imports, and converts them to and from the types of `kv`,
+//! the state machine.
 //!
 //! A backup reads a range in *pages*, and each page's *cursor* tells where the next one begins. A
 //! *mark* is a revision whose data a range retains for a backup. A *salvage* is a backup of one
@@ -25,8 +26,8 @@ use crate::topology::Locator;
 use crate::types::{ApiError, Header};
 use crate::wire_form::{WireForm, structs};
 
-/// The highest revision that can be imported or advanced to. JSON clients read higher numbers
-/// inexactly.
+/// The highest revision that can be imported, or to which a restore can raise a range. JSON clients
+/// read higher numbers inexactly.
 pub(crate) const REVISION_MAX: u64 = (1 << 53) - 1;
 /// Longest cursor of a page: a key, a revision and the kind of records (`BackupPart`).
 const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
@@ -36,7 +37,8 @@ const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
 pub(crate) struct PageQuery {
     /// The request as it is forwarded.
     pub message: v1::BackupReadRequest,
-    /// The request in the form that a replica reads. Access to data retained by marks is still off.
+    /// The request in the form that a replica reads. `uses_kept_marks`, which allows reading
+    /// compacted history that marks retain, is set later, for callers with full access.
     pub request: kv::BackupRequest,
 }
 
@@ -44,6 +46,8 @@ impl PageQuery {
     pub(crate) fn of(message: v1::BackupReadRequest) -> Result<Self, ApiError> {
         let invalid = |text: String| Err(ApiError::Invalid(text));
         let v1::BackupReadRequest { start, end, since, upto, .. } = message;
+        // The kind of records to read. `Auth` pages through an etcd keyspace's users and roles, and
+        // `EtcdAuth` returns all of them at once.
         let part = match v1::BackupPart::try_from(message.part) {
             Ok(v1::BackupPart::Unspecified | v1::BackupPart::Versions) => kv::BackupPart::Versions,
             Ok(v1::BackupPart::Leases) => kv::BackupPart::Leases,
@@ -59,6 +63,7 @@ impl PageQuery {
         {
             return invalid(format!("since must not be greater than upto {upto}, got {since}"));
         }
+        // `since_age_ms` selects the first revision by its age.
         if since.is_some() && message.since_age_ms != 0 {
             return invalid("cannot combine since with since_age_ms".into());
         }
@@ -89,7 +94,8 @@ impl PageQuery {
         Locator::Span { keyspace, position: self.message.start }
     }
 
-    /// Whether the request selects no versions, and so asks only for the times of deletions.
+    /// Whether the request selects no versions, and so asks only for the *timeline*: the
+    /// approximate times of past deletions.
     pub(crate) fn asks_for_timeline(&self) -> bool {
         let kv::BackupRequest { part, since, upto, with_base, .. } = self.request;
         let has_interval = since.or(upto).is_some() || self.message.since_age_ms != 0;
@@ -129,7 +135,8 @@ pub(crate) fn check_sendable(page: &v1::BackupReadResponse) -> Result<(), ApiErr
     at_most("total size of users and roles in bytes", REQUEST_BYTES_MAX, bytes)
 }
 
-/// Converts an import. `token_key` is called only if it has users.
+/// Converts an import. `token_key` returns the key that signs login tokens, and is called only if
+/// the import has users.
 pub(crate) fn import(
     request: v1::ImportRequest,
     token_key: impl FnOnce() -> Bytes,
@@ -141,6 +148,8 @@ pub(crate) fn import(
     }
     let has_users = !request.auth.is_empty() || request.etcd_auth.is_some();
     Ok(Import {
+        // The range ignores the import unless its stored cursor is `after`, and then stores
+        // `cursor`.
         after: request.after,
         cursor: request.cursor,
         token_key: if has_users { token_key() } else { Bytes::new() },

@@ -31,7 +31,8 @@ pub fn guard_from(guard: v1::Guard) -> Result<Compare, ApiError> {
         Some(kind @ (OwnerHash(holder) | LeaseId(holder)))
             if !guard.name.is_empty() && guard.fencing_token != 0 =>
         {
-            // A slot is a key of an election or semaphore, and is held by a lease.
+            // The holder of a lock is identified by a hash of its owner. The holder of a *slot*, a
+            // key of an election or semaphore, is identified by its lease.
             let is_slot = matches!(kind, LeaseId(_));
             Ok(Compare::guard(guard.name, Grant { token: guard.fencing_token, is_slot, holder }))
         }
@@ -106,7 +107,8 @@ pub(crate) fn entry_from(message: v1::Entry) -> kv::Entry {
     }
 }
 
-/// Converts the staleness of a response.
+/// Converts the staleness of a response. It is `clock_based` if it was estimated from wall clocks,
+/// and no quorum has confirmed it.
 pub fn staleness(staleness: Staleness) -> v1::Staleness {
     let bound_ms = millis(staleness.bound);
     v1::Staleness { bound_ms, clock_based: staleness.clock_based }
@@ -141,7 +143,8 @@ pub fn point(range: RangeId, point: Point) -> v1::ReadPoint {
 
 /// Converts a change of a key. A previous entry that was not loaded is left out.
 pub fn event(event: kv::Event) -> v1::WatchEvent {
-    // A run is one event that stands for all keys of a bulk deletion.
+    // A *run* lists many deleted keys in one event. The caller must have expanded (unpacked) it
+    // into one event per key.
     debug_assert!(event.run.is_none(), "a run is unpacked first");
     let kind = match event.kind {
         kv::EventKind::Put => v1::watch_event::Kind::Put,

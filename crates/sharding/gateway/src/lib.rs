@@ -10,15 +10,16 @@
 //! Must never know: sockets, disks, bootstrapping, placement.
 //! Invariants:
 //! * Limits and permissions are checked before a request is routed or anything is proposed.
-//! * A mutation is resent only after a response that proves that it was not appended.
+//! * A write is resent only after a response that proves that it did not enter the Raft log.
 //! * The cluster map is only a routing hint: nothing is rejected because this node's copy lags.
-//! * A request for more than single keys is served only at the epoch that it was planned for.
+//! * A request for more than single keys, such as a scan, is divided among the ranges. Each range
+//!   serves its share only if it has not split since, which its epoch shows.
 //!
 //! Modules, from the top down. Each uses only those that are listed after it.
 //! * `api`: everything that adapters import.
 //! * `gateway`: builds the services, and describes each request for the audit log.
-//! * `keys`, `watch`, `coordination`, `etcd`, `admin`, `backup`: one service for each group of
-//!   requests.
+//! * `keys`, `watch`, `coordination` (such as locks), `etcd`, `admin`, `backup`: one service for
+//!   each group of requests.
 //! * `transactions`: the two-phase commit of transactions across ranges.
 //! * `merge`: scans of several ranges, merged by key.
 //! * `admission`: whether a keyspace exists, and the caller may use it.

@@ -1,7 +1,8 @@
 //! The node's copy of the *cluster map*, which lists all nodes, keyspaces, ranges and replicas.
 //!
-//! Range 0 stores the map, and one task of `cluster` keeps this copy current. Readers only load a
-//! pointer. The map is a hint: a range's own newer configuration always takes precedence.
+//! A *range* is a shard. Range 0 stores the map, and one task of the `cluster` crate keeps this
+//! copy current. Readers only load a pointer. The map is a hint: if a range itself reports newer
+//! members or boundaries, those take precedence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +25,8 @@ pub struct MapCache {
     changes: watch::Sender<Arc<ClusterMap>>,
     /// The recent changes, for clients that stream the map.
     log: watch::Sender<Log>,
-    /// The gateway's private copy, which also has the splits that range 0 has not published yet.
+    /// The copy by which this node routes requests. It also has the splits that have happened, but
+    /// that range 0 does not list yet.
     pub(crate) routes: Routes,
 }
 
@@ -71,7 +73,8 @@ impl MapCache {
         self.changes.subscribe()
     }
 
-    /// Returns the updates for one client.
+    /// Returns the stream of map updates for one client. `with_differences` allows updates that
+    /// contain only the changes.
     pub(crate) fn feed(&self, with_differences: bool) -> Feed {
         Feed::new(self.log.subscribe(), with_differences)
     }

@@ -1,4 +1,7 @@
 //! Per-keyspace metrics: attributes requests to their keyspaces, and measures reads and writes.
+//!
+//! A *keyspace* is a named set of keys, and its *activity* is its counters on this node. A `Call`
+//! has a request's caller and deadline.
 
 use std::borrow::Borrow;
 use std::pin::Pin;
@@ -23,7 +26,9 @@ pub(crate) struct Meter {
     /// The counters of all keyspaces.
     pub activities: Arc<Activities>,
     authorizer: Arc<Authorizer>,
+    /// The node's cached list of keyspaces, which maps their names to IDs.
     map: Arc<MapCache>,
+    /// Knows the number of open watches of each keyspace.
     watches: WatchBudget,
     clock: Arc<dyn Clock>,
 }
@@ -59,8 +64,8 @@ impl Meter {
         }
     }
 
-    /// Returns the counters of `keyspace`, and whether the caller has access to it. Implements
-    /// `Gateway::attribute`.
+    /// Returns the counters of `keyspace`, and whether the caller has access to it. `None` if the
+    /// keyspace is unknown.
     pub(crate) fn attribute<I: Borrow<Identity>>(
         &self,
         keyspace: &str,

@@ -55,7 +55,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     }
 
     /// The cluster version that all nodes are known to have activated. It may lag
-    /// [`Self::version`], and limits what replicas must store.
+    /// [`Self::version`]. Data that every replica must understand may use only its formats.
     fn common_version(&self) -> u32 {
         0
     }
@@ -107,7 +107,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
-    /// Whether `node` has too little disk space for the import of a keyspace, as last reported.
+    /// Whether `node` has too little disk space to load a keyspace from a backup or from etcd, as
+    /// last reported.
     fn refuses_imports(&self, _node: NodeId) -> bool {
         false
     }
@@ -129,8 +130,8 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
-    /// The client ports of `node` that other protocols are served on, the main one first; `None` if
-    /// they are not known.
+    /// The client ports of `node` that other protocols, such as etcd's, are served on, each with
+    /// its default keyspace. The main one is first; `None` if they are not known.
     fn ports(&self, _node: NodeId) -> Option<Vec<KeyspacePort>> {
         None
     }

@@ -1,13 +1,14 @@
 //! The types that the router and the replicas exchange: a read ([`Query`]), its requirements
 //! ([`ReadSpec`]) and its result, and the result of a command ([`Proposed`]).
 //!
-//! A *point* is a revision with a time of its range. An *epoch* counts the splits of a range. A
-//! *claim* is the lock that a transaction across ranges holds on a key.
-//!
-//! A *range* is one shard. A *command* is a write request that is proposed to Raft, with one *item*
-//! for each operation. A `Header` names the range, node and revision of a response. A caller's
-//! *read points* are the points that it has already seen. *Live data* is the newest version of each
-//! key.
+//! Terms:
+//! * A *range* is one shard. Its *epoch* increases with each split.
+//! * A *point* is a revision of a range, with the time of the range's replicated clock. A caller's
+//!   *read points* are those that it has already seen, so that it reads its own writes.
+//! * A *command* is a write request that is proposed to Raft, with one *item* for each operation.
+//! * A *claim* is the lock that a transaction across ranges holds on a key.
+//! * *Live data* is the newest version of each key.
+//! * A `Header` names the range, node and revision of a response.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -33,7 +34,8 @@ use crate::types::{
 /// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
 pub(crate) type ItemResult = Result<kv::Outcome, ApiError>;
 
-/// Time that a caller should wait before it retries when a table is full.
+/// Time that a caller should wait before it retries when a range has too many sessions, prepared
+/// transactions, or waiters for a lock.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 /// Keys of a lease that are read together.
 pub(crate) const LEASE_KEYS_TOGETHER: usize = 1_000;
@@ -131,7 +133,7 @@ pub(crate) enum Query {
     Versions(VersionsQuery),
     /// The size of a part of the live data, from a key on.
     Size(Bytes),
-    /// A transaction that only reads.
+    /// A transaction of the etcd API that only reads.
     Etcd(kv::command::EtcdTxn),
     /// Whether the caller has a role in the keyspace.
     Role(RequiredRole),
@@ -145,7 +147,8 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// The kind of disk read that is needed if the result is not in memory.
+    /// The kind of disk read, such as a lookup or a scan, that is needed if the result is not in
+    /// memory. It selects the thread pool.
     pub fn effort(&self) -> Effort {
         match self {
             Self::Scan(_)

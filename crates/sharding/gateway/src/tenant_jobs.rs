@@ -19,6 +19,7 @@ type JobPermit = Result<Option<OwnedSemaphorePermit>, ApiError>;
 pub(crate) struct TenantJobs {
     /// At most 2 jobs that read all keys, per tenant.
     scans: KeyedSemaphore<String, 2>,
+    /// At most 256 subscriptions to the cluster map (the list of nodes and shards), per tenant.
     map_streams: KeyedSemaphore<String, 256>,
 }
 

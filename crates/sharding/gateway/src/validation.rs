@@ -17,7 +17,7 @@ use crate::types::{ApiError, Call, ReadOptions, SessionTag};
 /// The limits of requests.
 pub(crate) struct Validator {
     pub limits: Limits,
-    /// The rules of single operations, derived from the limits once.
+    /// The limits on a single operation, such as key and value sizes, derived from `limits` once.
     rules: kv::Limits,
     /// The same for etcd's transactions. Their number of operations depends on the keyspace, and is
     /// checked by the etcd API of the node that received the request.
@@ -31,8 +31,9 @@ impl Validator {
         Self { rules: limits.operations(), etcd_rules, limits }
     }
 
-    /// Builds a command and checks it against the limits. It is not bound to a revision of the
-    /// users (`auth_revision`) or to a split `epoch` of its shard yet.
+    /// Builds a command and checks it against the limits. `auth_revision` (the version of the users
+    /// that authorized it) and `epoch` (the split counter of its shard) are left at 0, which means
+    /// not set.
     pub(crate) fn command(
         &self,
         call: &Call,

@@ -1,7 +1,10 @@
 //! The limits on a node's open watches: their memory, and their number in each keyspace.
 //!
-//! The memory budget covers the state of an idle watch, and the logs of recent events that equal
-//! watches share. Other events that wait for delivery have their own bounds.
+//! The memory budget covers the state of an idle watch, and the buffers of recent events that
+//! identical watches share. Other events that wait for delivery have their own bounds.
+//!
+//! A *watch* is a client's stream of the changes to some keys. A *keyspace* is a named set of keys,
+//! and a *range* is one of its shards.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -71,7 +74,8 @@ impl WatchBudget {
         self.open.lock().clone()
     }
 
-    /// Serves [`crate::api::Gateway::bulk_watch_permit`].
+    /// Waits until a watch of `keyspace` may reserve memory for the events of a very large
+    /// deletion. The limit leaves memory for other keyspaces.
     pub(crate) async fn bulk_permit(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
         self.bulk_senders.take(keyspace.to_owned()).await
     }
@@ -116,7 +120,8 @@ impl WatchBudget {
         Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER })
     }
 
-    /// Charges `bytes` even above the limit, so that a split or a move cancels no open watch.
+    /// Charges `bytes` even above the limit, so that no open watch is cancelled when its range
+    /// splits or moves to another node.
     pub(crate) fn charge_anyway(&self, bytes: usize) -> WatchCharge {
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         WatchCharge { used_bytes: self.used_bytes.clone(), bytes }

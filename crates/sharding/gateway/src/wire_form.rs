@@ -1,6 +1,7 @@
 //! Conversions between a Rust type and its protobuf message, from one list of their fields.
 //!
-//! The types of `kv` cannot be messages themselves. They have typed IDs and enums with data, and
+//! Nodes forward requests to each other, and return the results of the state machine (the crate
+//! `kv`). Its types cannot be messages themselves. They have typed IDs and enums with data, and
 //! they may change, while a message must stay readable by nodes of the neighboring release. So
 //! [`structs`] and [`enums`] generate both directions of the conversion. For example,
 //!

@@ -1,8 +1,8 @@
 //! Plans the replica moves that balance the load of the nodes.
 //!
-//! A node's *share* is the load that it should have by its weight. Load is measured in replicas of
-//! one keyspace, and in the number, bytes and requests of all replicas. A move from a *donor* node
-//! to a *recipient* must meet two conditions:
+//! A node's *share* is the load that it should have by its *weight*, the relative capacity that the
+//! operator has set. Load is measured in replicas of one keyspace, and in the number, bytes and
+//! requests of all replicas. A move from a *donor* node to a *recipient* must meet two conditions:
 //!
 //! 1. By one of these measures, the donor is well above its share and the recipient well below.
 //!    This keeps a balanced cluster from moving replicas.
@@ -20,8 +20,9 @@
 //! [`WEIGHTS_PAUSE`]: crate::WEIGHTS_PAUSE
 //!
 //! A *zone* is a failure domain. A range's `copy` is the Raft membership that its leader last
-//! published, and its `retired` replicas are the damaged ones. A move *harms* a range if it crowds
-//! its replicas or lowers its fault tolerance. *Spreading* evens out the replicas of one keyspace.
+//! published, and its `retired` replicas are the damaged ones. A move *harms* a range if it puts
+//! more pairs of its voters into the same zone, or lowers its fault tolerance. *Spreading* evens
+//! out the replicas of one keyspace.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ use crate::plan::Planner;
 use crate::{Cause, Range, Reason};
 
 /// A node above this multiple of its share, plus one average replica, donates to a node below
-/// [`LOW`]. The hash ring, which placed the ranges of older clusters, loads no node that much.
+/// [`LOW`]. Older clusters placed their ranges by consistent hashing, which loads no node that
+/// much.
 const HIGH: f64 = 1.25;
 const LOW: f64 = 0.95;
 
@@ -41,7 +43,8 @@ const LOW: f64 = 0.95;
 const VERY_LOW: f64 = 0.85;
 
 /// The same for the nodes that bootstrapped the cluster (founders), which must also lack
-/// [`SHORTAGE_MIN`] average replicas. The hash ring leaves some of them with less than others.
+/// [`SHORTAGE_MIN`] average replicas. Their first placement, by consistent hashing, leaves some of
+/// them with less than others.
 const VERY_LOW_FOUNDER: f64 = 0.5;
 const SHORTAGE_MIN: f64 = 2.0;
 
@@ -53,17 +56,19 @@ const SHORTAGE_MIN: f64 = 2.0;
 /// grow and shrink, and so would the odd one of three equal replicas on two nodes.
 const IMBALANCE_MIN: f64 = 1.25;
 
-/// For each of these pairs, the half of a split also moves from a node above the first multiple of
-/// its share to one below the second. The two differ by a quarter of a share. That is the size of
-/// the largest half that does not split again, so such a half does not move back.
+/// For each of these pairs, a range that results from a split (a *half*) also moves from a node
+/// above the first multiple of its share to one below the second. The two differ by a quarter of a
+/// share. That is the size of the largest half that does not split again, so such a half does not
+/// move back.
 const HALVES_THRESHOLDS: [(f64, f64); 2] = [(1.2, 0.95), (1.05, 0.8)];
 
 /// A replica moves because of requests only if the donor is this many times busier than the
 /// recipient will be. Otherwise the move would copy a range just to shift the problem.
 const RELIEF_MIN: f64 = 1.33;
 
-/// The minimum fraction of the possible relief that such a move must bring. Otherwise a node with
-/// one very busy range would donate all other ranges that get any requests.
+/// The minimum request rate of a range for such a move, as a fraction of the highest rate that the
+/// move may shift. Otherwise a node with one very busy range would donate all other ranges that get
+/// any requests.
 const RELIEF_FRACTION_MIN: f64 = 0.1;
 
 /// The minimum improvement that is worth a move. It bounds the number of moves.

@@ -3,8 +3,9 @@
 //! Failure zones come first: only nodes in the zones with the fewest replicas of the range are
 //! candidates. Among those, the node whose load suffers least is chosen.
 //!
-//! A `Load` describes one node. It `syncs` if it responds and its logs advance, and `is_ready` if
-//! it can also receive a snapshot now. A range's `copy` is its last published membership.
+//! A `Load` describes one node: its zone, free disk space and share of the replicas. It `syncs` if
+//! it responds and its logs advance, and `is_ready` if it can also receive a snapshot now. A
+//! range's `copy` is its last published membership.
 //!
 //! A node `takes_replicas` if it may hold more, now or soon. A range `occupies` a node that has a
 //! replica of it, is about to, or has yet to destroy one. `staying` lists the nodes that keep
@@ -20,7 +21,8 @@ use crate::{Range, Reason};
 /// fewest replicas.
 ///
 /// # Errors
-/// The reason why there is none, and why waiting does not help, or [`Reason::CleaningUp`].
+/// The reason why there is none: too few nodes, or no disk space. Waiting helps only with
+/// [`Reason::CleaningUp`], where a node has yet to destroy an old replica of the range.
 pub(crate) fn candidates<'a>(
     loads: &'a Loads,
     range: &Range,

@@ -7,7 +7,7 @@
 //!
 //! A range's `copy` is its membership as published in the cluster's metadata. Its `records` are its
 //! planned move and its replicas; a replica's record is *active* until it is marked as removed. A
-//! `Load` describes a node for the planner.
+//! `Load` describes a node for the planner. The `ClusterView` has all nodes and ranges.
 
 use std::fmt;
 
@@ -82,6 +82,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
             continue;
         }
         if let Err(reason) = find_target(&mut planner, *id, range, *replica) {
+            // If the remedy is another node, `explained` names one that is joining or has failed.
             return Err(match explained(&after, range, reason) {
                 Reason::NodeIsJoining(node) => CannotLeave::Joining(node),
                 reason => CannotLeave::Range { range: *id, reason },
@@ -98,8 +99,8 @@ fn find_target(
     range: &Range,
     replica: ReplicaId,
 ) -> Result<(), Reason> {
-    // It is not known yet which nodes will be free after the planned move, only how many are
-    // needed.
+    // A move in progress will change which nodes hold the range. So only check that enough nodes
+    // accept replicas for all its voters.
     let recipients = planner.loads.nodes.iter().filter(|load| load.takes_replicas).count();
     if range.records.planned_move.is_some() && range.voters().len() <= recipients {
         return Ok(());

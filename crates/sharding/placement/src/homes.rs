@@ -1,8 +1,9 @@
 //! Chooses the initial nodes (*homes*) of new ranges (shards), such that no balancing is needed
 //! afterwards.
 //!
-//! `Loads` has the load of every node, and `Spread` counts the new replicas on each. A node `stays`
-//! if it is active and not leaving, and `syncs` if it responds and its logs advance.
+//! `Loads` has the load of every node, and `Spread` counts the new replicas on each, to distribute
+//! them evenly. A node `stays` if it is active and not leaving, and `syncs` if it responds and its
+//! logs advance.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +19,11 @@ use crate::{ClusterView, Node, Range};
 /// replicas.
 ///
 /// An unreachable node gets replicas if the range has a quorum without it. A node that is full,
-/// counts as lost, or is still replacing another at the same address gets replicas only if the
-/// others are too few.
+/// counts as lost, or has taken over the address of a member that is not removed yet gets replicas
+/// only if the others are too few.
 ///
-/// The ranges are spread over the nodes as one keyspace. Other load decides among equal nodes.
+/// The new ranges are spread evenly among themselves. The existing load of the nodes only breaks
+/// ties.
 ///
 /// If only two nodes can hold a replica, a range begins with two voters, so that acknowledged data
 /// is on two disks. It is unavailable while either node is down.
@@ -30,7 +32,7 @@ use crate::{ClusterView, Node, Range};
 pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
     // Three sets of candidates: `preferred` nodes, `all` that stay, and the `reachable` ones.
     let mut preferred = Loads::new(view);
-    // A node is *settled* unless it is still replacing another at the same address.
+    // A node is *settled* unless it has taken over the address of a member that is not removed yet.
     preferred.nodes.iter_mut().for_each(|load| load.takes_replicas &= load.is_settled());
     let only = |takes: fn(&Node) -> bool| {
         let mut loads = preferred.clone();

@@ -4,9 +4,11 @@
 //! * *Range 0* is the system range, which stores the cluster's metadata. Its leader is the
 //!   *planner*.
 //! * A *move* adds and removes replicas of one range. The planner writes it to range 0, and the
-//!   range's own leader executes it.
+//!   range's own leader executes it. Its *records* in range 0 are the plan, and for each replica
+//!   whether it is active or removed.
 //! * A *membership* is the Raft log entry that lists a range's voters and learners. Its *position*
-//!   is its log index, and serves as a version number.
+//!   is its log index, and serves as a version number. A move is *planned on* the position that the
+//!   planner saw.
 //! * *Evidence* against a replica is a position at which it is no longer a member. A node destroys
 //!   a replica only on such evidence.
 //! * The *margin* of a range is the number of voters, and the zones, that it can lose without

@@ -38,7 +38,7 @@ pub(crate) struct Load {
     pub zone: usize,
     /// Whether it may hold more replicas, now or soon.
     pub takes_replicas: bool,
-    /// Whether it is meant to hold replicas, even if it cannot now.
+    /// Whether it is active and not leaving, even if it cannot accept replicas now.
     pub stays: bool,
     /// Whether it responds and its logs advance.
     pub syncs: bool,
@@ -49,8 +49,8 @@ pub(crate) struct Load {
     pub weight_was_changed: bool,
     /// The fraction of the total load that it should have; 0 if it accepts no replicas.
     pub share: f64,
-    /// The multiple of its share that it has to hold because its zone is small, and ranges are
-    /// spread evenly over the zones; at least 1.
+    /// The factor by which its load must exceed its share; at least 1. Replicas are spread evenly
+    /// over the zones, so each node of a small zone has to hold more.
     pub zone_burden: f64,
     /// Its current load.
     held: Amounts,
@@ -115,7 +115,7 @@ impl Loads {
         let mut loads = Self { nodes, zones, total: [0.0; 3], average_replica, keyspaces };
         view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = Range::default();
-        // Count the replicas of new ranges that have no leader yet.
+        // `unfounded` lists the nodes of each new range that has had no leader yet.
         for node in view.unfounded.iter().flatten() {
             loads.total = sum(loads.total, amounts(&empty));
             loads.account(*node, &empty, 1.0);

@@ -3,10 +3,10 @@
 //!
 //! A range's `copy` is its membership as published in the cluster's metadata, and its *margin* is
 //! the voters and zones that it can lose without losing its quorum. A node `syncs` if it responds
-//! and its logs advance.
-//! A range's `records` are its planned move and its replicas, as the metadata lists them. A `Load`
-//! describes a node for the planner. The node *is settled* unless it is replacing another node at
-//! the same address.
+//! and its logs advance. A range's `records` are its planned move and its replicas, as the metadata
+//! lists them. A `Load` describes a node for the planner. A node is *settled* unless it has taken
+//! over the address of a member that is not removed yet, as after the loss of a disk. The
+//! `ClusterView` has all nodes and ranges.
 
 use std::fmt;
 
@@ -73,7 +73,8 @@ impl fmt::Display for CannotMove {
 }
 
 /// Returns the decision that `range` moves from the node `from` to the node `to`, or to the best
-/// node. The nodes need no free snapshot slot, because the range's leader waits for one.
+/// node. The nodes may be at their limit of concurrent snapshot transfers, because the range's
+/// leader waits until they are not.
 ///
 /// # Errors
 /// [`CannotMove`], with what has to change first.
@@ -122,6 +123,7 @@ fn best(
     replica: ReplicaId,
 ) -> Result<NodeId, Reason> {
     let staying = range.nodes_without(&[replica]);
+    // The eligible nodes in the zones with the fewest replicas of the range.
     let found = candidates(&planner.loads, range, &staying, Load::is_settled)?;
     let may_take = |load: &&Load| load.syncs && planner.may_replace(id, range, replica, load.id);
     let best = least_loaded(&planner.loads, id, range, found.into_iter().filter(may_take));

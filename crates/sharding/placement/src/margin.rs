@@ -5,17 +5,18 @@
 //! A repair always passes, because the failed voter that it replaces does not count.
 //!
 //! A voter counts if it *syncs*, that is, responds and appends to its log, and if its node is not a
-//! *successor*. A successor has started with an empty directory at the address of a member. Its
-//! machine may only have booted without the volume, and then the successor disappears when the
-//! operator mounts that.
+//! *successor*. A successor has started with an empty directory at the address of a member, its
+//! *predecessor*. Its machine may only have booted without the volume, and then the successor
+//! disappears when the operator mounts that.
 //!
 //! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
 //! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
 //! the largest margin.
 //!
-//! A `Load` describes one node. It *stays* if it is meant to hold replicas, and is *settled* if it
-//! is not a successor. A range's `copy` is its last published membership. The range *occupies* a
-//! node that has a replica of it, is about to, or has yet to destroy one.
+//! The `Planner` chooses replica moves from its `view` of the cluster. A `Load` describes one node.
+//! It *stays* if it is meant to hold replicas, and is *settled* if it is not a successor. A range's
+//! `copy` is its last published membership. The range *occupies* a node that has a replica of it,
+//! is about to, or has yet to destroy one.
 
 use holdfast_env::defect;
 use holdfast_model::{Margin, NodeId, RangeId, ReplicaId};
@@ -80,6 +81,8 @@ impl Planner<'_> {
             None => Reason::LowersMargin,
         };
         let obstacles = self.loads.least_crowded(outside, staying).into_iter().map(obstacle);
+        // Prefer to report `CleaningUp`, the removal of what an earlier move has left: it passes by
+        // itself.
         let passing = obstacles.min_by_key(|reason| *reason != Reason::CleaningUp);
         passing.unwrap_or(Reason::LowersMargin)
     }

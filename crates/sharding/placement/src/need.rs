@@ -9,6 +9,8 @@
 //! far (`loads`), and the unreachable nodes whose replicas are replaced now (`replaced`). Of a
 //! `Range`, `copy` is its membership as published in the cluster's metadata. Its `retired` replicas
 //! are damaged, `wrong` ones differ from the majority, and `unreadable` ones have a bad sector.
+//! `counts_on` says whether a voter counts toward the margin, and `relief` is the change of the
+//! cluster's imbalance if it is removed. A *draining* node is being emptied for its removal.
 
 use std::cmp::Reverse;
 

@@ -1,18 +1,19 @@
 //! The *planner*, which decides the replica moves of all ranges (shards), most urgent first.
 //!
-//! It runs on the leader of range 0, the system range, and its decisions are writes to that range.
-//! One pass reviews the moves that are already planned, plans repairs and other needed changes, and
-//! then balances the remaining ranges. For example, a range with a lost voter gets a snapshot slot
-//! before a range that would only move for balance.
+//! It runs on the leader of range 0, which stores the cluster's metadata, and its decisions are
+//! writes to that range. One pass reviews the moves that are already planned, plans repairs and
+//! other needed changes, and then balances the remaining ranges. For example, a range with a lost
+//! voter gets a snapshot slot before a range that would only move for balance.
 //!
 //! No move may lower the *margin* of a range, the voters and zones that it can lose without losing
 //! its quorum, below its target.
 //!
 //! The *view* is the planner's snapshot of the cluster. A *planned move* lists the replicas that a
 //! range should gain and lose, and its leader carries it out. A `Need` is such a change that is not
-//! planned yet. A range's `copy` is the Raft membership that its leader last published, and
-//! `position` is that membership's log index. A *snapshot slot* is one of the few snapshots that a
-//! node may receive at a time.
+//! planned yet, and its `cause` orders it by urgency. Each replica has a *record* in range 0, with
+//! its node and whether it is removed. A range's `copy` is the Raft membership that its leader last
+//! published, and `position` is that membership's log index. A *snapshot slot* is one of the few
+//! snapshots that a node may receive at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,10 +73,11 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
         } else if let Some(reason) = planner.waits_for_a_node(range) {
             planner.plan.waiting.insert(*id, reason);
         } else if range.is_splitting || !range.foreign.is_empty() {
-            // It is splitting, or still shares files with the other half of a split. Do not balance
-            // it: a snapshot would include that half as well.
+            // It is splitting, or some members (`foreign`) still share files with the other half of
+            // a split. Do not balance it: a snapshot would include that half as well.
         } else if range.is_clean() && !range.is_doubtful {
-            // No leftovers of an earlier move, and no unresolved difference between replicas.
+            // No learner or other non-voting replica is left from an earlier move, and there is no
+            // unresolved difference between replicas.
             stable.push(*id);
         }
     }
@@ -83,6 +85,7 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
     needs.sort_by_key(|(id, _, need)| (need.cause, *id));
     for (id, range, need) in needs {
         if let Err(reason) = planner.plan_for_need(id, range, &need) {
+            // If the range lacks a node, `explained` points to one that is joining or has failed.
             planner.plan.waiting.insert(id, explained(view, range, reason));
         }
     }
@@ -101,7 +104,8 @@ fn are_independent(decisions: &[Decision]) -> bool {
     })
 }
 
-/// A plan in progress, with the loads as they will be after its moves.
+/// A plan in progress, with the nodes' loads (such as their replica counts) as they will be after
+/// its moves.
 pub(crate) struct Planner<'a> {
     pub view: &'a ClusterView,
     pub loads: Loads,

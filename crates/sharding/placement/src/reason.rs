@@ -1,11 +1,14 @@
 //! The reasons why a replica move of a range (one shard) has to wait or is withdrawn, each with its
 //! message for operators.
 //!
-//! A *newcomer* is a replica that a move adds. A *silent* node is an unreachable one. The *margin*
-//! of a range is the voters and zones that it can lose without losing its quorum.
-//!
-//! The *planner* schedules moves for the whole cluster, and each range's leader executes them. A
-//! node's *weight* sets its share of the replicas. A move is *withdrawn* if the planner cancels it.
+//! Terms:
+//! * A *move* adds and removes replicas of a range. The *planner* schedules moves for the whole
+//!   cluster, and each range's leader executes them. A move is *withdrawn* if the planner cancels
+//!   it.
+//! * A *newcomer* is a replica that a move adds. It is a learner until it has caught up.
+//! * The *margin* of a range is the voters and zones (failure domains) that it can lose without
+//!   losing its quorum.
+//! * A node's *weight* sets its share of the replicas. A *silent* node is an unreachable one.
 
 use std::fmt;
 use std::time::Duration;
@@ -33,7 +36,7 @@ const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their 
 pub enum Reason {
     /// The last change of members is not committed yet.
     Uncommitted,
-    /// The leader knows older members than the move was planned on.
+    /// The move was planned on a newer membership than the leader has.
     LeaderIsBehind,
     /// No other replica could lead now.
     NoSuccessor,
@@ -85,7 +88,8 @@ pub enum Reason {
     LowersMargin,
     /// The range needs the zone of this node to keep its margin, and the node is down.
     ZoneIsDown(NodeId),
-    /// The node would get a healthy replica, and has started at the address of another member.
+    /// The node has started with an empty disk at the address of another member. Moving a healthy
+    /// replica to it would add no margin yet.
     Succeeds {
         /// The node.
         node: NodeId,
@@ -94,7 +98,7 @@ pub enum Reason {
     },
     /// Other ranges are served first.
     Queued,
-    /// Remains of an earlier move are being removed.
+    /// Replicas that an earlier move has left behind are being removed.
     CleaningUp,
     /// A split of the range is planned, and the move is not urgent enough to overtake it.
     Splitting,
@@ -108,7 +112,7 @@ pub enum Reason {
     AnotherIsReplacedFirst,
     /// The planner cannot reach the node, but other nodes can.
     OthersReach(NodeId),
-    /// The node is under maintenance.
+    /// The node is under maintenance: an operator has asked not to replace it while it is down.
     Maintained(NodeId),
     /// The move began this long ago. Its leader knows why it takes so long.
     Slow(Duration),

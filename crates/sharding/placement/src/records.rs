@@ -4,6 +4,9 @@
 //! The *position* of a membership is its log index, and serves as a version number. *Evidence*
 //! against a replica is a position at which it is no longer a member. It permits the replica's node
 //! to destroy it.
+//!
+//! A *move* changes the nodes on which a range has its replicas. It is planned in range 0, and
+//! carried out by the range's leader. Names such as `sys/moves/<range>` are keys in range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -111,14 +114,14 @@ pub struct PlannedMove {
     pub add: BTreeMap<ReplicaId, NodeId>,
     /// The voters to remove.
     pub remove: BTreeSet<ReplicaId>,
-    /// The position of the published membership that it was planned on.
+    /// The position of the membership that it was planned on, as range 0 had recorded it.
     pub planned_on: LogIndex,
     pub cause: Cause,
     /// The time of the decision, since the Unix epoch.
     pub since: Duration,
 }
 
-/// The records of one range, all from one copy of range 0.
+/// The records of one range, all from the same revision of range 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RangeRecords {
     /// The planned move, if there is one.

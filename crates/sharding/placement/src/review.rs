@@ -57,6 +57,7 @@ impl Planner<'_> {
         if self.lowers_margin(id, range, planned_move) {
             return Review::Withdraw(Reason::LowersMargin);
         }
+        // Whether the move is still needed.
         let has_reason = self.has_reason(id, range, planned_move);
         // The voter that most urgently needs replacing, unless this move removes it already.
         let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
@@ -68,6 +69,7 @@ impl Planner<'_> {
             || (voters == 1 && planned_move.add.len() > 1);
         // A move whose newcomer is on a dead node is not redirected to replace another voter.
         let is_down = planned_move.add.values().any(|host| self.view.is_dead(*host));
+        // Whether the move may be changed to replace `worst` instead.
         let is_free = !grows && !is_down;
         if let Some((cause, replica)) =
             worst.filter(|(cause, _)| is_free && (*cause < planned_move.cause || !has_reason))
@@ -142,7 +144,8 @@ impl Planner<'_> {
 
     /// Whether the data of a newcomer on a lost node may still be needed: its range has a single
     /// voter, and no other newcomer has caught up, or no other node could take one. If its node
-    /// comes back, it lacks only what was written meanwhile. Of two lost ones the first counts.
+    /// comes back, it lacks only what was written meanwhile. If two newcomers are lost, only the
+    /// first is kept.
     fn is_needed(
         &self,
         id: RangeId,

@@ -1,13 +1,15 @@
 //! Switches for the safety rules of replica moves.
 //!
 //! Tests disable one rule at a time, to show that the model checker in `explorer` notices.
-//! Elsewhere all rules are enforced, unless a seeded defect disables one. A *position* is the log
-//! index of a Raft membership, and *evidence* is the position that proves that a replica was
-//! removed.
+//! Elsewhere all rules are enforced, unless a test injects a bug that disables one.
 //!
-//! A *move* adds and removes replicas of a Raft group. It is *planned on* the position that is
-//! current at that time. A node destroys a replica only after the leader has written evidence to
-//! the cluster's metadata. A *schedule* is one interleaving of events that the model checker tries.
+//! Terms:
+//! * A *move* adds and removes replicas of a Raft group.
+//! * A *position* is the log index of a Raft membership. A move is *planned on* the position that
+//!   is current when it is scheduled.
+//! * *Evidence* is a position that proves that a replica was removed. A node destroys a replica
+//!   only after the leader has written evidence to the cluster's metadata.
+//! * A *schedule* is one interleaving of events that the model checker tries.
 
 #[cfg(not(test))]
 use holdfast_env::defect;
@@ -20,11 +22,12 @@ pub(crate) enum Rule {
     Fence,
     /// A replica is added only on the position it was planned on.
     Position,
-    /// Positions are ordered: a leader that is older than a plan leaves it alone.
+    /// A leader ignores a move that was planned on a later position than its own.
     Order,
     /// A node refuses to create a replica whose id is at most the highest one removed from it.
     NotedIds,
-    /// An outgoing leader transfers its leadership instead of finishing the joint membership.
+    /// A leader that the move removes transfers its leadership instead of finishing the joint
+    /// membership.
     HandOver,
     /// The voters that stay and respond are a majority of the new set.
     SilentVoters,

@@ -38,6 +38,8 @@ pub(crate) fn explained(view: &ClusterView, range: &Range, reason: Reason) -> Re
         return Reason::NodeIsJoining(node);
     }
     match reason {
+        // There are fewer nodes than replicas, only the node of the replica to replace could take a
+        // new one, or the range has a voter and a learner but no third node.
         Reason::TooFewNodes { .. } | Reason::NoOtherNode | Reason::ThirdNodeIsMissing => {
             down(view, range).map_or(reason, Reason::NodeIsDown)
         }

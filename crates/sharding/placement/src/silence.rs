@@ -1,15 +1,17 @@
 //! Decides which unreachable (*silent*) nodes have their replicas replaced now, and why the others
 //! have to wait.
 //!
-//! A node is *lost* once no node has reached it for the configured time, unless it is under
-//! maintenance. Only one lost node, or the lost nodes of one zone, are replaced at a time. Nothing
-//! is replaced unless the planner reaches most nodes, because the fault may otherwise be on its own
-//! side.
+//! A node is *dead* once no node has reached it for the time `dead_after`, or it was removed. A
+//! dead node is *lost*, unless an operator has put it under maintenance. A *stalled* node responds,
+//! but its logs have not advanced for `dead_after`. Only one lost node, or the lost nodes of one
+//! zone, are replaced at a time. Nothing is replaced unless the planner reaches most nodes, because
+//! the fault may otherwise be on its own side.
 //!
 //! The *planner* decides replica moves from a `ClusterView`, its snapshot of the cluster. In that
 //! view, a range (shard) has a `copy`, the Raft membership that its leader last published, and
-//! `records`, which include its planned move. `Loads` has the load of each node, and `candidates`
-//! finds the nodes that could take a replica.
+//! `records`, the stored metadata of its replicas and of its pending move, if any. `Loads` has the
+//! load of each node, and `candidates` finds the nodes that could take a replica. A `Reason` tells
+//! the operator why a replacement waits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +63,7 @@ fn holds_ranges(
     replaceable: bool,
 ) -> bool {
     view.ranges.values().any(|range| {
+        // The nodes of all its voters.
         let hosts = range.nodes_without(&[]);
         let staying: Vec<_> = hosts.iter().copied().filter(|node| !nodes.contains(node)).collect();
         let is_moving = range.records.planned_move.is_some();

@@ -2,8 +2,9 @@
 //!
 //! The planned move, and a record for each replica, are in range 0, which stores the cluster's
 //! metadata. The *position* of a Raft membership is its log index, and each move is planned on one
-//! position. *Evidence* is a position without a replica. Once it is in the replica's record, that
-//! record is no longer *active*, and the replica's node may destroy it.
+//! position. *Evidence* that a replica has left is the position of a membership that lacks it. A
+//! replica's record is *active* until it has such evidence. Only then may the replica's node
+//! destroy the replica.
 //!
 //! A normal move passes through the rows 7, 10, 1, 5 and 9: add a learner, enter a joint
 //! membership, finish it, write the evidence, and delete the move. The first row that fits is
@@ -31,6 +32,9 @@
 //! has left the membership, and the leader *condemns* it: it writes 43 to its record as the
 //! evidence. To *publish* a membership is to store it in range 0. A *slot* is a node's capacity for
 //! one more snapshot transfer.
+//!
+//! Rows 4 and 5 clean up after an abandoned move: they concern a replica that has an active record,
+//! but is neither a member nor about to be added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +45,7 @@ use holdfast_model::{LogIndex, NodeId, ReplicaId};
 use crate::rule::{Rule, is_enforced};
 use crate::{Membership, PlannedMove, RangeRecords, Reason, ReplicaRecord, vote};
 
-/// The leader's knowledge of another replica, or of one to add.
+/// The leader's knowledge of another member, or of a replica that a move adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
     /// The duration of the unbroken connection to its node; `None` without one.

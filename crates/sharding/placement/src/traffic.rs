@@ -4,12 +4,14 @@
 //! Each range runs on one *reactor*, a thread of its node. A leader moves if its reactor and node
 //! are much busier than those of another replica.
 //!
-//! Measurements are noisy, so no decision uses them directly. The planner records one in the
-//! cluster's metadata, and replaces it only after it has been far off for a while ([`Drift`]).
-//! Measurements within 20 % of a steady load are never that far apart, wherever the leaders are.
-//! The record is then constant. The target leaders are a function of it and of the replicas, and
-//! replica moves lower a measure that does not depend on leaders. So first the moves stop, and then
-//! the leader transfers.
+//! Measurements are noisy, so no decision uses them directly. Decisions use the *record*, one
+//! measurement that is stored in the cluster's metadata. It is replaced only after some reactor's
+//! rate has differed from it by a factor of 1.5 for a while ([`Drift`]).
+//!
+//! Balancing comes to rest under a steady load. Measurements within 20 % of that load never differ
+//! by that factor, wherever the leaders are, so the record stays constant. Each replica move lowers
+//! a measure of imbalance that does not depend on leaders, so the moves stop. The desired leaders
+//! depend only on the record and on the replicas, so the leader transfers then stop too.
 //!
 //! Load is counted in requests, because those of a range are the same on any node. Its CPU time
 //! depends on its neighbors, so each move would change the figures that it was based on.
@@ -59,7 +61,8 @@ pub fn reactor_of(range: RangeId, count: usize) -> usize {
 
 impl Traffic {
     /// Changes `leaders` until no range would have a seventh less pressure on another `healthy`
-    /// node of its `placement`. The result is the same on every machine.
+    /// node that has one of its replicas (see `placement`). The result is the same on every
+    /// machine.
     ///
     /// The pressure on a range is the mean of two rates: that of its reactor, and that of its node
     /// per reactor. This is a congestion game with linear costs, so each change lowers a potential:

@@ -50,7 +50,8 @@ pub struct Node {
     pub stalled_for: Duration,
     /// Its free disk space for more ranges, bytes.
     pub room_bytes: u64,
-    /// A member at whose address it has started with an empty directory, until that is removed.
+    /// The node that it replaces, having started at that node's address with an empty data
+    /// directory; `None` once that node is removed.
     pub predecessor: Option<NodeId>,
 }
 
@@ -94,12 +95,13 @@ impl Node {
 /// A range, as published and as observed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Range {
-    /// The keyspace with whose other ranges it is spread; `None` while that is being created.
+    /// Its keyspace, whose ranges the planner spreads evenly over the nodes; `None` while that is
+    /// being created.
     pub keyspace: Option<KeyspaceId>,
     /// Its requests per second in the recorded [`Traffic`](crate::Traffic).
     pub rate: u32,
-    /// Whether an operator has placed one of its members. It then moves neither to spread its
-    /// keyspace nor because of requests.
+    /// Whether an operator has placed one of its members. It is then not moved to balance its
+    /// keyspace or the request load.
     pub is_pinned: bool,
     /// The number of replicas wanted; ignored for range 0, which follows the number of nodes.
     pub replicas_wanted: usize,
@@ -120,7 +122,7 @@ pub struct Range {
     /// Members with a bad sector. They are removed next.
     pub unreadable: BTreeSet<ReplicaId>,
     /// Whether members differ without proof of which are wrong. Then no member is removed without
-    /// need, until all of those in `wrong` are lost.
+    /// need, until all members in `wrong` are on lost nodes.
     pub is_doubtful: bool,
     /// Learners that have caught up, according to the leader. The others use a snapshot slot.
     pub caught_up: BTreeSet<ReplicaId>,
@@ -133,7 +135,7 @@ pub struct Range {
     /// The longest time for which a member has had more of these tables than
     /// [`FOREIGN_BYTES_IGNORED`](crate::split::FOREIGN_BYTES_IGNORED); `None` if none has now.
     pub rewriting_for: Option<Duration>,
-    /// The bytes of other ranges that a snapshot would carry.
+    /// The bytes of the other half of a split that a snapshot of this range would still carry.
     pub excess_bytes: u64,
 }
 

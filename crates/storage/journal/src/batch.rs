@@ -2,7 +2,9 @@
 //!
 //! A batch carries records, or is a *mark* or a *filler*; both are explained below. Its `claim`
 //! states how much of the log was already durable when the batch was written. A *group* is the log
-//! of one replica, and is *retired* (made unusable) if it may have lost a durable record.
+//! of one replica, and is *retired* (made unusable) if it may have lost a durable record. The
+//! *journal* is the write-ahead log that all groups of a node share. The *segment seed* is derived
+//! from the journal's ID and the segment's number.
 //!
 //! Owns: the layout below, the list of groups in a mark.
 //! Must never know: which records it carries.
@@ -36,9 +38,9 @@
 //! that one bad block cannot destroy both; a *filler*, whose body is zeros, bridges the gap.
 //!
 //! **Lost or freed.** A segment is freed only after a durable batch records a later one as `oldest`
-//! and the witness (a separate file, see `witness.rs`) does too, or after both slots of the witness
-//! do. A missing `oldest` segment was therefore lost, and every group that existed before the first
-//! remaining record is retired.
+//! and the *witness* does too. That is a small separate file which records the segments that must
+//! exist, in two copies. It is also enough if both copies do. A missing `oldest` segment was
+//! therefore lost, and every group that existed before the first remaining record is retired.
 //!
 //! `run` and `link` keep batches of an earlier run, left behind a torn tail, from being mistaken
 //! for a continuation of the batches that overwrote the beginning of that tail.

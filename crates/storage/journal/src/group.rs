@@ -1,9 +1,10 @@
 //! The in-memory state of one group (the Raft log of one replica): the addresses of its records,
 //! its Raft state, and its most recent payloads.
 //!
-//! Besides entries, a group has *state records*: its creation, purge position, vote and committed
-//! position. Only the newest of each kind is needed. Records that are needed are *live*, and the
-//! [`Ledger`] counts their bytes for each segment file.
+//! The *journal* is the write-ahead log that all groups of a node share. Besides entries, a group
+//! has *state records*: its creation, purge position, vote and committed position. Only the newest
+//! of each kind is needed. Records that are needed are *live*, and the [`Ledger`] counts their
+//! bytes for each segment file.
 //!
 //! Owns: the index of a group, its share of the cache.
 //! Must never know: other groups, files.
@@ -120,10 +121,11 @@ pub(crate) struct Group {
     runs: VecDeque<Run>,
     /// The payloads of the newest entries.
     cache: VecDeque<Bytes>,
-    /// Payloads of lower indexes were already cached when [`Group::take_unused`] last reached the
-    /// end of the log.
+    /// The log index below which payloads were already cached at the last complete eviction sweep
+    /// ([`Group::take_unused`]). The next sweep evicts them.
     seen: u64,
-    /// Cached payloads of lower indexes have their own allocation, and keep no larger buffer alive.
+    /// The log index below which cached payloads have their own allocation, and so keep no larger
+    /// buffer alive.
     detached: u64,
     /// Live bytes by segment.
     live: BTreeMap<u32, u64>,

@@ -1,8 +1,10 @@
-//! Read-only access to the journal's files (segments), for `holdfast inspect`.
+//! Read-only access to the files (*segments*) of the journal, a node's write-ahead log, for
+//! `holdfast inspect`.
 //!
 //! A segment holds batches, and a batch holds records of groups (the logs of the replicas). A mark
-//! is a batch that lists each group's last record instead. The witness is a separate file that
-//! records which segments must exist.
+//! is a batch that lists each group's last record instead, and a filler is zeros that fill a gap.
+//! Each checksum has a *seed* that is derived from the journal, the segment and the offset. The
+//! witness is a separate file that records which segments must exist.
 //!
 //! Owns: an iterator over the batches of one file, a summary of a whole directory.
 //! Invariants:

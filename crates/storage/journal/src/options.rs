@@ -1,10 +1,13 @@
 //! The journal's options and fixed limits.
 //!
-//! The journal consists of files called *segments*: *short* ones under light load, *long* ones
-//! otherwise. *Spares* are preallocated files that wait to become segments, and the last spare is
-//! the *reserve* for records that must never fail. A *mark* is a small write after a burst, which
-//! proves that the burst was synced and lists the last record of every *group* (the log of one
-//! replica). To free the oldest segment, its *live* (still needed) records are *moved* to the end.
+//! The *journal* is the write-ahead log that all Raft replicas of a node share. Terms:
+//! * A *group* is the log of one replica in it.
+//! * *Segments* are its files: *short* (small) ones under light load, and *long* ones otherwise.
+//! * *Spares* are preallocated files that wait to become segments. The last spare is the *reserve*
+//!   for records that must never fail, such as votes.
+//! * A *mark* is a small write after a burst. It proves that the burst was synced, and lists the
+//!   last record of every group.
+//! * To free the oldest segment, its *live* (still needed) records are *moved* to the end.
 
 use std::time::Duration;
 
@@ -60,8 +63,8 @@ pub struct JournalOptions {
     pub queue_bytes_max: u64,
     /// Maximum part of one group's log that is kept for lagging followers.
     pub retention_group_bytes: u64,
-    /// Idle time after a burst of writes before a mark is written; up to 9 ms if writes had to wait
-    /// for marks.
+    /// Idle time after a burst of writes before a mark is written; it grows, up to 9 ms, if marks
+    /// have recently delayed other writes.
     pub mark_delay: Duration,
 }
 

@@ -26,7 +26,9 @@
 //! Each entry has its own record, although the entries of one append could share a header. The
 //! record is the unit that is checked, read and moved, at a cost of 64 bytes. Records have sequence
 //! numbers that count up from 1 over the journal's life. They are written in *batches* to
-//! *segments* (the journal's files), and a batch header holds the number of its first record.
+//! *segments* (the journal's files), and a batch header holds the number of its first record. The
+//! *journal* is the write-ahead log of all replicas of a node. The *segment seed* is derived from
+//! the journal's ID and the segment's number. `range` (the shard) and `replica` identify the group.
 //!
 //! To free the oldest segment, records that are still needed are *moved*: appended again as
 //! `rewritten`. A moved record keeps its meaning. An entry is inserted by its index and truncates

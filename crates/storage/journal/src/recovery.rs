@@ -1,10 +1,13 @@
-//! Opens a journal: scans all segments (its files), rebuilds the index, and resumes the writer.
+//! Opens a *journal*, the write-ahead log that all replicas of a node share: scans its files,
+//! rebuilds the index, and resumes the writer.
 //!
-//! A *group* (the Raft log of one replica) that may have lost a durable record is *retired*: it can
-//! only be destroyed. The *witness* is a small file that records which segments must exist. A
-//! *batch* is the records of one write. A *mark* is a batch that instead lists all groups, and
-//! proves that earlier batches were synced. *Spare* files wait for reuse, and *fresh* ones were
-//! still being preallocated.
+//! Terms:
+//! * A *group* is the Raft log of one replica. If it may have lost a durable record, it is
+//!   *retired*: it can only be destroyed.
+//! * A *segment* is one file of the log. *Spare* files wait for reuse, and *fresh* ones were still
+//!   being preallocated. The *witness* is a small file that records which segments must exist.
+//! * A *batch* is the records of one write. A *mark* is a batch without records, which lists the
+//!   last record of each group, and proves that earlier batches were synced.
 //!
 //! Owns: files found in the directory, the report, the state from which the writer continues.
 //! Invariants:
@@ -51,7 +54,7 @@ pub struct RecoveredGroup {
     pub vote: Option<Bytes>,
     /// Its committed position; may be older than the one saved last.
     pub committed: Option<LogPosition>,
-    /// The purge position.
+    /// The last entry that log compaction has removed.
     pub purged: Option<LogPosition>,
     /// First index in the log.
     pub first_index: Option<u64>,

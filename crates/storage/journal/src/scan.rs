@@ -1,4 +1,8 @@
-//! Reads a segment (a file of the journal) through a large buffer, for recovery and inspection.
+//! Reads a segment (a file of the journal, the node's write-ahead log) through a large buffer, for
+//! recovery and inspection.
+//!
+//! A segment is a series of *batches* of records. Each begins with a header whose checksum is
+//! seeded with its location (`seed_at`), so that a header is valid only where it was written.
 //!
 //! Owns: buffered reading, the search for intact batch headers.
 //! Invariants:

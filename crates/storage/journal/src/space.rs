@@ -6,10 +6,14 @@
 //! Segments are freed oldest first, once they have no *live* records (records that a replica's log,
 //! or *group*, still needs).
 //!
+//! The writer appends records in *batches*. The *witness* is a small separate file that records
+//! which segments must exist, so that recovery can distinguish a lost segment from a freed one. It
+//! has two copies, its *slots*.
+//!
 //! Example: segments 7 to 9 are in use, and only the vote of an idle group is live in 7. The writer
 //! *moves* the vote by appending a copy to 9. It then records that the log begins at 8, both in a
-//! batch and in the *witness* (a separate file with two slots), and renames 7 to a spare. If no
-//! other batch is due, it writes a *mark*, a batch without records.
+//! batch and in the witness, and renames 7 to a spare. If no other batch is due, it writes a
+//! *mark*, a batch without records.
 //!
 //! Owns: spare files, when to move records.
 //! Invariants:

@@ -1,16 +1,18 @@
-//! The journal's in-memory state, behind its one lock: what callers change and the writer reads.
+//! The in-memory state of the journal, the write-ahead log that all replicas of a node share. It is
+//! behind one lock. Callers queue records in it, and one thread, the *writer*, writes them.
 //!
 //! A *group* is the Raft log of one replica, and is *retired* (made unusable) if it is damaged. The
 //! log is stored in files called *segments*, which are *short* under light load and otherwise
-//! *long*. *Spares* are preallocated segments. A *mark* is a small write that follows each burst
-//! and lists all groups. Records are *live* while a group needs them, and are *moved* to the end of
-//! the log to free the oldest segment.
+//! *long*. *Spares* are preallocated segments. A *mark* is a small write after each burst, which
+//! proves that the burst was synced, and lists the last record of each group. Records are *live*
+//! while a group needs them, and are *moved* to the end of the log to free the oldest segment.
 //!
 //! Owns: groups, queue, live bytes, cache bounds, free space; the effect of every operation on
 //! them.
 //! Must never know: files.
 //! Invariants:
-//! * Index and queue change together: every readable entry is queued or written.
+//! * A group's index of entries and the queue change together: every readable entry is queued or
+//!   written.
 //! * Entries are admitted only into space that is allocated on disk, beyond one whole segment (the
 //!   *reserve*) that is kept for votes, truncations, marks and moved records.
 

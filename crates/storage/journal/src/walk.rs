@@ -1,11 +1,11 @@
 //! The scan of recovery: reads the batches of all segments (files) and finds the end of the log.
 //!
-//! Each batch has a *claim*: all batches with a lower number were durable when it was written.
-//! Suppose that batch 41 is invalid. If a later batch has a claim above 41, batch 41 was corrupted
-//! after its sync, and the scan reports damage and continues. Otherwise it is a *torn tail*, a
-//! write that a crash interrupted, and the log ends before it. A *mark* is a batch without records
-//! that supplies the claim after a burst. The *witness* is a file that records which segments must
-//! exist.
+//! Batches are numbered, and each carries a *claim*, which is a batch number: all batches below it
+//! were durable when this one was written. Suppose that batch 41 is invalid. If a later batch has a
+//! claim above 41, batch 41 was corrupted after its sync, and the scan reports damage and
+//! continues. Otherwise it is a *torn tail*, a write that a crash interrupted, and the log ends
+//! before it. A *mark* is a batch without records that follows a burst of writes, so that its claim
+//! proves them durable. The *witness* is a file that records which segments must exist.
 //!
 //! The log is the *journal*, the write-ahead log that all replicas of a node share. A *batch* is
 //! the records of one write. A claim *covers* the batches that it proves durable. A batch
@@ -64,6 +64,7 @@ pub(crate) struct Scanner<'a> {
     pub(crate) window: Window,
     /// The replicas' logs, as rebuilt so far.
     pub(crate) replay: Replay,
+    /// The damage and the losses found so far.
     pub(crate) report: Recovery,
     pub(crate) end: End,
     /// Whether the first batch was found, or its number is known from a header.

@@ -1,13 +1,17 @@
 //! The journal's writer: turns queued records into batches, syncs once, and calls the callbacks.
 //!
-//! One such *round* is a group commit for all replicas. The writer appends to the current *segment*
-//! (file), and rotates to a preallocated spare when it is full. Each batch has a *claim*, the
-//! number below which batches were already durable. When writes pause, the writer adds a *mark*: a
-//! batch without records, whose claim covers the last write. It also updates the *witness*, a
-//! separate file that records which segments must exist.
+//! The *journal* is the write-ahead log that all replicas of a node share. One such *round* is a
+//! group commit for all of them. `Writer::half_step` returns between a round's write and its sync,
+//! so that a simulation can let time pass there.
 //!
-//! The *journal* is the write-ahead log that all replicas of a node share. `Writer::half_step`
-//! returns between a round's write and its sync, so that a simulation can let time pass there.
+//! Terms:
+//! * A *segment* is one file of the journal. A full one is followed by a preallocated *spare*.
+//! * A *batch* is the records of one write. Batches are numbered, and each has a *claim*: the
+//!   number below which all batches were already synced. Recovery uses claims to tell a torn write
+//!   from the loss of acknowledged data.
+//! * A *mark* is a batch without records. It is written when writes pause, so that a claim covers
+//!   the last write too.
+//! * The *witness* is a separate file that records which segments must exist.
 //!
 //! Owns: the current segment, batch numbers, marks.
 //! Must never know: what records mean.
@@ -64,7 +68,7 @@ pub enum Step {
     },
     /// Wrote, and left the sync to the next step; only from [`Writer::half_step`].
     Unsynced,
-    /// Maintained segments: freed, prepared or moved something. Step again.
+    /// Freed or preallocated a segment, or copied needed records out of the oldest one. Step again.
     Tended,
     /// Nothing to do, until work is queued or, if given, this much time has passed.
     Idle {
@@ -98,7 +102,7 @@ pub struct Writer {
     pub(crate) covered: u64,
     /// Number of the next batch.
     pub(crate) number: u64,
-    /// Checksum of the last batch.
+    /// Checksum of the last batch, which the next one repeats to prove that it follows it.
     pub(crate) link: u64,
     /// Batches below this number are durable.
     pub(crate) claim: u64,
@@ -123,7 +127,7 @@ pub struct Writer {
     pub(crate) written: Option<Written>,
     /// Buffers kept for reuse.
     pub(crate) idle: Work,
-    /// The periodic eviction of unused memory.
+    /// The periodic release of cached entries and buffers that are no longer used.
     pub(crate) sweep: Sweep,
 }
 

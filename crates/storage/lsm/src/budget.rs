@@ -75,9 +75,10 @@ impl IoBudget {
     }
 }
 
-/// The rate limit of the compactions that drop the other half's keys after a range split. No writer
-/// depends on these *rewrites*, so they can be slow. But a rewrite occupies a worker, so it stops
-/// waiting once flushes may have made other compactions due.
+/// The rate limit of the compactions that follow the split of a shard. Both halves begin with the
+/// same tables, and each drops the other's keys. No writer depends on these *rewrites*, so they can
+/// be slow. But a rewrite occupies a worker, so it stops waiting once flushes may have made other
+/// compactions due.
 #[derive(Debug, Default)]
 pub(crate) struct RewriteBudget {
     budget: Option<IoBudget>,
@@ -87,7 +88,8 @@ pub(crate) struct RewriteBudget {
     is_lifted: AtomicBool,
 }
 
-/// The start of a compaction or a deletion, as the number of flushes before it.
+/// The number of flushes before a throttled job began. The job is a rewrite, or the gradual
+/// deletion of the files that one has replaced.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RewriteStart(u64);
 

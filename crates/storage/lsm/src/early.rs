@@ -4,20 +4,20 @@
 //! Besides its key and value, a record takes about a hundred bytes in a memtable, but only a few in
 //! a table. A large memtable pays off only in a large tree: the smaller the tables of level 0 are,
 //! the more often the data below is rewritten for the same writes. So the memtable's size follows
-//! the size of the data. Blob files count as well: they are not rewritten, but each flush leaves
-//! one.
+//! the size of the data. Blob files, which hold large values, count as well: they are not
+//! rewritten, but each flush leaves one.
 //!
 //! More tables in level 0 would make up for smaller ones, but a read has to search each. That
-//! matters little while the row cache serves all reads of the data, or there are none. After four
-//! unread memtables in a row, memtables are therefore *reduced* to as little as a third, except in
-//! ranges that are mostly blob files. Their tables have a lower *weight*, and level 0 is compacted
-//! by total weight, so compactions do not become more frequent. Example: if level 0 is due at 4
-//! tables, it collects 12 tables of weight 1/3.
+//! matters little while there are no reads, or the row cache (of each key's newest record) serves
+//! them all. After four unread memtables in a row, memtables are therefore *reduced* to as little
+//! as a third, except in trees that are mostly blob files. Their tables have a lower *weight*, and
+//! level 0 is compacted by total weight, so compactions do not become more frequent. Example: if
+//! level 0 is due at 4 tables, it collects 12 tables of weight 1/3.
 //!
 //! A read, a lack of space, an exhausted quota or a restart restores the full weights. A pause in
-//! writes does not, or each burst would end in a compaction. Reduced memtables have a price.
-//! Watches that catch up and searches for leases read more tables. Records that keep no old
-//! versions are flushed more often.
+//! writes does not, or each burst would end in a compaction. Reduced memtables have a price. Reads
+//! of past changes (for watches) and lookups of leases search more tables. Internal records, of
+//! which a flush keeps only the newest per key, are flushed more often.
 //!
 //! The node's memory budget may keep memtables small in a large tree, too. Level 0 then also
 //! collects more tables, despite point reads: a read only checks one more filter per table, whereas

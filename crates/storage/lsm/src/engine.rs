@@ -52,9 +52,10 @@ impl Engine {
     /// Opens the engine in `dir`, creating it if there is none. The parent directory should be
     /// durable already; only the entry of `dir` itself is made durable here.
     ///
-    /// `durable` returns the position up to which the journal is synced. The engine calls it before
-    /// it makes anything durable, so that it never gets ahead of the journal. Cost: every table's
-    /// footer, index and filter is read.
+    /// `shared` has the caches and memory budgets of all engines of the node. `durable` returns the
+    /// position up to which the journal is synced. The engine calls it before it makes anything
+    /// durable, so that it never gets ahead of the journal. Cost: every table's footer, index and
+    /// filter is read.
     ///
     /// # Errors
     /// [`Error::Option`] for bad options; environment errors; [`Error::Corrupt`]: the replica must
@@ -75,7 +76,8 @@ impl Engine {
     /// Applies `batch` atomically and publishes `point`: readers see all of it or nothing.
     ///
     /// The versions of each data key must arrive in ascending order. A batch may have revisions
-    /// that are published already, as an import does; readers may then see a part of it.
+    /// that are published already, as when a restore imports old versions; readers may then see a
+    /// part of it.
     ///
     /// `gate` is the position in the journal after the entries of this batch. The batch is not
     /// flushed before the journal is durable up to there. Cost: memory operations only; never waits

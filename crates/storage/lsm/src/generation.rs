@@ -50,22 +50,24 @@ pub(crate) struct SchedulerState {
     /// compact. Hundreds of trees are polled often, so this result is cached. It stays true until
     /// one of the four changes or a job releases its tables.
     pub(crate) idle_at: Option<(u64, u64, u64, bool)>,
-    /// Version and newest watermark at which a flush was last found not to unblock a worthwhile
-    /// compaction. A cached result, like `idle_at`.
+    /// Version and newest watermark at which such a flush was last found to be useless, because no
+    /// compaction would gain enough from that watermark. A cached result, like `idle_at`.
     pub(crate) free_at: Option<(u64, u64)>,
-    /// The last log entry in the active memtable, and how many polls in a row found it there.
+    /// The last log entry in the active memtable, and how many polls in a row found it there. Many
+    /// polls mean that writes have stopped.
     pub(crate) quiet: (LogIndex, u32),
-    /// The version, and how many polls found that compactions cannot use the newest watermark
-    /// before the next flush.
+    /// The version, and how many polls found that the log entry which set the newest watermark is
+    /// not flushed. Compactions cannot use that watermark until it is, so a long wait can cause a
+    /// flush.
     pub(crate) held_back: (u64, u32),
     /// The version, and how many polls during it found the memtable not empty while space was
     /// wanted.
     pub(crate) unflushed: (u64, u32),
-    /// Whether space is worth any amount of rewriting; see
-    /// [`Engine::want_space`](crate::Engine::want_space).
+    /// Whether the keyspace's quota is used up, so that even costly compactions should free dead
+    /// data; see [`Engine::want_space`](crate::Engine::want_space).
     pub(crate) wants_space: bool,
-    /// Whether compactions may write table format 3, which adds key counts and key summaries, as of
-    /// the last choice of a compaction; see
+    /// Whether compactions may write table format 3, which adds key counts and a list of the newest
+    /// keys, as of the last choice of a compaction; see
     /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
     pub(crate) allows_summaries: bool,
     /// Whether disk space was low at the last choice of a compaction; see
@@ -80,7 +82,8 @@ pub(crate) struct SchedulerState {
 }
 
 impl SchedulerState {
-    /// Whether a quota or the disk makes dead data worth much rewriting.
+    /// Whether a quota or the disk is short of space, so that dead (overwritten or deleted) data is
+    /// worth much rewriting.
     pub(crate) fn lacks_space(&self) -> bool {
         self.wants_space || self.is_disk_low
     }

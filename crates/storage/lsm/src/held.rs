@@ -42,6 +42,7 @@ impl Holds {
 /// The state that was the newest one when [`Engine::hold`](crate::Engine::hold) was called.
 pub struct HeldState {
     state: Arc<TreeState>,
+    /// The revision and log index of the last write that the state includes.
     point: ReadPoint,
     tables: Arc<Tables>,
 }
@@ -55,7 +56,8 @@ impl fmt::Debug for HeldState {
 impl HeldState {
     /// Holds the newest state. The caller has the writer's lock and has sealed the active memtable.
     pub(crate) fn new(tree: &Tree) -> Self {
-        // The lock keeps a flush from finishing before the newest memtable is registered.
+        // `swap` guards the replacement of the tree's memtables and tables. It keeps a flush from
+        // finishing before the newest memtable is registered.
         let _swap = tree.swap.lock();
         let (now, tables) = (tree.state.load_full(), Arc::<Tables>::default());
         if let Some(newest) = now.sealed.first() {
@@ -65,7 +67,8 @@ impl HeldState {
         let empty = Memtable::new(tree.context.shared.clone(), now.active.end(), None);
         let sealed = now.sealed.clone();
         let version = now.version.clone();
-        // An id under which the row cache has nothing: the tree's cached records may be newer.
+        // `rows` is the id under which a state's records are in the row cache. A new id is needed,
+        // because the records that the tree has cached may be newer than this state.
         let rows = tree.context.shared.rows().new_set();
         let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, rows });
         Self { state, point: tree.published.load(), tables }

@@ -2,6 +2,7 @@
 //!
 //! A *family* is a separate key space, like a column family. The *birth id* is a random id of a
 //! file, which seeds its checksums. The *watermark* is the oldest revision that must stay readable.
+//! A *blob file* stores large values outside the tables.
 //!
 //! Owns: descriptions of tables, blob files, manifests and whole directories.
 //! Must never know: a running engine; how a description is printed.
@@ -110,7 +111,7 @@ pub struct InspectedTable {
     pub floor: u64,
     /// Records that can be dropped once the watermark has passed them.
     pub garbage: u64,
-    /// The range's epoch, which increases with each split, when the table was written.
+    /// The epoch of the engine's shard when the table was written. It increases with each split.
     pub span_epoch: u64,
     /// Fragments of range tombstones.
     pub range_tombstones: u64,

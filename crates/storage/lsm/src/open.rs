@@ -66,7 +66,8 @@ pub(crate) fn open_tree(
     // The last revision and log index in the tables, and the oldest revision that they can serve.
     let point = version.point;
     let floor = version.floor;
-    // `gate` is the journal position that a flush must wait for; an empty memtable has none.
+    // `gate` is the position up to which the journal must be synced before the memtable may be
+    // flushed; an empty memtable has none.
     let active =
         Arc::new(Memtable::new(context.shared.clone(), MemtableEnd { point, gate: 0 }, None));
     // A new id, under which the node's row cache holds this engine's records.
@@ -90,7 +91,7 @@ pub(crate) fn open_tree(
         // The filter for the keys that this shard owns; none is set yet.
         span: ArcSwapOption::empty(),
         counters: Counters::default(),
-        // Bytes of the memtables sealed since a memtable or level 0 was last read.
+        // Bytes written since a memtable or level 0 was last read; unread memtables stay smaller.
         unread: UnreadBytes::default(),
         // The long-lived read views that wait for their memtables to be flushed.
         holds: Holds::default(),

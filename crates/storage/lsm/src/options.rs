@@ -1,4 +1,7 @@
-//! Options of one engine, validated before use.
+//! Options of one LSM storage engine, validated before use.
+//!
+//! `Family::Data` is the column family of client data. A *blob file* stores large values outside
+//! the tables. A *list* is a scan of only the newest version of each key.
 
 use crate::error::{Error, Result};
 use crate::limits::LEVELS;
@@ -13,7 +16,8 @@ pub enum Compression {
 }
 
 /// A function that returns the time at which a value of [`Family::Data`](crate::Family::Data)
-/// expires, in milliseconds of the replicated clock; `None` is never. It only guides compactions.
+/// expires, in milliseconds of the shard's replicated clock; `None` is never. It only guides
+/// compactions.
 #[derive(Clone, Copy, Debug)]
 pub struct ExpiresAt(pub fn(&[u8]) -> Option<u64>);
 
@@ -85,7 +89,8 @@ pub struct EngineOptions {
     pub blob_file_bytes: u64,
     /// The strategy by which tables are merged.
     pub compaction_style: CompactionStyle,
-    /// Returns when a value expires. If much has expired, deletions are merged down to it early.
+    /// Returns when a value expires. If much of a table has expired, the tombstones above it are
+    /// merged into it early.
     pub expires_at: Option<ExpiresAt>,
     /// Returns the length of the head of a value. Without it, tables get no outline (the summary of
     /// their keys that speeds up lists).

@@ -33,7 +33,8 @@ const READS_MAX: u64 = 32_000;
 pub(crate) const LOOKUPS_UNCHECKED_MAX: u64 = 4_000;
 /// A Bloom filter lets about one in this many missing keys pass.
 const FALSE_POSITIVE_SHARE: u64 = 100;
-/// A memtable is sealed only if it has one in this many of the bytes that level 0 is merged with.
+/// A memtable is sealed only if its size is at least 1 / this of the data that a compaction of
+/// level 0 merges it with.
 const MERGED_SHARE: u64 = 64;
 
 /// The lookups that the replay of a memtable would make in tables.
@@ -114,7 +115,8 @@ fn seal(tree: &Tree) -> bool {
         && state.version.level(0).len() + 1 < options.level0_tables_slow
         && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_SHARE;
     if is_affordable {
-        // The small table counts only in part towards the threshold for compacting level 0.
+        // The small table counts as a third of a table towards the threshold for compacting level
+        // 0.
         state.active.set_weight(FULL_WEIGHT.div_ceil(REDUCTION_MAX));
         tree.rotate();
     }

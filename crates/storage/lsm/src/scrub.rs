@@ -3,6 +3,9 @@
 //! Otherwise a damaged block of cold data is found only when it is needed, and by then the other
 //! replicas may be damaged, too. So every file is read from end to end now and then and compared
 //! with its checksum in the manifest. The caller sets the rate, by how much one step reads.
+//!
+//! An *engine* is the LSM `Tree` of one replica. Its `version` is its current set of table and blob
+//! files, and a `Generation` is their directory.
 
 use std::fmt;
 use std::sync::Arc;

@@ -35,16 +35,17 @@ pub(crate) struct Sink {
     throttle: Throttle,
 }
 
-/// The rate limit of a job's I/O, and whether the job waits for it.
+/// The rate limit of the I/O of a *job* (a flush or compaction), and whether the job waits for it.
 #[derive(Clone)]
 pub(crate) struct Throttle {
     pub(crate) shared: Arc<Shared>,
-    /// The generation (directory of the tree) that the job belongs to. Its end cancels the job.
+    /// The directory of LSM files that the job works on. It becomes *void*, which cancels the job,
+    /// when a Raft snapshot replaces it or the engine is destroyed.
     pub(crate) generation: Arc<Generation>,
     /// Whether the job waits for the rate limit. A flush does not.
     pub(crate) can_wait: bool,
-    /// Set if the job only drops the keys that left the range in a split; a lower rate then
-    /// applies.
+    /// Set if the job only drops the keys that a split has given to another shard; a lower rate
+    /// then applies.
     pub(crate) rewrite: Option<RewriteStart>,
 }
 

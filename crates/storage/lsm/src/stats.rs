@@ -1,4 +1,8 @@
 //! Statistics of an engine, and the measure from which callers derive write stalls.
+//!
+//! An *engine* is the LSM tree of one replica of a range (shard). *Blob files* hold its large
+//! values. After a *split* of the range, both halves share the old files until each has rewritten
+//! them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -54,12 +54,14 @@ pub(crate) struct Tree {
     pub(crate) writer: Mutex<()>,
     /// The oldest revision that must stay readable, as set by recent log entries.
     pub(crate) watermarks: Watermarks,
-    /// The keys that belong to the tree after splits of its range (shard), if that was set.
+    /// The filter for the keys that the tree's shard owns. After a split, its files also hold those
+    /// of the other half. `None` if no filter was set.
     pub(crate) span: ArcSwapOption<SpanFilter>,
     pub(crate) counters: Counters,
     /// Bytes written since the newest data was last read; unread memtables are flushed earlier.
     pub(crate) unread: UnreadBytes,
-    /// Long-lived views that wait for the flush of their memtables.
+    /// Long-lived read snapshots that still pin memtables. They can switch to the tables once those
+    /// memtables are flushed.
     pub(crate) holds: Holds,
 }
 
@@ -69,7 +71,8 @@ pub(crate) struct TreeState {
     /// Newest first.
     pub(crate) sealed: Vec<Arc<Memtable>>,
     pub(crate) version: Arc<Version>,
-    /// The id under which the node's row cache holds the records of this state.
+    /// The id under which the node's row cache (its cache of single records) holds the records of
+    /// this state.
     pub(crate) rows: RowSet,
 }
 

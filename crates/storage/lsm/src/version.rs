@@ -3,13 +3,14 @@
 //!
 //! Invariants:
 //! * Level 0 is ordered newest first and may overlap; below it tables are sorted and disjoint.
-//! * For any key, a higher level never holds an older version than a lower level, nor a range
-//!   tombstone over the key that is older than such a version.
+//! * For any key, a level nearer to level 0 never holds an older record than a deeper level, nor a
+//!   range tombstone over the key that is older than such a record.
 //! * `floor`, the oldest readable revision, is the highest that any table was ever written with. It
 //!   is at most the revision of `point`: a read of the newest state is always possible.
 //!
 //! An `Edit` is a record of the manifest, which adds and removes files. A *base* is an edit that
-//! lists all files. *Blob files* hold large values.
+//! lists all files. *Blob files* hold large values. A *generation* is one directory of the tree,
+//! and is replaced when a Raft snapshot is installed.
 
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ pub(crate) struct Version {
     number: u64,
     levels: [Arc<[Arc<Table>]>; LEVELS],
     /// The sorted levels that have tables, each with the map from keys to tables. Most levels are
-    /// empty, and a node has such a list for every range.
+    /// empty, and a node has such a list for every shard.
     sorted: Box<[(usize, LevelMap)]>,
     /// Bytes of each level.
     level_bytes: [u64; LEVELS],

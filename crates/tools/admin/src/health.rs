@@ -3,7 +3,7 @@
 //!
 //! Each node is queried at its client port. If it does not respond there, another node *relays* the
 //! query over the peer port. So the result describes the cluster, and not the client's network. The
-//! *map* is the cluster's list of nodes, keyspaces and ranges, and the *endpoints* are the
+//! *map* is the cluster's list of nodes, keyspaces and ranges (shards), and the *endpoints* are the
 //! addresses on the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +102,7 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
         Err(error) => {
             let findings = vec![Finding { kind: Kind::Outage, text: message(&error) }];
             let assessment = Assessment { findings, ..Assessment::default() };
+            // Rejected credentials have the exit code of a usage error.
             let denial = (Exit::from(&error) == Exit::Usage).then_some(error);
             let health = Health::new(ClusterMap::default(), Statuses::new(), assessment);
             return Health { denial, ..health };

@@ -1,7 +1,9 @@
 //! Stores the results of verifications, as `.verified` and `.damaged` objects next to each backup.
 //!
-//! An increment depends on all earlier backups back to its full backup, so their damage counts as
-//! its own. A [`Catalog`] lists one cluster's backups in a *store*, a directory or bucket.
+//! An incremental backup depends on all earlier backups back to its full backup, so their damage
+//! counts as its own. A [`Catalog`] lists one cluster's backups in a *store*, a directory or
+//! bucket. A backup is *sound* if no fault was found in it or in one that it depends on. A *chain*
+//! is a full backup with its incremental ones.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
 //! Plans how backups are used when a cluster recovers from the loss of a majority of its nodes.
 //!
-//! A *survivor* is the remaining replica from which a range is rebuilt, and the *store* is the
-//! directory or bucket with the backups. This module *offers* the cluster the revision that the
+//! A *survivor* is the remaining replica from which a range (shard) is rebuilt, and the *store* is
+//! the directory or bucket with the backups. This module *offers* the cluster the revision that the
 //! store has for each *span* (the arc of the hash ring that a range owns). The cluster compares its
 //! survivors with the offer, and deletes the survivors that are older. Their ranges are then
 //! *filled*: their data is imported from the store. Range 0, the system range, holds the users and
-//! the keyspace settings. The `Catalog` lists the backups in the store.
+//! the keyspace settings. The `Catalog` lists the backups in the store. A *gap* is a description of
+//! missing or outdated data, and a `Verdict` lists the gaps.
 //!
 //! Invariants:
 //! * A backup is offered only after it was *read back*: all its data for the span was read.
@@ -31,7 +32,7 @@ use crate::{Error, Result, Snapshot};
 /// The plan of a recovery, with what the store contributes.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The plan that the cluster carries out.
+    /// The cluster's own plan, with the action for each range.
     pub cluster: RecoveryPlan,
     /// The backups from which ranges are filled.
     pub sources: BTreeMap<RangeId, RangeSource>,
@@ -94,6 +95,8 @@ pub async fn plan_without_store(
         schedules(client, &map, &cluster.lost).await.into_iter().flat_map(|one| one.last);
     let mut plan = Plan::from(cluster);
     plan.backup_ms = successes.map(|last| last.cut_wall_ms).max();
+    // `state` describes the data after the recovery, and `own_gaps` finds the gaps that show
+    // without a comparison with backups.
     plan.verdict = plan.state(&map, &RecoveryBackups::default()).own_gaps(&|_| true);
     if plan.cluster.ranges.iter().any(may_lose) && (assumed || plan.backup_ms.is_some()) {
         let known =
@@ -132,7 +135,7 @@ pub async fn plan(
     }
     let mut plan = Plan::from(cluster.clone());
     plan.backup_ms = catalog.newest_first().first().map(|newest| newest.summary.wall_ms());
-    // The ranges of a suspended keyspace are not filled.
+    // The ranges of a suspended keyspace, which rejects all clients, are not filled.
     let is_suspended = |id| map.keyspaces.iter().any(|one| one.id == id && one.suspended);
     for range in
         cluster.ranges.iter().filter(|it| lacks_data(it) && !is_suspended(it.keyspace_id.0))
@@ -143,6 +146,7 @@ pub async fn plan(
     // A lineage is a branch of the cluster's history. Each recovery begins a new one.
     state.lineage = catalog.lineage_of(map.recoveries);
     state.skipped.extend(planner.skipped);
+    // Whether the backup's users are newer than the surviving range 0.
     let is_behind = planner.offer.users_revision > state.system_revision;
     plan.system_backup_ms = users_ms.filter(|_| is_behind && cluster.fills_system_range());
     // The maximum revision means that range 0 has lost nothing.

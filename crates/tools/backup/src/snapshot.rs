@@ -1,9 +1,13 @@
 //! One keyspace as it was at a backed-up point in time, read from a store without a cluster.
 //!
-//! A *cut* is a consistent state with one *point* (revision and clock) for each *span*, the arc of
-//! the hash ring that a range owns. The keys are merged from *layers*: a base backup and its
-//! increments. A *salvage* is a backup taken without a quorum, which can lack spans. A [`Moment`]
-//! is a cut together with the backup that records it.
+//! Terms:
+//! * A *store* is the directory or bucket of the backups, and the *catalog* lists them.
+//! * A *range* is a shard. Its *span* is the interval of key hashes (on the *ring*) that it owns.
+//! * A *cut* is a consistent state that can be restored: one *point* (revision and clock) for each
+//!   span. A backup records the cut at which it was taken, and any since the previous backup. A
+//!   [`Moment`] is a cut together with the backup that records it.
+//! * The keys are merged from *layers*: a full backup and its increments.
+//! * A *salvage* is a backup taken without a quorum, which can lack spans.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
 //! Combines several backed-up states of one keyspace, taking each *span* (arc of the hash ring)
 //! from one of them. A restore needs this if a *salvage*, a backup taken without a quorum, has
-//! newer data of some ranges.
+//! newer data of some ranges (shards).
 //!
-//! Each state, a [`Resolved`], is a list of *layers*: a base backup and its increments. It also has
-//! *points*, the revision and clock to restore for each span. Every layer is narrowed to the spans
-//! chosen from its state, so that all layers can be merged as if they were one base with
-//! increments.
+//! Each state, a [`Resolved`], is a list of *layers*: the keyspace's data in a full backup, and in
+//! each incremental backup after it. It also has *points*, which give the revision to restore for
+//! each span, and the reading of the clock by which its TTLs expire. Every layer is narrowed to the
+//! spans chosen from its state, so that all layers can be merged as if they were one full backup
+//! with increments.
 
 use holdfast_model::Span;
 
@@ -63,6 +64,7 @@ fn narrowed(layer: &Layer, parts: &[(Span, usize)], source: usize, is_last: bool
             spans.push(kept);
         }
     }
+    // The backup's ID, and the files that hold its records.
     let (backup, objects) = (layer.backup.clone(), layer.objects.clone());
     Layer { backup, wall_ms: layer.wall_ms, spans, objects }
 }

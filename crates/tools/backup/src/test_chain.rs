@@ -56,7 +56,7 @@ pub struct Cut {
     pub points: Vec<SpanPoint>,
     /// The keys that exist and have not expired, each with the time that it has left, or 0.
     pub live: BTreeMap<Bytes, (KeyVersion, u64)>,
-    /// The leases of the backups around the cut.
+    /// The leases that the backups before and after the cut list, since a cut alone records none.
     pub leases: BTreeSet<u64>,
 }
 
@@ -74,7 +74,7 @@ pub struct Chain {
     leases: BTreeSet<u64>,
     points: Vec<SpanPoint>,
     wall_ms: u64,
-    /// The index of the last backup's own cut.
+    /// The index in `cuts` of the cut at which the last backup was taken.
     saved: Option<usize>,
 }
 

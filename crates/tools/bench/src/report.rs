@@ -1,4 +1,9 @@
 //! Benchmark results, as a table for the terminal, as JSON and as an HTML page.
+//!
+//! A report has three kinds of results. A `Row` is the throughput and latency of one workload. A
+//! `Figure` is a row of a second table: one measured value, possibly with its ratio to a baseline.
+//! A `Finding` is a value that is printed as a line of text. A *range* is a shard of the measured
+//! data.
 
 use holdfast_terminal::exit::Exit;
 use holdfast_terminal::output::Table;

@@ -1,5 +1,8 @@
 //! Background clients for the expiry benchmark. They send operations at a fixed rate, independently
 //! of the load on the cluster, and record the latencies.
+//!
+//! They also count the keys that expire meanwhile, from the *revisions* (change counters) of the
+//! keyspace's *ranges* (shards).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

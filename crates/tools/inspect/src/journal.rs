@@ -2,7 +2,8 @@
 //! (group), and the records. The witness is the file that records which segments must exist.
 //!
 //! Records are written in numbered *batches*. The *claim* of a batch states that all batches below
-//! that number were durable when it was written. The findings go into a [`Document`], the report.
+//! that number were durable when it was written. A *mark* is a batch without records, which proves
+//! that earlier ones were synced. The findings go into a [`Document`], the report.
 
 use std::path::Path;
 
@@ -39,6 +40,7 @@ pub fn journal(
     };
     document.section(path, "journal");
     document.fact("bytes read", found.recovery.scanned_bytes);
+    // Spare files are segments that are prepared, but not in use yet.
     document.fact("spare files", found.spares);
     document.fact("end of the log", found.end);
     document.fact("torn tail", found.recovery.torn_tail);
@@ -47,6 +49,7 @@ pub fn journal(
         document.fact("newest segment witnessed", witness.newest);
         document.fact("records witnessed", witness.records);
     }
+    // Live records are still needed, and dead ones are not.
     let columns = ["segment", "bytes", "record bytes", "live", "dead"];
     let mut segments = List::new("segments", &columns);
     for s in &found.segments {
@@ -110,7 +113,10 @@ fn segment(
     document.fact("first record", header.first_sequence);
     let columns =
         ["offset", "bytes", "kind", "number", "claim", "oldest", "records", "whole", "linked"];
+    // "oldest" is the oldest segment that was needed when the batch was written. A batch is "whole"
+    // if it is undamaged, and "linked" if it has the checksum of the previous batch.
     let mut list = List::new("batches", &columns);
+    // A "moved" record was copied here out of an older segment.
     let columns = ["record", "offset", "kind", "group", "position", "moved", "payload"];
     let mut records = List::new("records", &columns);
     let mut batches: Vec<(u64, u64, bool)> = Vec::new();

@@ -1,5 +1,9 @@
 //! Finds the local cluster in `.cluster/` of the working directory. Commands use it if no endpoints
 //! are given.
+//!
+//! A *local cluster* runs all its nodes on this machine. Its `Layout` has their directories and
+//! addresses. It is *discoverable* unless the first release created it, whose commands used the
+//! default ports instead.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,8 +1,9 @@
 //! The *copy*: the keyspace that a migration from etcd fills. Reads its state, creates it, and
 //! imports into it.
 //!
-//! The copy is *suspended*, so it rejects clients, until it is *resumed*. Its only range stores a
-//! *cursor* with the state of the migration. Every import is a compare-and-swap on that cursor.
+//! The copy is *suspended*, so it rejects clients, until it is *resumed*. Its only range (shard)
+//! stores a *cursor* with the state of the migration. An *import* is a request that writes a batch
+//! of etcd's data, with a compare-and-swap on that cursor.
 //!
 //! Filling needs an unused keyspace. So one that is empty but has revisions, or whose copy must
 //! start over, is *exchanged* for a new one. A suspended keyspace `migration-<hash>-<ID>` is
@@ -11,10 +12,10 @@
 //! one transaction. `holdfast etcd abort` does the same, and resumes the new keyspace only if the
 //! copy was imported from a snapshot file.
 //!
-//! Suspension is recorded twice: in the range, and as a flag (the *mark*) in the cluster map.
-//! Backups leave out a marked keyspace. The request `Backup.Suspend` sets the mark of an empty etcd
-//! keyspace, or of a copy that has lost it. `Backup.Resume` clears the mark first, so no keyspace
-//! serves clients while backups leave it out.
+//! Suspension is recorded twice: in the range, and as a flag (the *mark*) in the cluster map (the
+//! list of keyspaces). Backups leave out a marked keyspace. The request `Backup.Suspend` sets the
+//! mark of an empty etcd keyspace, or of a copy that has lost it. `Backup.Resume` clears the mark
+//! first, so no keyspace serves clients while backups leave it out.
 //!
 //! `Destination` is the client of the cluster. `probe` reads the status of the range, a
 //! `FillResponse`. `Error::Overtaken` means that another process has changed the copy.
@@ -115,6 +116,7 @@ impl<'a, D: Destination> State<'a, D> {
             Self::Copy(_) => return Ok(Existing::Copy),
             Self::Other(keyspace_ref, status) => (keyspace_ref, status),
         };
+        // A cursor that no migration wrote belongs to a restore from a backup.
         if !status.cursor.is_empty() {
             return Ok(Existing::Data);
         }

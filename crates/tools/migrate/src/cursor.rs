@@ -1,9 +1,10 @@
 //! The *cursor*: the whole state of a migration from etcd.
 //!
-//! The range of the *copy* (the keyspace that is being filled) stores the cursor atomically with
-//! each import, so any process can continue. The *owner* is the process that maintains the copy. A
-//! *cut-over* blocks etcd's writes with an alarm, and then its *switch* stops etcd. The copy
-//! rejects clients until it is *resumed*.
+//! The *copy* is the Holdfast keyspace that is being filled. Its only *range* (shard) stores the
+//! cursor atomically with each *import*, a request that writes a batch of etcd's data, so any
+//! process can continue. The *owner* is the process that maintains the copy. A *cut-over* blocks
+//! etcd's writes with an alarm, and then its *switch* stops etcd. The copy rejects clients until it
+//! is *resumed*.
 //!
 //! ```text
 //! magic     "etcd", version 1                       5 bytes
@@ -24,7 +25,8 @@ use holdfast_model::migration::CURSOR_MAGIC as MAGIC;
 
 /// The space for member URLs in a cursor, which has at most 8 KiB.
 pub const MEMBERS_BYTES_MAX: usize = 8_000;
-/// The beginning of a line with a peer URL, and the first cluster version that stores such lines.
+/// The beginning of a line with a peer URL, and the first cluster version (the feature level of all
+/// Holdfast nodes) that stores such lines.
 pub const PEER: &str = "peer ";
 pub const PEERS_VERSION: u32 = 6;
 /// The owner of a copy that any process may take over.
@@ -33,7 +35,7 @@ pub const NO_OWNER: u64 = 0;
 /// The source of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A snapshot file with this fingerprint.
+    /// A snapshot file whose data has this hash.
     File(u64),
     /// The etcd cluster with this ID.
     Etcd(u64),
@@ -71,8 +73,8 @@ pub struct Cursor {
     /// The progress of an unfinished import: the number of key versions that were processed, of the
     /// snapshot or of the revision after `revision`.
     ///
-    /// At [`Stage::Switched`], it is instead a deadline on the clock of the range (the shard).
-    /// Until then the copy acknowledges lease renewals, while it waits for etcd to exit.
+    /// At [`Stage::Switched`], it is instead a deadline on the range's replicated clock. Until then
+    /// the copy acknowledges lease renewals, while it waits for etcd to exit.
     pub position: u64,
     /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
     pub check: u64,

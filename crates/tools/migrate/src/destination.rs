@@ -1,8 +1,12 @@
-//! The Holdfast keyspace that a migration fills or exports, behind a trait that tests implement in
-//! memory.
+//! The Holdfast side of a *migration*, which copies an etcd cluster into a keyspace, or exports it
+//! back. It is behind a trait that tests implement in memory.
 //!
-//! A *suspended* keyspace rejects clients, and accepts imports. Each import must continue from the
-//! *cursor* that the keyspace's only range stores. A *mark* makes the range retain a revision.
+//! Terms:
+//! * An etcd keyspace has one *range* (shard). To *fill* it is to import data.
+//! * A *suspended* keyspace rejects clients, and accepts imports.
+//! * The *cursor* is the position of the last import. The range stores it, and the next import must
+//!   continue from it.
+//! * A *mark* keeps a revision readable, even if the history is compacted.
 
 use std::time::Duration;
 

@@ -28,7 +28,8 @@ pub struct ExportOptions {
     /// Whether to *suspend* the keyspace first, so that it rejects clients. It stays suspended if
     /// the export succeeds.
     pub suspend: bool,
-    /// A random number, which distinguishes the revisions that concurrent exports retain.
+    /// A random ID of this export. The range retains the exported revision under this ID, so that
+    /// concurrent exports do not release each other's.
     pub runner: u64,
 }
 
@@ -63,7 +64,8 @@ pub async fn export<W: Write>(
     interrupt: impl Future<Output = ()>,
     observer: &dyn Observer,
 ) -> Result<Exported> {
-    // This fails if the keyspace is missing, or if a migration or a restore is still filling it.
+    // Reads the keyspace's identity and its status `before` the export. This fails if the keyspace
+    // is missing, or if a migration or a restore is still filling it.
     let (keyspace_ref, before) = State::of(source).await?.complete(source).await?;
     let is_suspended = options.suspend || before.suspended;
     let holder = format!("etcd-export-{:016x}", options.runner);

@@ -24,9 +24,10 @@ use crate::{Contents, Observer, Result, Step};
 pub struct ImportPlan {
     /// The data to import.
     pub contents: Contents,
-    /// The state of the keyspace.
+    /// The keyspace's content: missing, empty, or an unfinished copy.
     pub existing: Existing,
-    /// The ways in which the keyspace's settings fall short of what the data shows of etcd's.
+    /// The keyspace's settings that are too low for the way in which the snapshot shows etcd was
+    /// used.
     pub warnings: Vec<String>,
     snapshot: Snapshot,
     /// The result of the first pass over the snapshot, which selects the versions to import.
@@ -34,8 +35,9 @@ pub struct ImportPlan {
 }
 
 /// Checks all of `snapshot` and the keyspace, and changes nothing. An exact import keeps the
-/// revision and the history. Any other one keeps only the live keys, and advances the revision to a
-/// floor that is derived from the wall time.
+/// revision and the history. Any other one keeps only the live keys, and raises the revision to a
+/// value derived from the wall time. That is above all revisions that clients may have seen since
+/// the snapshot.
 ///
 /// # Errors
 /// The snapshot is damaged or exceeds a limit, or the keyspace has other data.

@@ -1,9 +1,11 @@
 //! The second pass over an etcd snapshot: imports the versions that the first pass (the [`Survey`])
 //! has selected, and reads them back.
 //!
-//! The *copy* is the keyspace that is filled. Its *cursor* records the position in the snapshot
-//! with each import, so that an interrupted pass can continue. It also records the `Stage` of the
-//! migration: `Following` means that the copy is complete up to the cursor's revision.
+//! A *version* is the value or deletion of a key at one revision. The *copy* is the Holdfast
+//! keyspace that is filled. Its *cursor* records the position in the snapshot with each import, so
+//! that an interrupted pass can continue. It also records the `Stage` of the migration: `Following`
+//! means that the copy is complete up to the cursor's revision. `Copy::store` imports records and
+//! sets the cursor atomically, and `Copy::add` keeps the position and stage.
 //!
 //! The survey lists the leases that the snapshot lacks: `missing_leases` if live keys refer to
 //! them, and `past_leases` if only old versions do. Its `live` and `history` are *digests* (sums of

@@ -1,12 +1,15 @@
 //! The progress that a migration between etcd and Holdfast reports. The *copy* is the keyspace that
 //! it fills, and the *switch* is the operator's command that stops etcd in a cut-over.
+//!
+//! The *cut-over* is the last phase of a migration, in which etcd's clients move to the copy. A
+//! *snapshot* is etcd's database file, and an *export* writes a keyspace as such a file.
 
 /// The current activity of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Downloading a snapshot from etcd.
     Download,
-    /// Checking a snapshot against the limits.
+    /// Checking a snapshot against Holdfast's limits.
     Check,
     /// Importing a snapshot.
     Load {
@@ -30,7 +33,7 @@ pub enum Step {
     Freeze,
     /// Waiting for the switch, and for etcd to stop.
     Switch,
-    /// Waiting for members that refuse connections to exit.
+    /// Waiting for etcd's members to exit, after they have begun to refuse connections.
     Drain,
     /// Reading the keyspace for an export.
     Read,

@@ -3,7 +3,10 @@
 //!
 //! The *copy* is the keyspace that a migration fills. It is *suspended*, so it rejects clients, and
 //! its *cursor* records the stage of the migration. A *cut-over* blocks etcd's writes with an
-//! alarm, and its *switch* then stops etcd.
+//! alarm, and its *switch* then stops etcd. An *export* writes the keyspace to an etcd snapshot
+//! file. The `Destination` is the keyspace in the Holdfast cluster, and its `State` is `Missing`, a
+//! `Copy`, or `Other` if it has no cursor. A keyspace is *unused* if it is suspended and has never
+//! had data.
 //!
 //! The stages that matter here:
 //! * `Following`: the copy is complete up to its revision.
@@ -64,6 +67,7 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
         // accept writes again.
         state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
         if alarm::of_cut_overs(etcd).await?.iter().any(|id| !listed.contains(id)) {
+            // Another process has started a cut-over meanwhile.
             return Err(Error::Overtaken);
         }
         (alarms, foreign) = listed.into_iter().partition(|id| tag.owns(*id));

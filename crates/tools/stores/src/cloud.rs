@@ -68,6 +68,7 @@ impl Cloud {
         loop {
             let client = self.connection.client();
             let request = tokio::time::timeout(limit, attempt(client.clone()));
+            // `route` describes the proxy, if the request used one.
             let (result, route) = proxy::traced(request).await;
             let (failure, mut cause) = match result {
                 Ok(Ok(result)) => {
@@ -99,6 +100,7 @@ impl Cloud {
                 _ => {}
             }
             let reason = failure.explain(&cause, route.as_ref());
+            // The object is in an archival storage class, from which it cannot be read directly.
             if is_archived(&cause) {
                 return Err(StoreError::Archived { action, object, reason });
             }
@@ -119,7 +121,9 @@ impl Cloud {
         };
         let Some(plain) = client.without_checksums() else { return Err(error) };
         let uploaded = plain.objects.put(path, content.clone().into()).await;
+        // Reports the first error, unless the second one is temporary.
         uploaded.map_err(|second| first_of(error, second))?;
+        // Later requests also use the client without checksums.
         self.connection.replace(&client, plain);
         Ok(())
     }

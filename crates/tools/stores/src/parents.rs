@@ -1,5 +1,5 @@
-//! Creates, renames and deletes the files of a directory store through open descriptors of their
-//! parent directories.
+//! Creates, renames and deletes the files of a backup store through open descriptors of their
+//! parent directories. The *store* is a directory tree here, and each file in it is an *object*.
 //!
 //! If root writes to another user's store, that user becomes the owner of the new files and
 //! directories. The user can replace any path meanwhile, so root works through descriptors and

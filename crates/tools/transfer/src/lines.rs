@@ -57,7 +57,7 @@ impl LineLayout {
         // Finds the titles and column names at the top of the file.
         let mut table = Table::new(options.has_header, options.line_format());
         let mut header_end = 0;
-        // Quotes may join lines, so that their numbers are not those of rows.
+        // Skipped if a quoted cell may span lines: line numbers then differ from row numbers.
         if options.is_quoted != Some(true) || !text.head.contains(&b'"') {
             for (number, line) in (1..).zip(&lines).filter(|(_, line)| !is_blank(line)) {
                 if table.take(number, line, None) == Role::Header {
@@ -79,7 +79,8 @@ impl LineLayout {
         let tsv = || records.iter().filter(|line| is_tsv && !begins_json(line));
         let with_cr = tsv().filter(|line| line.ends_with(b"\r")).count();
         let has_crlf = has_end && with_cr > 0 && with_cr == tsv().count();
-        // A dump of an earlier release has such lines only if all of its values end in CR.
+        // CR LF on every line is ambiguous: an earlier release wrote such a dump if all values
+        // ended in CR.
         let crlf_option = options.ends_in_crlf();
         let is_doubtful = crlf_option.is_none() && has_crlf && !text.has_bom && is_dump(&text.head);
         let has_cr = crlf_option.or(tsv().next().map(|_| has_crlf));
@@ -92,7 +93,8 @@ impl LineLayout {
 pub fn check_quoting(lines: &[&[u8]], options: FormatOptions) -> Result<(), String> {
     let Some(mut quote_detector) = options.quote_detector() else { return Ok(()) };
     for (number, line) in (1..).zip(lines) {
-        // The quotes join several lines, or enclose text that is no record with them.
+        // `Finding::Row`: the line is a valid record only without its quotes, or a quoted cell
+        // spans lines of which one is not a record by itself.
         if quote_detector.take(number, line) == Some(Finding::Row) {
             return Err(format!("line {number} {AMBIGUOUS_QUOTES}"));
         }

@@ -114,7 +114,8 @@ pub struct QuoteDetector {
     texts: Guess,
 }
 
-/// The guess that a program has added quotes to all cells of a kind.
+/// The hypothesis that a program has quoted all cells of one kind, and no others. It holds until a
+/// cell contradicts it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Guess {
     /// The first line with quotes around a cell.

@@ -4,6 +4,9 @@
 //! looks like part of the value. Since they can be real data, they are loaded, and the user gets a
 //! warning. A CSV library cannot do this: its caller must say whether the first row is a header,
 //! and it detects neither titles nor names.
+//!
+//! `--header` and `--no-header` are the options of `holdfast load` that say whether the file begins
+//! with column names.
 
 use crate::format::{Format, begins_json, begins_with_name, column_names, is_header, names_values};
 

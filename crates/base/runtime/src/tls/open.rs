@@ -5,7 +5,8 @@
 //! began; it only cannot open another.
 //!
 //! Connections between nodes last forever. If they kept the certificates of a replaced CA, removing
-//! that CA would close all of them at once. So they are renewed earlier, one node at a time.
+//! that CA would close all of them at once. So they are *renewed* earlier, one node at a time:
+//! closed, so that they reconnect with the new certificate.
 //!
 //! [`Material`] is the loaded content of this node's certificate files, with a verifier for its
 //! CAs.

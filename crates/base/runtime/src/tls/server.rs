@@ -145,6 +145,7 @@ impl ServerTls {
             Ok(hello) => hello,
             Err(error) => return Err((error, acceptor.take_io().map(ReadAhead::into_carrier))),
         };
+        // The server name selects the verifier of client certificates. `directory` has all tenants.
         let (verifier, directory) = self.verifier(hello.client_hello().server_name());
         let made = hello.into_stream(verifier.config()).into_fallible().await;
         let stream = made.map_err(|(error, buffered)| (error, Some(buffered.into_carrier())))?;

@@ -43,7 +43,9 @@ impl Applier<'_> {
             Operation::Resume(resume) => Ok(self.resume(resume)),
             Operation::Advance(advance) => self.advance(advance),
             Operation::Import(import) => self.import(import),
-            // After a restore, these compare leases, and make the unchanged ones renewable again.
+            // A restore makes leases *stale*, so that they cannot be renewed. The first command
+            // returns digests of the leases for comparison, and the second makes chosen ones
+            // renewable again.
             Operation::DigestLeases(digest) => self.digest_leases(digest),
             Operation::ConfirmLeases(confirm) => self.confirm_leases(confirm),
             _ => return None,
@@ -60,8 +62,9 @@ impl Applier<'_> {
         }
     }
 
-    /// Returns the range's state for a cut. Unless the holder is empty, it also drops the holder's
-    /// marks of other cuts, except that of `retain_cut`, and keeps a new one for `keep_ms`.
+    /// Returns the range's state for the cut with the ID `mark.cut`. If the command names a holder,
+    /// it also keeps a mark for `keep_ms`. The holder's marks of other cuts are dropped, except
+    /// that of the cut with the ID `retain_cut`.
     fn keep_mark(&mut self, mark: &Mark) -> OpResult<Outcome> {
         let marked = self.marked()?;
         if mark.holder.is_empty() {
@@ -92,7 +95,7 @@ impl Applier<'_> {
                 kept.push(KeptMark { holder, cut: mark.cut, revision, expires_at_ms });
             }
         }
-        // Evict the mark that expires first, so that the short-lived marks of snapshots do not
+        // Evict the mark that expires first, so that the short-lived marks of snapshot reads do not
         // displace those of backups. Never evict the last mark, which this command acknowledges.
         if kept.len() > KEPT_MARKS_MAX
             && let Some(first) = (0..kept.len() - 1).min_by_key(|at| kept[*at].expires_at_ms)
@@ -113,8 +116,9 @@ impl Applier<'_> {
         Ok(marked)
     }
 
-    /// Returns the range's revision, its replicated clock, and its unfinished transactions across
-    /// ranges: the prepared ones (`parts`), and those whose commit it has recorded (`decisions`).
+    /// Returns the range's revision, its replicated clock, its `span` of key hashes, and its
+    /// unfinished transactions across ranges: the prepared ones (`parts`), and those whose commit
+    /// it has recorded (`decisions`).
     fn marked(&self) -> OpResult<Outcome> {
         let span = self.configured()?.span;
         Ok(Outcome::Marked {

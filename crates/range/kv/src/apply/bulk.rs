@@ -1,9 +1,9 @@
 //! Deletes an interval of keys for a *bulk* transaction: an etcd transaction that may exceed the
-//! default limit on deleted keys.
+//! default limit of 100,000 deleted keys (`RANGE_DELETE_KEYS_MAX`).
 //!
 //! The effect is the same as deleting each key, but it takes less memory. The keys are recorded as
-//! one packed list (a [run](crate::KeyRun)) instead of one event each, and each lease is updated
-//! once.
+//! one packed list (a [run](crate::KeyRun)) instead of one watch event each, and each lease is
+//! updated once.
 
 use std::collections::BTreeMap;
 
@@ -55,16 +55,18 @@ impl LiveState<'_, '_> {
             self.next_ordinal();
             let lease = version.lease;
             if let Some(expires_at_ms) = expiries.get(&position) {
-                // Removes the key from the expiry index.
+                // Removes the key from the index of expiry times.
                 self.applier.reindex(&key, (*expires_at_ms, lease), (0, LeaseId(0)));
             }
             if self.applier.work.has_own_write(&key) {
-                // The write buffer has a pending write of this key, so detach it individually.
+                // The write buffer has a pending write of this key, so detach it from its lease
+                // individually. `write_once` fails if this very transaction wrote it.
                 self.write_once(&key)?;
                 self.applier.reattach(&key, lease, LeaseId(0))?;
                 *version = Removed::default();
             } else if lease.0 != 0 {
-                // Updates the count of keys that a split could separate from their lease.
+                // A key is *loose* if its hash is so far from its lease's that a split of the range
+                // could separate them. Such keys are counted, because they block that split.
                 self.applier.count_loose(lease, &Attachment::Key(key), -1);
                 *detached.entry(lease).or_default() += 1;
             }

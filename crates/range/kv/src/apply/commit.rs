@@ -5,13 +5,15 @@
 //! * A *part* is a share that a range other than the home stores until it learns the decision.
 //! * A *claim* is the lock that a part holds on a key, an interval or a lease.
 //! * An *attempt* is one run of the protocol, with a random ID and the coordinator's Raft term.
-//! * A *trial* is a dry run of one branch, which reports its errors and its use of limits.
+//! * A *trial* is a dry run of one *branch* (the success or the failure steps), which reports its
+//!   errors and its use of limits.
 //!
 //! Take `if alice = 100 and bob = 50 then put alice 90, put bob 60`, with `alice` in range 1 (the
 //! home) and `bob` in range 2:
 //!
 //! 1. Range 2 applies `Prepare`. It evaluates its compare, tries both branches and rolls them back,
-//!    claims `bob`, stores the part, and returns its *vote*.
+//!    claims `bob`, stores the part, and returns its *vote*: whether the compare holds, and the two
+//!    trials.
 //! 2. Range 1 applies `Decide` with that vote. All compares hold, so it writes `alice` and stores
 //!    the *decision*. The transaction is now committed.
 //! 3. Range 2 applies `Finish`, which writes `bob` and releases the claim.
@@ -82,7 +84,7 @@ impl Trial {
 // `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
 // error. `configured()` refuses the operation if the range has no configuration yet.
 impl Applier<'_> {
-    /// Whether the range takes part in transactions across ranges.
+    /// Whether the range's state machine version supports transactions across ranges.
     pub(super) fn allows_cross_range(&self) -> bool {
         self.sessions.apply_version >= TRANSACTIONS_APPLY_VERSION
     }
@@ -125,6 +127,7 @@ impl Applier<'_> {
         if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
             return Err(refusal.into());
         }
+        // An `Evaluator` runs compares and steps, here on the range's current data (`LiveState`).
         let holds = Evaluator::of_share(&mut LiveState::new(self)).compares(&share.txn)?;
         let (failure, on_failure) = self.try_branch(&share, false, &mut claims)?;
         let (success, on_success) = self.try_branch(&share, true, &mut claims)?;
@@ -136,7 +139,8 @@ impl Applier<'_> {
         // the transaction's own.
         LiveState::new(self).clear(&part.share.txn.success)?;
         LiveState::new(self).clear(&part.share.txn.failure)?;
-        // The base identifies the state on which the share ran, so that `Replay` can read it again.
+        // The *base* is the range's current revision, time and interval of key hashes. It
+        // identifies the state on which the share ran, so that `Replay` can read it again.
         let (record, base) = (encode_record(&part), self.span_point());
         let transactions = self.transactions.to_mut();
         if audit::checks_invariants() {

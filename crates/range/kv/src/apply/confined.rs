@@ -23,9 +23,9 @@ use crate::{Outcome, Result};
 /// The eighths of the ring that contain the single keys of a transaction.
 ///
 /// A keyspace of eight ranges accepts a transaction that also scans the keys of a `{tag}` in
-/// another eighth, and returns no keys for that scan. A keyspace that may split does the same with
-/// any number of ranges, so that no split changes the result. Bit `i` is set if a key is in eighth
-/// `i`.
+/// another eighth, and returns no keys for that scan, because they are in another range. A keyspace
+/// that may split does the same with any number of ranges, so that no split changes the result. Bit
+/// `i` is set if a key is in eighth `i`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyEighths(u8);
 
@@ -71,6 +71,8 @@ impl Applier<'_> {
     /// Flags the eighth of `txn` if it is *loose*: a split could separate its keys. The flag blocks
     /// automatic splits of that eighth.
     pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
+        // The visitor finds the `first` position of the transaction, and whether a split could
+        // separate another from it. Without single keys, it uses the starts of the intervals.
         let mut visitor =
             PositionVisitor { lacks_keys: eighths.0 == 0, ..PositionVisitor::new(Span::ALL) };
         visitor.txn(txn, eighths);
@@ -82,7 +84,7 @@ impl Applier<'_> {
     }
 
     /// Refuses an item (one operation of a request) with a key outside the span, and changes
-    /// nothing.
+    /// nothing. `tag` identifies the client's session, and is unrelated to a `{tag}`.
     ///
     /// The exception is the retry of a transaction that ran before a split divided its keys. No
     /// range can run it again, and a refusal would make its client believe that it never ran. It

@@ -7,8 +7,9 @@
 //! still stored. A put to such a key therefore makes two revisions. The first deletes the expired
 //! version, so that watchers see the expiry, and the second creates the key again.
 //!
-//! A `Version` may lack its value, which `work.complete` then reads. The `0` that is passed to
-//! `store` and `remove` is the *ordinal*, the position of a change within its revision.
+//! A `Version` is a stored state of a key. It may lack its value, which `work.complete` then reads.
+//! `store` writes a version and `remove` deletes one. The `0` that is passed to them is the
+//! *ordinal*, the position of a change within its revision.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -63,11 +64,12 @@ impl Applier<'_> {
         let found = self.find(&put.key)?;
         let old = found.visible.as_ref();
         let holds = self.holds(put.condition.as_ref(), old)?;
-        // A put that keeps the expiry of a missing key fails like a false condition.
+        // `stored_by` builds the version to write. It returns `None` if the put is to keep the
+        // expiry of a missing key, which fails like a false condition.
         let Some(stored) = self.stored_by(put, old).filter(|_| holds) else {
             return self.condition_failed(old);
         };
-        // The lease must be able to take this key.
+        // Refuses the put if the key cannot be attached to the lease.
         self.check_attachment(&put.key, LeaseId(put.lease), found.lease())?;
         let previous = if put.return_previous { self.returned(old)? } else { None };
         self.remove_expired(found.expired)?;
@@ -138,7 +140,7 @@ impl Applier<'_> {
     pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<Outcome> {
         self.configured()?;
         let revision = self.work.revision;
-        // Skips the tombstones of an earlier large deletion.
+        // `swept` is the `EmptyInterval`. It skips the tombstones of an earlier large deletion.
         let start = self.work.swept.skip(&delete.start);
         let mut to_delete = self.entries_to_delete(&start, &delete.end, revision)?;
         let more = to_delete.len() > RANGE_DELETE_KEYS_MAX;

@@ -1,9 +1,10 @@
 //! A set of the key intervals that a transaction has deleted so far, which its later steps skip.
 //!
-//! Only *bulk* transactions use it: etcd transactions above the default limits, which can delete
-//! millions of keys. Deleted keys count against no limit, so each later step could otherwise scan
-//! all their tombstones again. The set depends only on the transaction, not on how log entries are
-//! batched, so it is the same on all replicas.
+//! Only *bulk* transactions use it: etcd transactions of a keyspace that has raised the default
+//! limit of 100,000 deleted keys or 128 operations. They can delete millions of keys. Skipping a
+//! tombstone counts against no limit, so each later step could otherwise scan all of them again.
+//! The set depends only on the transaction, not on how log entries are batched, so it is the same
+//! on all replicas.
 
 use std::collections::BTreeMap;
 

@@ -10,14 +10,15 @@
 //! revision at that step. At revision 7, the steps `get a, put a, put b, get a` report 7, 8, 8 and
 //! 8, and the last one sees the new value. A transaction without changes makes no revision.
 //!
-//! Native transactions (`transaction.rs`) have different rules. Here:
+//! The transactions of Holdfast's own API (`transaction.rs`) have different rules. Here:
 //! * All compares, including nested ones, are evaluated before the first step.
 //! * A compare over an interval without keys is evaluated as for a missing key.
 //! * A range read (etcd's `Range` request) may read an old revision.
 //! * A put may keep the value or lease of its key. If the key is missing, nothing changes.
-//! * There are no sessions, so retries are not deduplicated.
+//! * Retries are not deduplicated, because etcd's clients have no sessions that identify them.
 //!
-//! A *bulk* transaction is one that may examine and delete more keys than the default limit.
+//! A *bulk* transaction is one that may examine and delete more keys than the default limit of
+//! 100,000 (`RANGE_DELETE_KEYS_MAX`). Its `bulk_keys_max` has the higher limit.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -88,7 +89,7 @@ pub(crate) trait EtcdTxnState {
     fn lease_of(&mut self, key: &Bytes) -> OpResult<Option<LeaseId>>;
     /// Refuses a lease to which no key can be attached; `held` is the key's current one.
     fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OpResult<()>;
-    /// Removes an expired version of a key before the key is stored.
+    /// Removes a key that a step will write, if it has already expired.
     fn clear(&mut self, key: &Bytes) -> OpResult<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
     fn put(&mut self, put: &Put) -> OpResult<Option<Entry>>;

@@ -1,17 +1,17 @@
 //! Applies `Expire`, which removes everything whose TTL has passed.
 //!
-//! The *expiry index* lists keys, leases, locks and sessions by the time at which they are due, in
-//! *range time*: the replicated clock of the range (the shard). It has two *classes*, which are
-//! processed one after the other, each in order of time: first leases, locks and sessions, and then
-//! keys. The *floor* of a class is the time at which scans of it start, because it has no live
+//! The *expiry index* lists keys, leases, locks and client sessions by the time at which they are
+//! due, in *range time*: the replicated clock of the range (the shard). It has two *classes*, which
+//! are processed one after the other, each in order of time: first leases, locks and sessions, and
+//! then keys. The *floor* of a class is the time at which scans of it start, because it has no live
 //! entry before that.
 //!
 //! If many index entries are due at once, one range tombstone deletes them, from the beginning of
 //! their class. The next such tombstone covers the previous one.
 //!
-//! After a split, the index still has *foreign* entries, which belong to the other half. They are
-//! skipped, and do not count toward the limit, because some replicas have already dropped them. The
-//! floor moves past them, so that no later `Expire` reads them again.
+//! After a split of the range into two, the index still has *foreign* entries, which belong to the
+//! other half. They are skipped, and do not count toward the limit, because some replicas have
+//! already dropped them. The floor moves past them, so that no later `Expire` reads them again.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -44,6 +44,7 @@ impl Applier<'_> {
         for class in ExpiryClass::ALL {
             let due = self.work.due(class, after_ms, bound + 1)?;
             let mut handled = 0;
+            // Each entry comes with the lease that its key is attached to.
             for (due, lease) in &due {
                 if spent >= bound {
                     break;
@@ -53,7 +54,7 @@ impl Applier<'_> {
                 keys += removed;
                 spent += usize::try_from(removed).unwrap_or(bound).max(1);
             }
-            // Enough entries for a range tombstone.
+            // There are enough entries to delete them with one range tombstone (`clear`).
             if handled >= CLEAR_RECORDS_MIN {
                 let next = due.get(handled).map(|(due, _)| due.key());
                 let end = next.unwrap_or_else(|| class.first_key(after_ms));
@@ -71,7 +72,8 @@ impl Applier<'_> {
     fn handle(&mut self, due: &ExpiryEntry, lease: LeaseId) -> Result<u64> {
         self.work.unindex(due);
         match &due.subject {
-            // A prepared transaction has read the key, and removes it when it finishes.
+            // An unfinished two-phase commit has read the key before its expiry. The key must stay
+            // until that transaction finishes, which then removes it.
             Subject::Key(key) if self.is_preserved(key, due.at_ms) => Ok(0),
             Subject::Key(key) => self.key_due(key, lease),
             Subject::Lease(lease) => self.lease_due(*lease),

@@ -11,16 +11,16 @@
 //! compacted revision at different times. A version that might be older than such a deletion is
 //! therefore rejected without reading the key.
 //!
-//! A batch with such old versions invalidates the storage engine's row cache, and becomes visible
-//! record by record. No client sees that, because the range is suspended.
+//! A batch with such old versions invalidates the storage engine's cache of records, and becomes
+//! visible record by record. No client sees that, because the range is suspended.
 //!
 //! For a migration, an import can also raise the revision and the compacted revision, and remove a
 //! lease without keys, which makes no revision. The lease of a version must exist, even if etcd has
 //! revoked it since.
 //!
 //! `self.backup` is the range's state for backups and restores. `restore_status` returns the
-//! outcome that reports it; its argument, whether the range is empty, is determined only by
-//! `Suspend`.
+//! outcome of an import: the cursor, the revision, and whether the range is suspended. Its argument
+//! `is_empty` matters only for the command that suspends a range.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,9 +89,9 @@ impl Applier<'_> {
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
         backup.has_imported_users |= import.has_users();
-        // The revision at which the range is known never to have stored a deletion; `u64::MAX` if
-        // there is none. Revision 1 could not stand for that, because an import may leave the range
-        // at 1.
+        // While the range stays at this revision, it is known never to have stored a deletion;
+        // `u64::MAX` if it may have. Being at revision 1 would not prove that, because an import of
+        // deletions may leave the range at 1.
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
@@ -107,7 +107,8 @@ impl Applier<'_> {
         touched: &mut BTreeSet<AuthRecordId>,
     ) -> Result<Option<AuthStore>, Refusal> {
         let Import { auth, auth_set, token_key, .. } = import;
-        // The first import of users replaces rules under which clients may have been served.
+        // Before the first import of users, clients may have been authorized by the old ones. The
+        // auth revision must then increase, so that their commands in flight are rejected.
         let has_served = !self.backup.has_imported_users;
         match auth_set {
             Some(set) => self.auth.replaced_by(set, token_key, has_served, touched).map(Some),

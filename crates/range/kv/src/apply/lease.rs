@@ -17,8 +17,14 @@
 //! ```
 //!
 //! There are two special cases. A lease that a prepared transaction has *claimed* (locked) is
-//! removed only after that transaction has finished. And a lease from before a restore or a
-//! recovery can be *stale*, in which case it cannot be renewed; see `stale_grants.rs`.
+//! removed only after that transaction has finished. And a restore or a disaster recovery may bring
+//! back a lease that had already ended, so it can declare older leases *stale*. These cannot be
+//! renewed. A lease is stale if the `generation` that it got at its grant is below the range's
+//! `stale_below`.
+//!
+//! A lease belongs to the *range* (shard) whose *span* of the hash ring contains its ID. An
+//! *import* copies data into the range, as in a restore. The *apply version* selects the semantics
+//! of commands, so that replicas of different releases agree.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -45,7 +51,7 @@ const CLAIMED_DELAY_MS: u64 = 100;
 impl Applier<'_> {
     pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OpResult<Outcome> {
         let id = LeaseId(grant.id);
-        // Each lease belongs to one range (shard), which its ID determines.
+        // Refuses a lease of another range.
         self.check_lease_owned(id)?;
         if id.0 == 0 || grant.ttl_ms == 0 {
             return Err(Refusal::Malformed { what: "lease has no id or no TTL" }.into());

@@ -11,14 +11,16 @@
 //! 1. A acquires the lock with a TTL of 10 s, and gets token 41.
 //! 2. B and C try to acquire it, and are queued.
 //! 3. A and B crash, while C keeps sending keep-alives.
-//! 4. A's TTL passes. `Expire` removes A, skips B if it has expired too, and grants C token 42.
+//! 4. A's TTL passes. The leader's `Expire` command removes A, skips B if it has expired too, and
+//!    grants C token 42.
 //!
 //! A *guard* makes a transaction conditional on a grant, so A's delayed writes with token 41 now
-//! fail. A grant from before a restore or a recovery can be *stale*: it can then neither be
-//! extended nor satisfy a guard.
+//! fail. A restore from a backup, or a recovery from a lost majority, can bring back a grant that
+//! had ended. So these can declare all earlier grants *stale*, which can neither be extended nor
+//! satisfy a guard.
 //!
-//! A keep-alive changes only the lock's record. Its entry in the expiry index is moved when that
-//! entry comes due.
+//! A keep-alive changes only the lock's record. The lock's entry in the *expiry index*, the list of
+//! TTLs by time, is moved only when that entry comes due.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -142,6 +144,7 @@ impl Applier<'_> {
         let named =
             held.filter(|(token, holder, _)| (*token, *holder) == (grant.token, grant.holder));
         let (token, _, lease) = named.ok_or(Refusal::LockNotHeld)?;
+        // `has_stale_locks` is false while an upgrade keeps the rules of an earlier release.
         if (grant.is_slot || self.has_stale_locks()) && self.is_stale(token, lease)? {
             return Err(Refusal::LockNotHeld.into());
         }

@@ -7,7 +7,8 @@
 //!
 //! The *span* is the interval of key hashes that the range owns. *Range time* is the replicated
 //! clock that entries carry. The *published* state is the small part that readers get from memory
-//! instead of the engine, such as the configuration and the users.
+//! instead of the engine, such as the configuration and the users. To *restore* or *import* is to
+//! load data from a backup or from etcd; the range is *suspended*, and rejects clients, meanwhile.
 //!
 //! Owns: the meaning of every operation.
 //! Must never know: how the engine stores records, where entries come from.
@@ -78,7 +79,7 @@ use crate::{
     Refusal, Result,
 };
 
-/// Deletions of at least this many records of an internal family use one range tombstone.
+/// Deletions of at least this many records of an internal column family use one range tombstone.
 const CLEAR_RECORDS_MIN: usize = 64;
 
 /// The reason why an operation ends early.
@@ -108,12 +109,13 @@ pub(crate) type OpResult<T> = std::result::Result<T, OpError>;
 pub(crate) struct Applier<'a> {
     /// The write buffer, which also holds the current revision and range time.
     work: Working<'a>,
-    /// The client sessions, by which retried writes are recognized.
+    /// The stored results of each client's writes, by which retries are recognized.
     sessions: &'a mut Sessions,
     /// `None` until the range is configured. Each `*_changed` flag means that these entries have
     /// changed the field of that name.
     config: Option<RangeConfig>,
     config_changed: bool,
+    /// The oldest readable revision.
     compacted: Revision,
     compacted_changed: bool,
     /// Samples of the revision at past times, which drive the compaction of history.
@@ -149,7 +151,9 @@ pub(crate) struct Applier<'a> {
     runs: Cow<'a, Arc<Runs>>,
     /// Whether these entries have split the range.
     has_split: bool,
-    /// The leases and transactions that a split could break, as of before these entries.
+    /// The counts of keys and locks that a split could separate from their leases, and the flags
+    /// for transactions whose keys it could separate (both called *loose*), as of before these
+    /// entries.
     loose_before: Loose,
     /// Whether a restore has suspended the range or raised its revision, which cancels its watches.
     ends_watches: bool,
@@ -171,7 +175,7 @@ pub(crate) struct Applier<'a> {
     retried_revision: Option<Revision>,
     /// The lag of range time behind wall time at the last entry that carried it, milliseconds.
     lag_ms: Option<i64>,
-    /// The size of the live data before these entries.
+    /// The size of the live data (the newest version of each key) before these entries.
     tally: Tally,
 }
 
@@ -195,9 +199,11 @@ pub(crate) struct Changes {
     pub due_ms: Option<u64>,
     /// The earliest one of a lease, lock or session.
     pub urgent_due_ms: Option<u64>,
+    /// The times at which scans of the expiry index start, to skip tombstones.
     pub floors: ExpiryFloors,
     pub unindexed: u64,
     pub has_unindexed_keys: bool,
+    /// A key interval that is known to be empty, which scans skip.
     pub swept: EmptyInterval,
 }
 

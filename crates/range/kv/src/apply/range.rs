@@ -2,7 +2,7 @@
 //!
 //! `Configure` sets the *span*, the interval of key hashes that the range owns, and the *epoch*,
 //! which increases whenever the span changes. `Compact` makes the revisions before a given one
-//! unreadable.
+//! unreadable. Both are stored in `Family::Meta`, the column family for the range's own state.
 //!
 //! A range that retains its history for a duration must translate that duration into a revision. So
 //! it records *marks*: periodic samples of its revision and its range time, the replicated clock.
@@ -82,14 +82,15 @@ impl Applier<'_> {
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
-        // From some apply version on, the range records the times of deletions (`dates_deletions`).
-        // Earlier deletions have no date.
+        // From `DELETION_TIMES_APPLY_VERSION` on, the range records when keys were deleted
+        // (`dates_deletions`). History from before that has no such times, and is *undated*.
         self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
         // `defect!` is true only if a test enables a seeded bug, in which prepared transactions
         // survive a change of the span.
         if current.is_some_and(|it| it.span != config.span) && !defect!(NARROWED_KEEPS_PART) {
-            // Some keys of the prepared transactions may now belong to another range.
+            // *Parts* are the transactions across ranges that are prepared here (two-phase commit).
+            // Some of their keys may now belong to another range.
             self.abort_parts()?;
         }
         // `loose` counts the keys and locks that a split could separate from their lease.

@@ -9,10 +9,11 @@
 //! enough. A retried write would get its stored result without being executed, and an interval
 //! within a foreign `{tag}` would appear empty.
 //!
-//! A keyspace that may split must behave like one with eight fixed ranges, each of which owns an
-//! *eighth* of the ring. `KeyEighths` has those that contain a transaction's single keys, and by
-//! default excludes no read. The *apply version* is the version of the state machine's rules that
-//! the range follows.
+//! Before transactions could cross ranges, a split was not to change their results. So a keyspace
+//! that may split imitated eight fixed ranges, each with an *eighth* of the ring. Under that legacy
+//! rule, a transaction ignores reads of a `{tag}` outside the eighths of its single keys, which
+//! `KeyEighths` lists. `KeyEighths::default()` ignores no read. The *apply version* is the version
+//! of the state machine's rules that the range follows.
 
 use holdfast_model::{LeaseId, Span, position};
 
@@ -46,8 +47,7 @@ impl Applier<'_> {
         let span = self.config.map_or(Span::ALL, |config| config.span);
         let mut visitor = PositionVisitor::new(span);
         match operation {
-            // Legacy rule: such a transaction ignores reads of a `{tag}` outside the eighths of the
-            // ring that contain its single keys.
+            // The legacy rule of eighths applies.
             Operation::Txn(txn) if !self.allows_cross_range() => {
                 visitor.txn(txn, KeyEighths::of(txn))
             }
@@ -88,9 +88,9 @@ impl PositionVisitor {
         Self { span, reach: Reach::default(), lacks_keys: false, first: None, is_loose: false }
     }
 
-    /// The lease that a key or lock is to be attached to does not count: if it is foreign, no other
-    /// range could serve the operation either. A renewal does not count, because each of its leases
-    /// gets a separate result.
+    /// Visits the keys, lock names and lease IDs of `operation`. The lease that a key or lock is to
+    /// be attached to does not count: if it is foreign, no other range could serve the operation
+    /// either. A renewal does not count, because each of its leases gets a separate result.
     fn operation(&mut self, operation: &Operation) {
         match operation {
             Operation::Put(put) => self.key(&put.key),

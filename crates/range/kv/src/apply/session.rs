@@ -13,11 +13,12 @@
 //!
 //! In a split, the new range (the *child*) inherits all sessions of the *parent*, so whichever half
 //! has the keys recognizes a retry. But older clients number their writes separately for each
-//! range. A client could then use one session of the child with two sequences of numbers, the
-//! parent's and the child's, and the watermark of one would discard results that the other still
-//! needs. To prevent that, a *young* child, in its first five minutes, makes the client choose a
-//! new client ID, unless the inherited session has become idle or was opened after the split. If
-//! two sequences do meet, a write below the watermark is refused, and never runs twice.
+//! range. Such a client could send the child both retries that it numbered for the parent and new
+//! writes that it numbered for the child. The watermark of one sequence would then discard results
+//! that the other still needs. To prevent that, a *young* child, in its first five minutes, makes
+//! the client choose a new client ID, unless the inherited session has become idle or was opened
+//! after the split. If two sequences do meet, a write below the watermark is refused, and never
+//! runs twice.
 
 use std::time::Duration;
 
@@ -105,6 +106,7 @@ impl Applier<'_> {
         tag: &SessionTag,
         user: Option<&User>,
     ) -> std::result::Result<ClientId, Refusal> {
+        // The range rejects all clients, for example while it is being restored.
         if self.backup.is_suspended {
             return Err(Refusal::Suspended);
         }
@@ -138,9 +140,9 @@ impl Applier<'_> {
         })
     }
 
-    /// Applies a [recall](crate::Command::recall_at), which looks up stored results and executes
-    /// nothing. After a split it does not raise the watermark, since the client may have numbered
-    /// its items for the other half.
+    /// Applies a [recall](crate::Command::recall_at), a command that only looks up the stored
+    /// results of its items, and executes nothing. After a split it does not raise the watermark,
+    /// since the client may have numbered its items for the other half.
     pub(super) fn recall(
         &mut self,
         tag: SessionTag,

@@ -13,8 +13,10 @@
 //! skips those of the other.
 //!
 //! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit),
-//! or if it could separate a key or lock from its lease. Such an attachment, whose hash differs
-//! from that of its lease, is called *loose*. `loose.rs` counts them for each *eighth* of the ring.
+//! or if it could separate a key or lock from its lease. A key or lock that belongs to a lease is
+//! an *attachment*. It is *loose* if its hash and the lease's differ in their upper 32 bits, so
+//! that a split could fall between them. `Loose` counts such attachments for each eighth of the
+//! ring.
 //!
 //! *Range time* is the replicated clock that log entries carry. The `Lineage` records the split
 //! that created a range (its `Birth`) and its own latest split.
@@ -58,6 +60,7 @@ impl Applier<'_> {
         membership: Option<LogIndex>,
         half: Half,
     ) -> Result<Outcome> {
+        // The entry carries the leader's range time, and its lag behind wall time.
         self.begin_entry(index.0, entry.stamp_ms, entry.lag_ms);
         into_outcome(self.split(&entry.split, membership, half))
     }
@@ -82,7 +85,8 @@ impl Applier<'_> {
                 (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
             }
         };
-        // The child has a log of its own, so it drops the record of the parent's leaders.
+        // The child has a log of its own, so it drops `runs`, the list of the leaders that wrote
+        // the parent's log.
         if half == Half::Child && !self.runs.runs.is_empty() {
             self.set_runs(Runs::default());
         }
@@ -124,7 +128,8 @@ impl Applier<'_> {
         let Some((lower, upper)) = config.span.halves() else {
             return refused(SplitObstacle::TooNarrow);
         };
-        // A transaction has run whose keys this split could separate.
+        // A single-range transaction has run whose keys this split could separate. It would fail if
+        // a client sent it again, so only a manual split may proceed.
         if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
             return refused(SplitObstacle::LooseTransactions);
         }

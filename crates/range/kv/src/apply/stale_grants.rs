@@ -5,12 +5,14 @@
 //! same can happen to a lease, and to a *slot*, the key that stands for a member of an election or
 //! semaphore.
 //!
-//! One rule covers all of them. A grant has a *generation*: that of its lease, or its fencing token
-//! if it has no lease. The command `Advance` raises the revision to a *floor*, and can declare all
-//! lower generations stale, without rewriting any record. A stale grant cannot be renewed, and
-//! writes that are conditional on it are refused. It is not revoked, because that would admit the
-//! next holder before the current one knows, and would delete restored keys early. It expires in
-//! the ordinary way.
+//! One rule covers all of them. Each *grant* (acquisition) has a number, its *generation*: the one
+//! stored with its lease, or its fencing token if it has no lease. A restore sends the command
+//! `Advance`, which raises the revision, and can declare all generations below the new revision
+//! stale without rewriting any record.
+//!
+//! A stale grant cannot be renewed, and writes that are conditional on it are refused. It is not
+//! revoked, because that would admit the next holder before the current one knows, and would delete
+//! restored keys early. It expires in the ordinary way.
 //!
 //! Leases that are known to be unchanged may continue. `DigestLeases` returns a hash of each lease,
 //! for comparison with its copy in another keyspace, and `ConfirmLeases` makes the matching ones
@@ -79,7 +81,8 @@ impl Applier<'_> {
                 }
             }
         }
-        // Every command of a restore reports this state. `false` is its field `is_empty`.
+        // Responds with the range's state, as every command of a restore does. `false` is the
+        // response's field `is_empty`.
         Ok(self.restore_status(false))
     }
 

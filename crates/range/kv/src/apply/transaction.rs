@@ -63,7 +63,7 @@ fn wide_read(step: &TxnStep) -> Option<&RangeRead> {
     tag_position(&read.start, &read.end).is_none().then_some(read)
 }
 
-/// Subtracts the size of `entry` from `bytes_left`, if it fits.
+/// Subtracts the size (`weight`) of `entry` from `bytes_left`, if it fits.
 fn try_charge(bytes_left: &mut usize, entry: &Entry) -> bool {
     bytes_left.checked_sub(entry.weight()).inspect(|left| *bytes_left = *left).is_some()
 }
@@ -105,7 +105,7 @@ pub(super) trait TxnState {
     fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>>;
     /// Adds to a number; returns the sum.
     fn increment(&mut self, increment: &Increment) -> OpResult<i64>;
-    /// Removes expired versions of the keys that a branch stores.
+    /// Removes the keys that `steps` will write, if their TTL or lease has already expired.
     fn clear(&mut self, steps: &[TxnStep]) -> OpResult<()>;
     /// Handles a wide read whose entries the coordinator of a transaction across ranges fetches
     /// later.
@@ -136,8 +136,9 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
-        // Until transactions may cross ranges, each is *confined*: it must stay within one range,
-        // and sees only the `eighths` of the hash ring that contain its keys.
+        // Until an upgrade allows transactions across ranges, each is *confined* to one range. The
+        // hash ring has eight equal arcs (*eighths*). If the range may split, its scans see only
+        // the eighths that contain its single keys, so that no split changes the result.
         let rules = self.rules(txn, !self.allows_cross_range());
         let mut live = LiveState::new(self);
         let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;

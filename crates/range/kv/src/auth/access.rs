@@ -1,5 +1,9 @@
 //! Lists the keys and leases that an operation touches, so that a user's permissions for them can
 //! be checked.
+//!
+//! `EtcdTxn` is a transaction of the etcd API, and `Txn` one of the native API. Each has *compares*
+//! (conditions), and *steps* (operations) in two branches, `success` and `failure`. A *lease* is a
+//! renewable TTL to which keys and locks can be attached.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +25,9 @@ pub enum AuthAccess {
 /// Calls `visit` with every access that a transaction may make, including nested transactions and
 /// both branches, until it refuses one.
 ///
-/// Keys attached to the leases of its puts are not included: only apply knows and checks them.
-/// Depth and length must have passed [`validate`](crate::validate).
+/// Keys attached to the leases of its puts are not included: the state machine checks those when it
+/// applies the command, since only it knows them. Depth and length must have passed
+/// [`validate`](crate::validate).
 ///
 /// # Errors
 /// The error that `visit` returns.

@@ -5,10 +5,10 @@
 //! "role/" ‖ name   AuthRoleRecord
 //! "user/" ‖ name   AuthUserRecord
 //! "~settings"      SavedSettings: absent if the keyspace never had users or roles
-//! ```
-//! `‖` is concatenation. Contents are encoded as in `records.rs`. The settings sort last, because
-//! authentication can be enabled only once `root` exists. The key that signs tokens is never saved.
-//! The *revision* here is the version of the users and roles.
+//! ``` `‖` is concatenation. Contents are protobuf messages, encoded as in the storage engine. The
+//! settings sort last, because authentication can be enabled only once the user `root` exists. The
+//! key that signs tokens is never saved. The *revision* here counts the changes of users and roles.
+//! A user's login tokens are valid only from the revision `tokens_from` on.
 //!
 //! An `AuthStore` holds the users and roles of one etcd keyspace. It is *fresh* if it was never
 //! changed. A `Refusal` is an error for the client. The `"meta"` passed to `decode_record` only
@@ -70,8 +70,9 @@ impl AuthStore {
     /// Returns the store with these records added, and adds the IDs of the records that the caller
     /// must write to `touched`.
     ///
-    /// Authentication must be disabled. No command has been authorized then, so the revision only
-    /// has to reach the saved one, and the one from which each user's tokens are valid.
+    /// Authentication must be disabled. No command has been authorized at an earlier revision then,
+    /// so it suffices to raise the revision to the saved one and to each user's `tokens_from`.
+    /// `token_key` signs tokens if the records enable authentication.
     pub(crate) fn with_saved(
         &self,
         records: &[SavedAuthRecord],

@@ -4,6 +4,9 @@
 //! Releases of etcd store things that its current API, and ours, would refuse: a user with a role
 //! that does not exist, a permission for no key, two permissions for the same keys. An import
 //! accepts them, and every user may do exactly what it could in etcd.
+//!
+//! An `AuthStore` holds the etcd users and roles of one keyspace. Each user and each role is stored
+//! as a separate record, and `AuthRecordId::State` is the record of its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +77,8 @@ const NO_ROOT: Refusal = Refusal::Malformed {
 
 // Bytes are copied, so that the store does not keep the log entry in memory.
 
-/// Converts a user. Its tokens from auth revisions before `tokens_from` are refused.
+/// Converts a user. Its tokens that were issued at a revision of the store before `tokens_from` are
+/// refused.
 fn user_of(user: &AuthSetUser, tokens_from: u64) -> AuthUser {
     let AuthSetUser { password_hash, no_password, roles, .. } = user;
     let roles: BTreeSet<&String> = roles.iter().collect();

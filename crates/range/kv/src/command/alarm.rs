@@ -4,9 +4,9 @@ use prost::Message;
 
 /// Lists, raises or clears alarms.
 ///
-/// An alarm has a member and a kind. While one of [`EtcdAlarmKind::NoSpace`] is raised, the range
-/// refuses operations that store something; while one of [`EtcdAlarmKind::Corrupt`] is, it refuses
-/// all operations on keys and leases.
+/// An alarm has a member and a kind. While one of [`EtcdAlarmKind::NoSpace`] is raised, the
+/// keyspace refuses operations that store something; while one of [`EtcdAlarmKind::Corrupt`] is, it
+/// refuses all operations on keys and leases.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EtcdAlarm {
     #[prost(enumeration = "EtcdAlarmAction", tag = "1")]

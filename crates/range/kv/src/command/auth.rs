@@ -1,4 +1,7 @@
 //! The log commands that read and change the users, roles and permissions of an etcd keyspace.
+//!
+//! An *etcd keyspace* appears to its clients as a separate etcd cluster. Its *auth revision* counts
+//! the changes of its users and roles.
 
 use std::fmt;
 
@@ -12,7 +15,7 @@ pub const AUTH_TOKEN_KEY_BYTES: usize = 32;
 
 /// Changes or returns users, roles or permissions, in log order.
 ///
-/// Permission is checked against the state to which the operation is applied, not against the
+/// Permission is checked against the state to which the operation is applied, not against the auth
 /// revision at which its command was authorized: see [`AuthStore::may`](crate::AuthStore::may).
 #[derive(Clone, PartialEq, Message)]
 pub struct EtcdAuth {
@@ -33,7 +36,7 @@ pub enum EtcdAuthChange {
     /// Disables authentication; users and roles stay.
     #[prost(message, tag = "2")]
     Disable(()),
-    /// Returns whether authentication is enabled, and the revision.
+    /// Returns whether authentication is enabled, and the auth revision.
     #[prost(message, tag = "3")]
     Status(()),
     /// Adds a user without roles.

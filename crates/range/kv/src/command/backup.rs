@@ -5,17 +5,19 @@
 //! protects the history from that revision on against compaction.
 //!
 //! A restore sends [`Suspend`] to make the range reject clients, [`Import`] to load the data,
-//! [`Advance`] to raise the revision, and [`Resume`] to admit clients again.
+//! [`Advance`] to raise the revision above all that clients may have seen, and [`Resume`] to admit
+//! clients again. Each import stores a *cursor*, an opaque progress marker from which an
+//! interrupted restore continues.
 //!
 //! `Suspend`, `Resume` and `Advance` carry an *order*, which is a fencing number. The range stores
-//! the highest one and ignores a command with a lower one, so a late command of a deposed
-//! coordinator has no effect. A command with an equal order is applied, so a step that undoes
-//! another one needs a higher order. Order 0 is unconditional.
+//! the highest one and ignores a command with a lower one, so a delayed command from an earlier
+//! step of the restore has no effect. A command with an equal order is applied, so a step that
+//! undoes another one needs a higher order. Order 0 is unconditional.
 //!
 //! These commands must not be proposed before the *cluster version*, which enables features once
 //! all nodes support them, has reached 5. None of them is subject to the users or alarms of an etcd
-//! keyspace, or is deduplicated by a client session. *Range time* is the replicated clock that log
-//! entries carry.
+//! keyspace, or is deduplicated like the retried writes of clients. *Range time* is the replicated
+//! clock that log entries carry.
 
 use std::fmt;
 
@@ -72,8 +74,8 @@ pub struct ReleaseMarks {
     pub retain_cut: u64,
 }
 
-/// Makes the range refuse clients, and stops expiry and the compaction of history. It also works
-/// before the range is configured. Suspending a suspended range changes only its order.
+/// Makes the range refuse clients, and stops expiry and the compaction of history. It also works in
+/// a new range that has no settings yet. Suspending a suspended range changes only its order.
 #[derive(Clone, PartialEq, Message)]
 pub struct Suspend {
     /// The command is ignored if this is neither 0 nor at least the range's order.
@@ -108,8 +110,9 @@ pub struct Advance {
     pub outdates_leases: bool,
 }
 
-/// Returns a page of leases as [`Outcome::LeaseDigests`](crate::Outcome::LeaseDigests), and changes
-/// nothing. Requires cluster version 6.
+/// Returns a page of leases, each with a hash of its keys and locks, as
+/// [`Outcome::LeaseDigests`](crate::Outcome::LeaseDigests), and changes nothing. A restore compares
+/// these hashes to choose the leases for `ConfirmLeases`. Requires cluster version 6.
 #[derive(Clone, PartialEq, Message)]
 pub struct DigestLeases {
     /// The page begins after this ID. It is empty if no lease follows.
@@ -129,7 +132,8 @@ pub struct ConfirmLeases {
     pub order: u64,
 }
 
-/// Stores leases, versions and auth records in a suspended range: all of them or none.
+/// Stores leases, key versions and auth records (etcd's users and roles) in a suspended range: all
+/// of them or none.
 ///
 /// The range's revision rises to the highest imported one. No watch events are emitted. A version
 /// below the compacted revision is accepted only if the range was never written by a client and

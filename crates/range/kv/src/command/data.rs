@@ -1,8 +1,9 @@
 //! The log commands for basic writes: put, delete, range delete and increment.
 //!
-//! Each applies to one *range* (shard). TTLs count in *range time*, the replicated clock that log
-//! entries carry. A field that requires a *cluster version* may be set only once all nodes support
-//! that version.
+//! Each applies to one *range* (shard), and returns an *outcome*. An *entry* is a key with its
+//! value and metadata. A *lease* is a renewable TTL that several keys share. TTLs count in *range
+//! time*, the replicated clock that log entries carry. A field that requires a *cluster version*
+//! may be set only once all nodes support that version.
 
 use bytes::Bytes;
 use prost::Message;
@@ -40,8 +41,8 @@ pub struct Put {
     /// Whether the key keeps its expiry and lease, and so must exist. Requires cluster version 6.
     #[prost(bool, tag = "6")]
     pub keeps_expiry: bool,
-    /// Whether a transaction's result has the replaced entry, if only without its value. Requires
-    /// cluster version 6.
+    /// In a transaction without `return_previous`: whether the result has the replaced entry
+    /// without its value. Requires cluster version 6.
     #[prost(bool, tag = "7")]
     pub returns_metadata: bool,
     /// The condition; none means always.
@@ -64,9 +65,9 @@ pub struct Delete {
 
 /// Removes all keys of `[start, end)` in one revision.
 ///
-/// Removes at most [`RANGE_DELETE_KEYS_MAX`](holdfast_model::limits::RANGE_DELETE_KEYS_MAX)
-/// keys and then reports that more are left; in a transaction it is refused instead, and
-/// nothing is removed.
+/// It removes at most [`RANGE_DELETE_KEYS_MAX`](holdfast_model::limits::RANGE_DELETE_KEYS_MAX) keys
+/// and then reports that more are left; in a transaction it is refused instead, and nothing is
+/// removed.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeleteRange {
     /// First key.

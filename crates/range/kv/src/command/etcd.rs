@@ -33,8 +33,9 @@ pub struct EtcdTxn {
     #[prost(message, repeated, tag = "3")]
     pub failure: Vec<EtcdStep>,
     /// If not 0, this is a *bulk* transaction, which may examine and delete this many keys instead
-    /// of the default. Only the leader sets it, for the outermost transaction, and from
-    /// [`BULK_APPLY_VERSION`](super::BULK_APPLY_VERSION) on.
+    /// of the usual limit, which is low because other writes wait meanwhile. Only the leader sets
+    /// it, for the outermost transaction, and only once all replicas support it
+    /// ([`BULK_APPLY_VERSION`](super::BULK_APPLY_VERSION)).
     #[prost(uint64, tag = "4")]
     pub bulk_keys_max: u64,
 }

@@ -2,9 +2,9 @@
 //!
 //! A lock has at most one holder and a FIFO queue of waiters. They are identified by `owner`, an ID
 //! that the client chooses at random, so every operation can be retried. A holder or waiter has a
-//! TTL of its own or depends on a lease, never both. TTLs count in *range time*, the replicated
-//! clock that log entries carry. Each grant has a fencing *token*, which is greater than all
-//! earlier ones.
+//! TTL of its own or depends on a *lease* (a renewable TTL that keys and locks share), never both.
+//! TTLs count in *range time*, the replicated clock that log entries carry. Each grant has a
+//! fencing *token*, which is greater than all earlier ones.
 
 use bytes::Bytes;
 use prost::Message;
@@ -78,8 +78,9 @@ pub struct LockRelease {
 }
 
 /// Returns the part of `owner` that identifies it, the client's random secret. An owner of twice
-/// [`LOCK_SECRET_BYTES`] ends in a hash of its user's name (its *mark*), which is stored but never
-/// compared here. No API stores a mark before cluster version 5.
+/// [`LOCK_SECRET_BYTES`] is the secret followed by a *mark*, a hash of the user's name. The mark
+/// decides which user may see the secret, and is never compared here. No API stores one before the
+/// cluster is upgraded to version 5.
 pub fn lock_secret(owner: &[u8]) -> &[u8] {
     match owner.split_at_checked(LOCK_SECRET_BYTES) {
         Some((secret, mark)) if mark.len() == LOCK_SECRET_BYTES => secret,

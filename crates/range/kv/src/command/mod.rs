@@ -85,9 +85,13 @@ pub use transaction::{
 /// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
 /// | 5 | locks become stale like leases; the latest changes of the leader are recorded |
 ///
-/// `WrongSpan` is the refusal of a key of another range. A *bulk* transaction may delete more keys
-/// than the default limit. *Live data by arc* is the range's size, counted for equal parts of its
-/// key hashes. A *stale* lock or lease predates a restore or a recovery, and cannot be renewed.
+/// Terms of the table:
+/// * `WrongSpan` is the refusal of a key that belongs to another range.
+/// * A *bulk* transaction may delete more than the default limit of 100,000 keys.
+/// * *Live data by arc* is the size of the newest versions of the range's keys, counted separately
+///   for equal intervals of key hashes.
+/// * A *stale* lock or lease was granted before a restore from a backup or a recovery from a lost
+///   majority, and cannot be renewed.
 pub const APPLY_VERSION: u32 = 5;
 
 /// The first apply version in which a range may split.
@@ -108,13 +112,13 @@ pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
 /// The first apply version in which a restore or a recovery invalidates locks, as it does leases.
 pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
 
-/// The first apply version that records which leaders wrote the most recent *runs* of log entries,
-/// to detect diverged replicas; see `runs.rs`.
+/// The first apply version that records the most recent *runs*, each the consecutive log entries of
+/// one leader in one term. They serve to detect diverged replicas.
 pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
-/// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at), which only looks up the
-/// stored results of a session. No range reaches such an epoch, so code that does not look for the
-/// bit refuses the command instead of executing it.
+/// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at): a retry that is never
+/// executed, and only returns the results that its session has stored. No range reaches such an
+/// epoch, so code that does not look for the bit refuses the command instead of executing it.
 pub(crate) const RECALL_BIT: u64 = 1 << 63;
 
 /// The oldest apply version that knows every field of an envelope. Replicas with an older one would

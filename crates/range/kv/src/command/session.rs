@@ -4,9 +4,10 @@
 //! These commands carry the client's ID themselves, and do not run in a session.
 //!
 //! When a range splits, the new range (the *child*) inherits the sessions of its *parent*. For its
-//! first five minutes the child is *young*, and has special rules for opening a session. Clients
-//! may not know of the split yet, and older ones number their writes separately for each range. The
-//! rules keep such a client from using one session with two sequences of numbers.
+//! first five minutes the child is *young*, and normally refuses to open an inherited session
+//! again. The reason is that older clients number their writes separately for each range, so the
+//! child would get two sequences of numbers in one session. `parent` and `takes_over` in
+//! `SessionOpen` request the exceptions.
 //!
 //! `WrongSpan` is the refusal for a request that has reached the wrong range. *Range time* is the
 //! replicated clock that log entries carry.

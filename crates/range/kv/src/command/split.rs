@@ -8,9 +8,12 @@
 //! [`Split`] only from a payload for which [`Envelope::is_split`] is true, so the two can never
 //! disagree.
 //!
-//! An `Envelope` is the payload of a Raft entry. It has the commands, the leader's timestamp
-//! (`stamp_ms`) with its lag behind wall time, and the *apply version*: the version of the command
-//! semantics that a replica must know.
+//! An `Envelope` is the payload of a Raft entry. It has:
+//! * the commands, each with its *items* (operations), and optionally with a *session*, the client
+//!   ID under which retries are deduplicated;
+//! * `stamp_ms`, the leader's reading of the range's replicated clock, and `lag_ms`, the lag of
+//!   that clock behind wall time;
+//! * the *apply version*: the version of the command semantics that a replica must know.
 
 use bytes::Bytes;
 use prost::Message;
@@ -42,7 +45,8 @@ pub struct Split {
     /// The membership of the child, in an encoding that only the caller understands.
     #[prost(bytes = "bytes", tag = "5")]
     pub membership: Bytes,
-    /// Whether no operator has requested it. It must then not separate the keys of a transaction.
+    /// Whether no operator has requested it. It is then refused if it could separate keys that
+    /// earlier transactions have used together.
     #[prost(bool, tag = "6")]
     pub is_automatic: bool,
 }

@@ -1,7 +1,9 @@
-//! The log command for a native transaction: a list of compares, and two branches of steps.
+//! The log command for a transaction of Holdfast's native API (not etcd's): a list of compares, and
+//! two branches of steps.
 //!
 //! For example, `if version(a) = 0 then put a 1 else get a` creates `a` or returns its value. The
-//! first compare can be a *guard*, which requires the client to still hold a lock.
+//! first compare can be a *guard*, which requires the client to still hold a lock. It names a
+//! *grant*: one acquisition of that lock, identified by its fencing token and its holder.
 
 use bytes::Bytes;
 use holdfast_model::{hashed_part, position};

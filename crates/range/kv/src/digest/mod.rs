@@ -1,14 +1,14 @@
 //! Computes digests of a replica's state at one log index, so that the replicas of a range (one
 //! shard) can be compared while writes continue.
 //!
-//! The digests cover the logical state: the newest versions of keys, leases, locks, sessions and
-//! settings. Equal states therefore have equal digests, however differently they were flushed and
-//! compacted.
+//! The digests cover the logical state: the newest versions of keys, leases, locks, sessions (the
+//! stored results of clients' writes, for retries) and settings. Equal states therefore have equal
+//! digests, however differently they were flushed and compacted.
 //!
-//! The state is divided into *parts* with one digest each: 64 equal arcs of the range's *span* (its
-//! interval of key hashes), and five parts for leases, locks and other internal records. The parts
-//! are the top level of a Merkle tree. If a digest differs, [`Descent`] searches that tree for the
-//! records that differ.
+//! The state is divided into *parts* with one digest each: 64 equal *arcs* (pieces) of the range's
+//! *span*, its interval of key hashes (*positions*) on the hash ring, and five parts for leases,
+//! locks and other internal records. The parts are the top level of a Merkle tree. If a digest
+//! differs, [`Descent`] searches that tree for the records that differ.
 
 mod descent;
 mod names;
@@ -46,7 +46,7 @@ const PARTS: usize = SETTINGS + 1;
 pub enum StatePart {
     /// The keys with positions in this arc of the ring, their values, versions and expiry times.
     Keys(Span),
-    /// The expiry index.
+    /// The index of everything that expires, by expiry time.
     Expiry,
     /// Leases and the keys attached to them.
     Leases,
@@ -129,6 +129,7 @@ pub struct Digester {
 impl Digester {
     /// Takes ownership of a state that was captured between two calls of `apply`.
     pub(crate) fn new(held: HeldState, shared: Arc<SharedState>) -> Self {
+        // The state that is kept in memory for readers, such as the configuration and the users.
         let published = shared.published.load_full();
         let tree = MerkleTree { held, published, shared };
         Self { tree, walk: Walk::over(0..PARTS), hashes: vec![Xxh3::new(); PARTS] }

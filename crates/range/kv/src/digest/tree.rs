@@ -1,8 +1,8 @@
 //! A replica's state at one log index, as a Merkle tree whose levels are computed on request.
 //!
 //! Replicas compare these trees to find the records in which they differ. The top-level subtrees
-//! are called *parts*: 64 for the keys, and one each for expiry, leases, locks, sessions and
-//! settings. Each record is a leaf with a path of 64 bits:
+//! are called *parts*: 64 for the keys, and one each for the expiry index, leases, locks, sessions
+//! and settings. Each record is a leaf with a path of 64 bits:
 //! ```text
 //! number of its part 8 ‖ hash of its whole key 56
 //! ```
@@ -43,6 +43,7 @@ pub struct MerkleTree {
     pub(super) held: HeldState,
     /// The configuration and other settings at that snapshot.
     pub(super) published: Arc<Published>,
+    /// The state that all readers of the replica share.
     pub(super) shared: Arc<SharedState>,
 }
 
@@ -94,7 +95,7 @@ impl Walk {
         Self { families, scan: None }
     }
 
-    /// Visits records of at least `bytes_max` bytes, each with the number of its part. Returns
+    /// Visits records, each with the number of its part, until `bytes_max` bytes were read. Returns
     /// whether the scan has finished.
     pub(super) fn advance(
         &mut self,
@@ -124,7 +125,7 @@ impl Walk {
     }
 }
 
-/// Adds a record of a part to `hash`.
+/// Adds a record of a part to `hash`. `field` hashes bytes with their length, and `word` a number.
 pub(super) fn add_record(hash: &mut Xxh3, part: usize, key: &[u8], record: &Record) {
     field(hash, key);
     if part < KEY_PARTS {

@@ -2,8 +2,9 @@
 //!
 //! A full backup reads the newest version of each key at one revision. An incremental backup reads
 //! all versions between two revisions. A *kept mark* is a revision whose history the range retains
-//! for backups, even below the compacted revision. A *suspended* range is being restored or was
-//! replaced, and rejects clients. The *span* is the interval of key hashes that a range owns.
+//! for backups, even below the compacted revision. A *suspended* range rejects clients, for example
+//! while a restore fills it, or after a restored keyspace has taken the name of its keyspace. The
+//! *span* is the interval of key hashes that a range owns.
 //!
 //! A page's cursor is a logical position, so it is valid at every replica:
 //! ```text
@@ -36,8 +37,8 @@ const RECORD_BYTES: usize = 64;
 const VERSIONS_EXAMINED_MAX: usize = 200_000;
 /// Maximum number of leases that one page examines.
 const LEASES_EXAMINED_MAX: usize = 10_000;
-/// Maximum amount by which gradual correction (slewing) changes the lag of the range's replicated
-/// clock behind wall time.
+/// The range's replicated clock, by which keys expire, lags behind wall time. This is the most by
+/// which gradual correction (slewing) changes that lag.
 const SLEW_MS_MAX: u64 = 3_000;
 
 /// The error for a cursor that is malformed, or belongs to another `BackupPart`.
@@ -132,8 +133,8 @@ impl Reader {
         self.shared.is_suspended.load(Ordering::Acquire)
     }
 
-    /// Returns the position that a restore or migration stored with its last import; empty unless
-    /// the range is suspended.
+    /// Returns the progress marker of the last *import*, the command with which a restore or a
+    /// migration from etcd loads data. It is empty unless the range is suspended.
     pub fn import_cursor(&self) -> Bytes {
         self.shared.published.load().backup.cursor.clone()
     }

@@ -1,8 +1,9 @@
 //! Counts the visible keys of an interval.
 //!
-//! The fast path uses the engine's precomputed sums of created and deleted keys, and reads no key.
-//! But those sums include keys that have expired and are not removed yet, which reads hide. So the
-//! keys are scanned if such a key may exist, and whenever the engine has no sums.
+//! The fast path reads no key. It uses *sums*, the numbers of created and deleted keys that the
+//! storage engine keeps in the indexes of its tables. But those sums include keys that have expired
+//! and are not removed yet, which reads hide. So the keys are scanned if such a key may exist, and
+//! whenever the engine has no sums.
 //!
 //! A `View` is the state that one read sees: its *read point* (revision, log index and replicated
 //! clock), the configuration of the range (the shard), and `hide_ms`, the time up to which expired
@@ -80,7 +81,8 @@ impl Reader {
     /// Whether the view may hide a stored key because it has expired.
     fn may_hide_keys(&self, view: &View) -> Result<bool> {
         let Some(clock_ms) = view.hide_ms else { return Ok(false) };
-        // The expiry index lists keys by their expiry time, and has no entry before its floor.
+        // The expiry index lists keys by their expiry time, and has no entry before the time
+        // `floor_ms`.
         let floor_ms = self.shared.floors.load().of(ExpiryClass::Keys);
         if floor_ms <= clock_ms {
             let (first, end) = ExpiryClass::Keys.interval(floor_ms, clock_ms.saturating_add(1));
@@ -90,12 +92,13 @@ impl Reader {
                 return Ok(true);
             }
         }
-        // An expired key that a prepared transaction has locked may no longer be in the index.
+        // An expired key that a prepared transaction (a *part*) has locked may no longer be in the
+        // index.
         if self.has_parts() && self.parts().has_overdue(clock_ms) {
             return Ok(true);
         }
-        // The index is valid only from the revision of its last removal on. This is checked last,
-        // since apply may have removed an entry while the index was read.
+        // The index keeps no history, so it is valid only from the revision of its last removal on.
+        // This is checked last, since apply may have removed an entry while the index was read.
         Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
     }
 

@@ -3,6 +3,9 @@
 //!
 //! They use the same evaluator as log entries (`apply/etcd.rs`), on a state that rejects all
 //! writes. A `Refusal` is an error for the client, as opposed to a failure of the storage engine.
+//!
+//! `At` selects the state to read: the newest or an earlier one. A `point` is a revision with the
+//! time of the replicated clock.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
@@ -70,6 +73,7 @@ impl ReadOnlyState<'_> {
     ) -> Result<()> {
         match keys {
             EtcdKeys::One(key) => {
+                // Fails if the key belongs to another shard.
                 self.reader.check_span(view, key)?;
                 let record = self.reader.engine.get(Family::Data, key, view.point)?;
                 visible_entry(view, key, record)?.map(each);
@@ -143,7 +147,7 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         Err(READ_ONLY.into())
     }
 
-    /// Does nothing: this hook records a large deletion.
+    /// Would record that a deletion has emptied an interval, so that later scans can skip it.
     fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
 
     fn delete_all(&mut self, _start: &Bytes, _to_delete: BulkDeletion) -> OpResult<u64> {

@@ -3,7 +3,9 @@
 //!
 //! The `Reader` reads the applied state of one *range* (shard), which owns a *span* of key hashes.
 //! `At` selects the current or an earlier state, and a `View` is that state, resolved for one read.
-//! A *bulk* deletion removes more keys in one revision than the default limits allow.
+//! A *bulk* deletion changes more than `UNPACKED_EVENTS_MAX` (105,000) keys in one revision, which
+//! no request can do within the default size limits. Watches get its keys *packed* into lists,
+//! instead of one event for each.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -72,10 +72,11 @@ const FOREIGN_ENTRIES_MAX: usize = 512;
 /// The state that readers get from memory instead of the engine. It is replaced as a whole.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Published {
-    /// Log index of the first state that it belongs to; it is published before that state. It is
-    /// [`NEVER`] while a snapshot is being installed.
+    /// The log index from which this copy is valid. Readers get it before the engine shows that
+    /// index. It is [`NEVER`] while a snapshot is being installed.
     pub since: LogIndex,
     pub config: Option<RangeConfig>,
+    /// The oldest revision that is still readable.
     pub compacted: Revision,
     /// Samples of the revision at past times, which drive the compaction of history.
     pub marks: Vec<RevisionSample>,
@@ -83,6 +84,7 @@ pub(crate) struct Published {
     pub deletions: Arc<DeletionTimes>,
     /// The alarms of an etcd keyspace, sorted by kind and member.
     pub alarms: Vec<EtcdAlarm>,
+    /// The users and roles of an etcd keyspace.
     pub auth: Arc<AuthStore>,
     /// The revisions that are retained for backups, and the state of a restore.
     pub backup: Arc<BackupState>,
@@ -90,7 +92,8 @@ pub(crate) struct Published {
     pub lineage: Lineage,
     /// The latest leaders, each with the index of its first entry.
     pub runs: Arc<Runs>,
-    /// The leases and transactions that a split could break by separating their keys.
+    /// Counts of the keys whose hash differs from that of their lease, and flags for transactions
+    /// whose keys differ in hash. A split could put these into different ranges.
     pub loose: Loose,
     /// The prepared transactions and commit decisions of two-phase commit.
     pub transactions: Transactions,
@@ -100,7 +103,7 @@ pub(crate) struct Published {
 const NEVER: LogIndex = LogIndex(u64::MAX);
 
 impl Published {
-    /// The value while one state replaces another: everything is refused.
+    /// Returns the placeholder that makes all reads fail while a snapshot replaces the state.
     pub fn withdrawn() -> Self {
         Self { since: NEVER, ..Self::default() }
     }
@@ -117,7 +120,8 @@ pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
     /// The prepared transactions, whose locks reads must respect.
     pub parts: parts::PublishedParts,
-    /// The times at which scans of the expiry index start, to skip tombstones.
+    /// The times before which the *expiry index* (the list of everything with a TTL, by expiry
+    /// time) has only tombstones. Its scans start there.
     pub floors: ArcSwap<ExpiryFloors>,
     /// The revision since which no key has been removed from the expiry index. The index has no
     /// history, so it is not valid for older revisions.
@@ -130,8 +134,8 @@ pub(crate) struct SharedState {
     pub sessions: AtomicU64,
     pub session_results: AtomicU64,
     pub session_bytes: AtomicU64,
-    /// The size of the live data, if it is counted. Locked while it is copied, so that a size is
-    /// never seen with the span of another moment.
+    /// The size of the live data (the newest version of each key), if it is counted. Locked while
+    /// it is copied, so that a size is never seen with the span of another moment.
     pub counted: Mutex<Option<Counted>>,
     /// Called with every error that is caused by corruption of this replica.
     callback: OnceLock<DamageCallback>,

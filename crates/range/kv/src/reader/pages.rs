@@ -1,8 +1,8 @@
 //! Scans an interval of keys in pages.
 //!
-//! A scan skips expired keys, and after a split also the keys of the other half, which are outside
-//! the range's *span* of key hashes. All pages can be read at the same *read point* (a revision and
-//! a time), so that together they show one state.
+//! A *range* is a shard, and owns a *span* of the key hashes. After a split, its files still hold
+//! the keys of the other half. A scan skips those, and expired keys. All pages can be read at the
+//! same *read point* (a revision and a time), so that together they show one state.
 
 use std::ops::ControlFlow;
 

@@ -4,10 +4,11 @@
 //! In two-phase commit, a *part* is the prepared work of one range, and its locks are called
 //! *claims*. A *decision* is the commit record in the coordinator's range.
 //!
-//! The parts are kept in memory, outside the engine. Apply publishes a part before the batch that
-//! stores it, and withdraws it after the batch that deletes it. A reader loads the parts, then the
-//! engine's *read point* (its newest revision, log index and clock), and retries if the parts have
-//! changed meanwhile, as with a seqlock. The result contains every part of that read point.
+//! The parts are kept in memory, outside the engine. The state machine makes a part visible to
+//! readers before the engine batch that stores it, and hides it after the batch that deletes it. A
+//! reader loads the parts, then the engine's *read point* (its newest revision, log index and
+//! clock), and retries if the parts have changed meanwhile, as with a seqlock. The result contains
+//! every part of that read point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +61,8 @@ impl Reader {
     /// Returns the newest read point, and at least the parts that are stored at that point.
     ///
     /// # Errors
-    /// [`Error::WrongSpan`] while a snapshot replaces the state.
+    /// [`Error::WrongSpan`], the error for keys that the range does not own, while a Raft snapshot
+    /// replaces the state.
     #[inline]
     pub fn point_with_parts(&self) -> Result<(ReadPoint, Option<Arc<Parts>>)> {
         // It repeats only if apply has changed the parts between two loads.
@@ -87,6 +89,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::state_hash`].
     pub fn claims_match_stored_parts(&self) -> Result<bool> {
+        // `published` is the rest of the state that readers get from memory.
         let (point, published) = (self.point(), self.shared.published.load_full());
         let (stored, shown) = (Transactions::load(&self.engine, point)?, self.parts());
         // Fails if apply has advanced meanwhile, which would make the comparison meaningless.

@@ -26,7 +26,8 @@ pub struct SizePage {
 }
 
 impl Reader {
-    /// Measures the live data from the key `start` on, which is empty for the first page.
+    /// Measures the live data from the key `start` on, which is empty for the first page. `at`
+    /// selects the current state or an earlier one.
     ///
     /// Cost: reads about 4 MiB, and no long value. If the range already maintains its size for a
     /// quota, nothing is read, and the first page has the whole size.

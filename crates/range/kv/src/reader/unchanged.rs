@@ -6,8 +6,9 @@
 //! [`Reader::is_unchanged`] in each range. If nothing has changed, all values were current at one
 //! moment between the rounds.
 //!
-//! A `View` is the state of the range at one read point. A key with a TTL is hidden once the clock
-//! passes its expiry, and is removed later. The *expiry index* lists these keys by time.
+//! `At` selects a read point, and a `View` is the state of the range there. A key with a TTL is
+//! hidden once the clock passes its expiry, and is removed later. The *expiry index* lists these
+//! keys by time.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
@@ -83,6 +84,7 @@ impl Reader {
         let bounds = (Bound::Included(first), Bound::Excluded(end));
         let index = self.engine.scan(Family::Expiry, bounds, newest(), false)?;
         let mut bytes = 0;
+        // The scan is canceled once the caller no longer waits for the result.
         for found in index.while_wanted(self.is_wanted.clone()) {
             let (due, _) = found?;
             bytes += due.len();

@@ -1,5 +1,9 @@
 //! Validates etcd transactions before they are proposed to Raft: their sizes, their nesting, and
 //! that no branch writes a key twice.
+//!
+//! `Limits` has the configured maximum sizes and counts. Its `key` checks a key that is written,
+//! and `existing_key` one that is read or deleted, which may predate a lowered limit. `bound`
+//! checks an end of an interval. `rule` returns an error with a fixed message.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -27,7 +27,7 @@ use crate::command::{
 
 /// Deepest nesting of transactions.
 pub const TXN_DEPTH_MAX: usize = 4;
-/// Maximum number of leases of one `Renew`.
+/// Maximum number of leases that one `Renew` command keeps alive.
 pub const RENEW_LEASES_MAX: usize = 10_000;
 
 /// Largest number of an operation in a session.
@@ -100,8 +100,8 @@ type Checked = Result<(), Invalid>;
 
 /// Checks a command against `limits` and the rules of its operations.
 ///
-/// Cost: one pass over the command without reading values; for native transactions, the square of
-/// the number of steps.
+/// Cost: one pass over the command without reading values; for transactions of Holdfast's own API
+/// (not etcd's), the square of the number of steps.
 ///
 /// # Errors
 /// The first violated rule. Report it to the client; the command must not be proposed.
@@ -140,7 +140,8 @@ fn session_tag(command: &Command, tag: &SessionTag) -> Checked {
         if item.seq < tag.watermark {
             return too_small("sequence number", tag.watermark, item.seq);
         }
-        // No watermark could pass a larger one, so its result would be stored forever.
+        // A range stores an item's result until the watermark exceeds its number. For a larger
+        // number that is impossible, so the result would be stored forever.
         if item.seq > SESSION_SEQ_MAX {
             return too_large("sequence number", SESSION_SEQ_MAX, item.seq);
         }

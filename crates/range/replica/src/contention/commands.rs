@@ -28,13 +28,14 @@ use crate::error::ProposeError;
 use crate::proposer::{Committed, operations, overloaded};
 use crate::replica::Inner;
 
-/// Number of aborted attempts that are remembered, so that a late `Prepare` is rejected. A later
-/// one stores a part, which blocks its keys until it is resolved.
+/// Number of aborted attempts that are remembered, so that a late `Prepare` is rejected. A
+/// `Prepare` of a forgotten one stores a part, which blocks its keys until the range has asked the
+/// coordinator for the outcome.
 const ABORTED_MAX: usize = 256;
 
 type Result<T> = std::result::Result<T, ProposeError>;
 
-/// Checks whether a command that has waited for a claim is still permitted.
+/// Checks whether the caller still has permission for a command that has waited for a claim.
 pub type Recheck<'a> = dyn Fn(&Command) -> BoxFuture<'a, bool> + Sync + 'a;
 
 /// The effects of claims on a command.
@@ -78,6 +79,7 @@ impl Inner {
         if !self.health.is_good() {
             return Err(ProposeError::Stopped);
         }
+        // Whether the command belongs to two-phase commit.
         let is_step =
             matches!(operations(command).next(), Some(Prepare(_) | Decide(_) | Finish(_)));
         let mut refused = None;
@@ -142,8 +144,8 @@ impl Inner {
         result
     }
 
-    /// Proposes the items of `write` until all have an outcome. `holder` is the attempt for whose
-    /// claim apply has already refused them, if any.
+    /// Proposes the items of `write` until all have an outcome. If the state machine has already
+    /// refused them because of a claim, `holder` is the attempt that has it.
     async fn propose_write(
         &self,
         write: &mut Unfinished<'_>,

@@ -1,10 +1,11 @@
-//! Queues the requests that conflict with unfinished transactions across ranges.
+//! Queues the requests that conflict with unfinished transactions across ranges (shards).
 //!
 //! Such a transaction uses two-phase commit. Its terms:
 //! * An *attempt* is one try to commit it. Attempts are ordered by age.
 //! * `Prepare` stores a *part*, the transaction's share of one range. The part has *claims*, or
 //!   locks, on its keys until `Finish` applies or discards it.
-//! * `Decide` commits the attempt in its *home* range, and stores the *decision* there.
+//! * `Decide` commits the attempt in its *home*, the range of its first key, and stores the
+//!   *decision* (commit record) there.
 //! * An attempt that *gives way* is aborted in favour of another request.
 //!
 //! For example, attempt 9 has a claim on key `k` when two puts of `k` arrive. Apply would refuse
@@ -65,7 +66,8 @@ struct State {
     aborted: VecDeque<u64>,
     /// The stored decisions whose parts have all finished.
     finished: BTreeSet<u64>,
-    /// The time limit with which the last split failed to wait for all parts to finish.
+    /// A split waits for all parts to finish. This is the time limit of that wait if it has last
+    /// timed out, and otherwise zero.
     failed_split_hold: Duration,
 }
 
@@ -76,7 +78,7 @@ enum Activity {
     Prepare(Attempt, Arc<Claims>),
     /// A `Decide` is in flight.
     Decide,
-    /// A consistent cut (of a backup) holds back `Decide`s, at most until then.
+    /// A cut holds back `Decide`s, at most until then, so that it has no partial transaction.
     Drain(Deadline),
     /// A split makes `Prepare`s give way.
     Split,

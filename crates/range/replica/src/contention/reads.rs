@@ -79,7 +79,8 @@ impl Replica {
             // keeping up with a leader.
             let (point, parts) =
                 self.reader().point_with_parts().map_err(|_| Interruption::CutOff)?;
-            // A snapshot can end a wait although the part is still stored afterwards.
+            // A Raft snapshot can end a wait although the part is still stored afterwards. A part
+            // is *overdue* if it claims a key whose TTL has passed.
             let is_awaited = |part: &&TxnPart| {
                 rounds == 0
                     || mode == ClaimWait::All

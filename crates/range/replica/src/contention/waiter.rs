@@ -1,4 +1,4 @@
-//! One request that waits for a *claim*, the key lock of a transaction across ranges.
+//! One request that waits for a *claim*, the key lock of a transaction across ranges (shards).
 //!
 //! An *attempt* is one run of a transaction's two-phase commit, whose `Prepare` command takes the
 //! claims. Each attempt with claims has a FIFO queue, which is a semaphore without permits. When
@@ -66,9 +66,10 @@ impl<'a> Waiter<'a> {
         Self { inner, deadline, admitted: None, acquire: None, permit: None, waits: 0, waited }
     }
 
-    /// Joins the queue of the attempt `holder`, unless it is there already. With `priority`,
-    /// conflicting `Prepare`s are rejected in its favour; if it is an attempt itself, only the
-    /// younger ones are.
+    /// Joins the queue of the attempt `holder`, unless it is there already. `priority` has the
+    /// claims that this request needs, and its own attempt if it is a transaction. New `Prepare`s
+    /// that conflict with these claims are then rejected, so that they cannot overtake it. A
+    /// transaction has this priority only over younger attempts.
     pub(super) fn join(
         &mut self,
         holder: u64,

@@ -1,14 +1,15 @@
 //! Tracks range time across changes of leader, and starts the clock of a new leader.
 //!
-//! *Range time* is the clock by which a range's data expires. The leader *stamps* each entry with
-//! it, and sends it in every message. The *agreed wall time* is the median of the nodes' wall
-//! clocks. The *lag* is how far range time is behind it, and every entry records that too.
+//! *Range time* is the replicated clock by which the data of a range (shard) expires. The leader
+//! *stamps* each entry with it, and sends it in every message. The *agreed wall time* is the median
+//! of the nodes' wall clocks. The *lag* is how far range time is behind it, and every entry records
+//! that too.
 //!
 //! A new leader continues from the last time that it received. If its process was stalled, its
-//! clock may have gained on the old leader's, so it accepts an earlier time from a voter. If it
-//! knows no time, it starts from its last entry and adds the downtime, which the lag lets it
-//! calculate. So while the range holds anything that can expire, an idle leader writes an entry
-//! within five seconds if the lag has grown.
+//! estimate may be ahead of the old leader's clock, so it accepts an earlier time that a voter
+//! reports. If it knows no time, it starts from its last entry and adds the downtime: the agreed
+//! wall time now, minus that entry's stamp and lag. So while the range holds anything that can
+//! expire, an idle leader writes an entry within five seconds if the lag has grown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! This replica's view of the leader and of its own role, shared with other tasks and threads.
 //!
-//! It mirrors openraft's metrics in a form that is cheap to read, and owns *range time*, the clock
-//! with which a leader stamps its entries and by which data expires (`clock.rs`).
+//! It mirrors openraft's metrics in a form that is cheap to read, and owns *range time*, the
+//! replicated clock of the range (shard). The leader *stamps* each entry with it, and data expires
+//! by it (`clock.rs`).
 
 mod clock;
 
@@ -74,7 +75,7 @@ pub(crate) struct Leadership {
     is_heard: AtomicBool,
     /// Whether this replica has stopped applying what its group commits.
     is_stalled: AtomicBool,
-    /// Whether its content is known to differ from that of the other replicas.
+    /// Whether a consistency check has found that its data differs from that of the other replicas.
     is_distrusted: AtomicBool,
     clock: Arc<dyn Clock>,
     node: NodeId,

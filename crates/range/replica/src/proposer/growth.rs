@@ -30,8 +30,9 @@ pub(crate) enum NoGrowth {
     Full,
 }
 
-/// Whether commands that add data are accepted. While they are, this is sampled only once per
-/// entry, because the journal has one lock for all ranges.
+/// Whether commands that add data are accepted. While they are, the state is sampled once per Raft
+/// log entry and not for each command, because sampling takes the journal's lock, which all ranges
+/// (shards) share.
 pub(crate) struct Growth {
     sample: Box<Sample>,
     refused: AtomicBool,

@@ -127,7 +127,8 @@ impl Batch {
     }
 
     /// Returns the number of entries that may be in flight after this one. An entry has a fixed
-    /// cost, so behind a small one the next commands wait and share an entry.
+    /// cost, which `COMMANDS_WORTH` commands or `BYTES_WORTH` bytes justify. Behind a smaller
+    /// entry, the next commands wait and share one.
     fn entries_max(&self) -> usize {
         let is_worth_it = self.count >= COMMANDS_WORTH || self.bytes >= BYTES_WORTH;
         if is_worth_it { ENTRIES_IN_FLIGHT_MAX } else { 1 }
@@ -141,7 +142,7 @@ pub(crate) struct Packer {
     carried: Option<Box<Proposal>>,
     raft: Group,
     leadership: Arc<Leadership>,
-    /// Decides whether commands that add data are accepted.
+    /// Decides whether commands that add data are accepted, or rejected for lack of space.
     growth: Arc<Growth>,
     in_flight: Arc<InFlight>,
     /// The entries in flight that start a TTL, for which reads may have to wait.

@@ -60,7 +60,8 @@ impl QuorumAcks {
     /// another leader, the member is removed, or openraft has stopped.
     ///
     /// openraft reads a session that it has closed to its end, which takes minutes if the member
-    /// does not respond. And while such a session reads the log, a purge holds up the whole core.
+    /// does not respond. And while such a session reads the log, a purge of the log blocks
+    /// openraft's main task.
     pub(crate) fn session_obsolete(&self, member: ReplicaId) -> impl Future<Output = ()> + use<> {
         let metrics = self.raft.get().map(Group::server_metrics);
         async move {
@@ -84,8 +85,8 @@ impl QuorumAcks {
         }
     }
 
-    /// Completes when this replica has a later vote than `vote`, or openraft has stopped. A vote
-    /// whose candidate has won is later.
+    /// Completes when this replica has a later vote than `vote`, or openraft has stopped. In
+    /// openraft, a vote also becomes later when its candidate wins.
     pub(crate) async fn superseded(&self, vote: Vote) {
         let Some(raft) = self.raft.get() else { return std::future::pending().await };
         let mut metrics = raft.server_metrics();
@@ -108,7 +109,8 @@ impl QuorumAcks {
         *round_trip = took.min(self.lease).max(*round_trip * 7 / 8);
     }
 
-    /// Replaces the heartbeat that became due during the last one, which `took` that long.
+    /// Triggers a fresh heartbeat in place of the one that became due while the previous one was in
+    /// flight. `took` is the round trip of that previous one.
     ///
     /// openraft counts the lease from when a heartbeat was due, not from when it was sent. If the
     /// round trip is longer than the heartbeat interval, the lease would lose up to one interval

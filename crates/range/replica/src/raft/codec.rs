@@ -1,4 +1,5 @@
-//! The encoding of openraft's votes, memberships and entry payloads in the journal and engine.
+//! The encoding of openraft's votes, memberships and entry payloads in the journal (the write-ahead
+//! log) and the storage engine.
 //!
 //! Little-endian; lengths are checked before anything is allocated. openraft's own serialisation
 //! is never stored: it changes between releases.
@@ -21,7 +22,8 @@
 //!              configuration i)
 //! ```
 //! Entry payload: empty is a blank entry; a first byte 0 (which no protobuf message begins with) is
-//! followed by a membership; anything else is an encoded `kv::Envelope`.
+//! followed by a membership; anything else is an encoded `kv::Envelope`, a batch of commands for
+//! the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,7 +144,7 @@ pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload> {
     })
 }
 
-/// Whether an entry is a `Split`.
+/// Whether an entry is a `Split`, the command that divides a shard into two.
 pub(crate) fn has_split(entry: &Entry) -> bool {
     matches!(&entry.payload, Payload::Normal(Encoded(bytes)) if Envelope::is_split(bytes))
 }

@@ -53,7 +53,8 @@ pub(crate) fn append_to_wire(request: &AppendEntries, clock_ms: u64) -> peer::Ap
         commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(entry).collect(),
         clock_ms,
-        // A summary of the leader's log, which only the first append of a stream carries.
+        // The recent leaders of the log with their first indexes, by which diverged logs are
+        // detected. The sender adds them to the first append of a stream.
         runs: Vec::new(),
     }
 }
@@ -138,7 +139,8 @@ pub(crate) fn vote_request_from_wire(
     Ok(VoteRequest { vote, last_log_id, leadership_transfer_from })
 }
 
-/// `known` is the last term whose leader sent its range time, and that time as it is by now.
+/// `known` is the last term whose leader sent its range time, and that time plus the time that has
+/// passed since.
 pub(crate) fn vote_response_to_wire(
     response: &VoteResponse,
     known: Option<(Term, u64)>,

@@ -3,8 +3,10 @@
 //!
 //! The *reactor* is the single-threaded runtime that replicas share, so slow work belongs in thread
 //! pools. `machine.pool` serves the reads of clients. Apply has its own pools: `reads` for the keys
-//! that a batch of entries needs, `long` for batches that touch many keys, and `bulk` for those
-//! above the default limits. `Stores` opens a Raft log and a state machine on a simulated disk.
+//! that a batch of entries needs, `long` for batches that touch many keys, and `bulk` for etcd
+//! transactions that exceed the default limits on deleted keys (100,000) or operations (128).
+//! `Stores` opens a Raft log and a state machine on a simulated disk. The `journal` is the
+//! write-ahead log that stores the Raft logs of a node.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +65,7 @@ fn with_removal(test: impl AsyncFnOnce(&mut Machine, Entry)) {
     let disk = Arc::new(SimDisk::new());
     let root = PathBuf::from("/node");
     let stores = Stores { disk, root, built: AtomicU64::new(0) };
+    // `suited` is the state machine, wrapped for openraft's storage test suite.
     let (_guard, _log, suited) = stores.open();
     let mut machine = suited.machine;
     machine.pool = pool("clients");

@@ -18,11 +18,12 @@ use crate::raft::types::{AppendEntries, Entry, Payload};
 
 /// Age of a held-back commit at which the next request delivers it.
 const HELD_MAX: Duration = Duration::from_millis(50);
-/// Bytes of entries that justify the fixed cost of an apply. This few are still in the journal's
-/// cache, and applying them hardly delays other ranges.
+/// Bytes of entries that justify the fixed cost of an apply. So few bytes are still in the
+/// journal's cache, and applying them hardly delays other shards.
 const BYTES_WORTH: usize = 16 << 10;
 
-/// The commits of one replication session that openraft does not know of yet.
+/// The commits of one replication session (the stream of appends from one leader) that openraft
+/// does not know of yet.
 #[derive(Debug, Default)]
 pub(crate) struct LateCommits {
     /// Monotonic time at which the first of them came.
@@ -33,6 +34,7 @@ pub(crate) struct LateCommits {
 
 impl LateCommits {
     /// Takes the commit out of `request`, which came at `now`, if openraft can learn of it later.
+    /// `is_awaited` says that a read or a watch on this replica waits for it.
     pub(crate) fn hold_back(
         &mut self,
         request: &mut AppendEntries,

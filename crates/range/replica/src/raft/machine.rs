@@ -1,9 +1,10 @@
-//! Applies committed entries: openraft's state machine, on `kv` and the storage engine.
+//! Applies committed entries: openraft's state machine, built on the key-value logic of the `kv`
+//! crate and on the storage engine.
 //!
 //! Entries are applied in batches on the replica's *reactor*, a thread that other ranges share, so
-//! apply never waits for a disk. Other threads first read the keys that the batch needs and that
-//! are not in memory. The engine flushes the result later, and only once the journal (the node's
-//! log) is durable up to a position that the batch names, its *gate*.
+//! apply never waits for a disk. Other threads first *prepare* the batch: they read the keys that
+//! it needs and that are not in memory. The engine flushes the result later, and only once the
+//! journal (the node's log) is durable up to a position that the batch names, its *gate*.
 //!
 //! A *long* batch touches many keys, and is applied on another thread, so that it delays no
 //! heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry by
@@ -13,7 +14,8 @@
 //! its own, and is applied only after the new range has been *seeded* with this one's data.
 //!
 //! [`Progress`] publishes the results to the rest of the replica. They include when data is next
-//! *due* to expire, in *range time*, the clock with which leaders stamp their entries.
+//! *due* to expire, in *range time*, the clock with which leaders stamp their entries. The leader
+//! removes due data with an `Expire` command. The *expiry index* lists such data by time.
 
 use std::io;
 use std::sync::Arc;
@@ -121,7 +123,8 @@ pub(crate) struct Progress {
     pub(crate) membership_index: AtomicU64,
     /// The next time at which anything is due.
     due: Due,
-    /// The next time at which a lease, a lock or a session is due.
+    /// The next time at which a lease, a lock or a session (which deduplicates a client's retries)
+    /// is due.
     urgent_due: Due,
     /// Notified when something is due earlier than was known.
     pub(crate) due_earlier: Notify,
@@ -129,7 +132,7 @@ pub(crate) struct Progress {
     looked_up: watch::Sender<()>,
     /// Notified when a read waits for the range clock to advance.
     pub(crate) clock_wanted: Notify,
-    /// The request, if any, to capture the state after one entry for a consistency check.
+    /// The request, if any, to capture the state after one entry for a comparison of replicas.
     pub(crate) captures: Captures,
     /// The requests that wait for the locks of transactions.
     pub(crate) contention: Arc<Contention>,

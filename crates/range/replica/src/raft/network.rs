@@ -92,7 +92,7 @@ pub(crate) struct NetworkShared {
     pub(crate) probed: Notify,
     /// Log indexes at which snapshots in progress end: no entry after them may be purged.
     pub(crate) holds: Holds,
-    /// Holds back snapshots and membership changes around a split.
+    /// Delays snapshots and membership changes while the range is being split in two.
     pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
@@ -100,20 +100,24 @@ pub(crate) struct NetworkShared {
     pub(crate) pace: PaceTracker,
     /// The progress of the snapshots that are being sent.
     pub(crate) transfers: Transfers,
+    /// Counts the traffic with each peer, for the metrics.
     pub(crate) traffic: Arc<Traffic>,
+    /// Tracks whether the replica has failed, and so must not serve peers.
     pub(crate) health: Arc<Health>,
     /// Detects a peer that has committed different entries.
     pub(crate) forks: Forks,
     /// The end of the log, and the index up to which it is committed.
     pub(crate) tail: Arc<Tail>,
     pub(crate) time: LeaderClock,
+    /// The replica's role, term and known leader.
     pub(crate) leadership: Arc<Leadership>,
     /// The times at which a quorum has acknowledged this leader.
     pub(crate) acks: QuorumAcks,
 }
 
 impl NetworkShared {
-    /// Returns a function that decides whether the log may be kept for `follower`. It may if:
+    /// Returns a function that decides whether the log may be kept for `follower`, which has it up
+    /// to the index `matched`. It may if:
     /// * The journal retains that part of the log anyway, or purging it would free nothing.
     /// * The follower is catching up after a snapshot.
     /// * The journal is at most half full, and the follower responds or the log is short.

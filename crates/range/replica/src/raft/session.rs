@@ -49,8 +49,8 @@ pub(crate) struct SessionStream<S> {
     address: PeerAddress,
     /// The request taken from the input before the session was opened.
     first: Option<AppendEntries>,
-    /// A summary of the leader's log, with which the follower checks that their committed histories
-    /// agree. The first request takes it.
+    /// A summary of the leader's log, as *runs*: consecutive entries of one leader in one term. The
+    /// follower uses it to check that their committed histories agree. The first request takes it.
     runs: Vec<peer::LogRun>,
     /// `None` once openraft has nothing more to send; the session then ends by itself.
     input: Option<S>,
@@ -62,13 +62,13 @@ pub(crate) struct SessionStream<S> {
     sent: u64,
     /// Follows the end and the commit index of the leader's log.
     subscription: Subscription,
-    /// The leader's clock by which data expires. Every request carries its time.
+    /// The replicated clock by which keys, leases and locks expire. Every request carries its time.
     time: LeaderClock,
     /// The replica's traffic counters.
     traffic: Arc<Traffic>,
     /// The timer of a held-back commit. It runs while openraft is not polled for requests.
     held: Alarm,
-    /// A commit that has waited long enough, and is sent without entries.
+    /// A commit index that has been held back long enough, and is sent without entries.
     due: u64,
     /// openraft purges no log that a session has yet to send, so the session is closed once that
     /// log may no longer be kept.

@@ -35,7 +35,8 @@ use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 
 /// Interval at which an installation checks whether the journal (the node's write-ahead log) is
-/// durable up to the position that it needs, its *gate*.
+/// durable up to the *gate*: its end after the log was truncated for the snapshot. The wait keeps
+/// the engine from getting ahead of the durable log.
 const GATE_POLL: Duration = Duration::from_millis(2);
 /// Pause before the next attempt to switch to a snapshot after the disk was full.
 const SWITCH_RETRY: Duration = Duration::from_millis(50);
@@ -140,6 +141,7 @@ pub(crate) fn outgoing(
         membership: codec::encode_membership(membership.membership()),
         manifest: pin.manifest(),
         total_bytes: pin.bytes(),
+        // The sender adds the recent leaders of its log, by which diverged logs are detected.
         runs: Vec::new(),
     };
     Ok(Outgoing { header, pin: pin.into(), health: health.clone() })

@@ -2,7 +2,9 @@
 //!
 //! The adapter implements openraft's log store on the *journal* (the node's write-ahead log), and
 //! its state machine on `kv` and the LSM engine. `Suited` wraps that state machine for the suite,
-//! which applies logs with gaps and installs snapshots without sending them.
+//! which applies logs with gaps and installs snapshots without sending them. The suite uses neither
+//! watches (`Hub`) nor splits (`Seeder`, `Relatives`), but the state machine needs them to be
+//! constructed.
 
 use std::io;
 use std::path::PathBuf;
@@ -144,7 +146,7 @@ impl Stores {
     }
 }
 
-/// A node without splits.
+/// The interface to the other half of a split, for a replica that never splits.
 struct Alone;
 
 impl Relatives for Alone {

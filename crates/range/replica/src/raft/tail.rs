@@ -1,7 +1,7 @@
 //! The end of a replica's log, and how far it is committed, synced and applied.
 //!
-//! Heartbeats, the admission of entries, and replication *sessions* (a leader's streams of appends,
-//! one per follower) read these indexes without going through openraft.
+//! Heartbeats, the check that new entries fit into the log, and replication *sessions* (a leader's
+//! streams of appends, one per follower) read these indexes without going through openraft.
 //!
 //! openraft reports every commit to every follower at once, in a separate request if there are no
 //! entries to send. While entries are in flight that request is wasted, because their own requests,
@@ -28,8 +28,8 @@ pub(crate) struct Tail {
     synced: AtomicU64,
     /// Index of the last entry that was applied since the replica was opened.
     applied: AtomicU64,
-    /// The time that the log spends in each [stage](Self::stage), for the latency breakdown of
-    /// requests.
+    /// The time that the log spends in each *stage* (admission, sync, replication or apply), for
+    /// the latency breakdown of requests.
     stages: Arc<StageClock>,
     /// Index of the last `Split` (the entry that divides a shard) that was appended; 0 if there was
     /// none. It may have been truncated.
@@ -48,7 +48,7 @@ pub(crate) struct Tail {
 #[derive(Default)]
 struct Listener {
     waker: AtomicWaker,
-    /// Whether its follower has reported that commits can wait for entries.
+    /// Whether its follower has reported that it needs no commit index before the next entries.
     can_wait: AtomicBool,
     /// Index that its follower has matched; 0 before the first response.
     matched: AtomicU64,
@@ -109,13 +109,14 @@ impl Tail {
         self.stages.update(|| self.stage());
     }
 
-    /// Begins a wait of the current request for the log.
+    /// Begins to attribute the current request's waiting time to the stages of this log.
     pub(crate) fn wait(&self) -> Wait {
         self.stages.wait(self.stage())
     }
 
     /// Returns the stage of the oldest entry that is not applied, for which all later entries and
-    /// the commands in the queue wait as well. Without such an entry, they wait for admission.
+    /// the commands in the queue wait as well. Without such an entry, those commands wait to be
+    /// proposed at all (`Admission`).
     fn stage(&self) -> Stage {
         let committed = self.last_committed();
         if self.applied.load(Ordering::Acquire) < committed {
@@ -129,8 +130,8 @@ impl Tail {
         }
     }
 
-    /// Returns for how long entries have waited without any sync of the journal, whose end is
-    /// `durable`, as far as earlier calls saw it.
+    /// Returns for how long entries have been unsynced while the journal's durable end, which
+    /// `durable` returns, has not moved. It counts from the first call that saw this state.
     pub(crate) fn unsynced_for(&self, durable: impl FnOnce() -> u64, now: Duration) -> Duration {
         let durable = (self.synced.load(Ordering::Acquire) < self.end()).then(durable);
         let mut lagging = self.lagging.lock();

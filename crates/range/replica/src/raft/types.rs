@@ -60,7 +60,8 @@ pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
 /// A normal entry's payload: the encoded `kv::Envelope`, a batch of commands (write requests).
 ///
-/// Encoded once at the leader; journal, wire and apply share these bytes.
+/// Encoded once at the leader; the write-ahead log, the network and the state machine share these
+/// bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Encoded(pub(crate) Bytes);
 
@@ -87,7 +88,7 @@ pub struct Applied {
     pub(crate) outcomes: PerCommand<Vec<Outcome>>,
     /// The newest revision after each command.
     pub(crate) revisions: PerCommand<Revision>,
-    /// The revision, log index and clock after the batch the entry was applied in.
+    /// The revision, log index and replicated clock after the batch the entry was applied in.
     pub(crate) point: ReadPoint,
     /// The range's epoch after it, which increases with each split.
     pub(crate) epoch: u64,

@@ -79,8 +79,8 @@ impl NetworkShared {
         // Lets a simulation check that the candidate's own vote is durable.
         promises::report(self.group(), Promise::vote(&request.vote, is_transfer));
         // Wait at least one election timeout: a response that comes just after the victory still
-        // carries the voter's time, from which a new leader starts its clock.
-        // `superseded` completes once the campaign is won or replaced by a later vote.
+        // carries the voter's time, from which a new leader continues the replicated clock by which
+        // keys expire. `superseded` completes once the campaign is won or replaced by a later vote.
         let is_over = join(sleep(self.timings.election_min), self.acks.superseded(request.vote));
         let request = convert::vote_request_to_wire(request, false);
         // A long limit, only for a voter that is alive but has lost the request.

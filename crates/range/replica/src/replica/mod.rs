@@ -83,8 +83,9 @@ pub(crate) struct Inner {
     pub(crate) raft: Group,
     /// The state machine, which applies committed entries.
     pub(crate) state: SharedMachine,
+    /// Reads the applied state.
     pub(crate) reader: Reader,
-    /// The applied index, and the other results of apply.
+    /// The progress of the state machine, such as the applied index.
     pub(crate) progress: Arc<Progress>,
     pub(crate) leadership: Arc<Leadership>,
     /// Handles storage errors, and records why the replica has stopped.
@@ -97,15 +98,17 @@ pub(crate) struct Inner {
     pub(crate) backlog: Standstill,
     /// Whether openraft's core has ended.
     has_ended: Arc<AtomicBool>,
+    /// The state that the connections to the other replicas share.
     pub(crate) network: Arc<NetworkShared>,
+    /// Batches commands into log entries.
     pub(crate) proposer: Proposer,
     /// The queue of linearizable reads that wait for a quorum to confirm the leader.
     pub(crate) rounds: Rounds,
     /// The same for reads that may rely on the leader lease.
     pub(crate) lease_rounds: Rounds,
-    /// The staleness bounds that these confirmations have proven for follower reads.
+    /// The times of recent confirmations, which bound how stale a read of the local state can be.
     pub(crate) proofs: Arc<Proofs>,
-    /// Whether follower reads arrive, so that such bounds are worth proving.
+    /// Tracks whether clients read the local state (follower reads), and so need such bounds.
     pub(crate) follower_reads: FollowerReads,
     /// The renewals of clients' leases (TTLs that several keys share) that are in flight.
     pub(crate) renewals: Renewals,
@@ -126,14 +129,14 @@ pub(crate) struct Inner {
     pub(crate) lost: Mutex<elections::Losses>,
     /// Stops the timers while the range is idle.
     pub(crate) sleep: Arc<Sleep>,
-    /// Whether the range had a leader at the node's last periodic check (`tend`).
+    /// Whether the range had a leader at the node's last periodic check of its replicas.
     led: watch::Sender<bool>,
 }
 
 impl Replica {
     /// Bootstraps the group: its first members are `voters`. To be called on one of them only; does
-    /// nothing if the group already has members, or in the child of a split. The result is not
-    /// durable when this returns: call it again after every start until the group has a leader.
+    /// nothing if the group already has members, or if a split has created the range. The result is
+    /// not durable when this returns: call it again after every start until the group has a leader.
     ///
     /// # Errors
     /// [`Error::Membership`] if this replica is not among the voters, [`Error::Stopped`].

@@ -5,6 +5,10 @@
 //!
 //! When a range (one shard) splits, the old one is the *parent*, and the new one the *child*. The
 //! child is created empty, and is reopened once it has been *seeded* with the parent's data.
+//!
+//! `Deps` has the parts of the node that a replica uses, such as its engine, the journal, and its
+//! *reactor*, the single-threaded runtime for its tasks. `Context` gives those tasks the node's
+//! clock and randomness.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,7 +84,7 @@ impl Replica {
 
     /// Opens the child of a split like [`Replica::open`], after [`StagedSeed::install`] has stopped
     /// it. It keeps its vote, and campaigns at once if its parent leads. `heritage` says whether
-    /// that is the case, and has the parent's clock.
+    /// that is the case, and has the parent's replicated clock, by which data expires.
     ///
     /// # Errors
     /// Those of [`Replica::open`].
@@ -95,8 +99,8 @@ impl Replica {
     }
 
     /// Opens a replica like [`Replica::open`], as the only member of its range, for disaster
-    /// recovery. Its whole log and the commands of `force` are durable and applied when this
-    /// returns.
+    /// recovery. Its whole log and the commands that the recovery appends (`force`) are durable and
+    /// applied when this returns.
     ///
     /// No other replica of the range may ever reach this one again, or commit anything.
     ///

@@ -7,7 +7,7 @@
 //!
 //! A *range* is a shard with its own Raft group. The *journal* is the node's write-ahead log, and
 //! the *engine* stores the applied state. `network.tail` caches the last appended and committed log
-//! indexes.
+//! indexes, and `relatives` gives access to the node's other replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,8 @@ use holdfast_runtime::{Deadline, sleep};
 use crate::range_time::LeaderTime;
 use crate::replica::{Inner, Replica};
 
-/// Time for which an empty child lets its leader wait, because a seed costs less than a snapshot.
+/// Time for which an empty child delays its leader's entries and snapshots in the hope of a seed,
+/// which is local and so costs less than a snapshot.
 const SEED_AWAITED_MAX: Duration = Duration::from_secs(10);
 /// Pause before a child retries a request to a replica that may have been restarting for its seed.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -27,7 +28,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The state that a child inherits when it is restarted for its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Heritage {
-    /// The parent's clock (by which data expires) on this node.
+    /// The replicated clock, by which data expires, as the parent's replica on this node knows it.
     pub(crate) time: Option<LeaderTime>,
     /// Whether that parent leads, in which case the child campaigns at once.
     pub(crate) campaigns: bool,

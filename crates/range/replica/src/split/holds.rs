@@ -1,8 +1,11 @@
-//! Serializes splits and membership changes, and restricts a range until its last split is
-//! *published*: until the node's cluster map has the new range, the *child*.
+//! Serializes the splits and membership changes of a range (shard), and delays further changes and
+//! snapshots until its last split is published.
+//!
+//! A split divides the *parent* range, and creates the *child*. It is *published* once the child
+//! appears in this node's *cluster map*, the list of all ranges.
 //!
 //! Until the child has committed an entry, a majority has its data only because the replicas of the
-//! *parent* can still *seed* it: each copies the data when it applies the `Split` entry. A replica
+//! parent can still *seed* it: each copies the data when it applies the `Split` entry. A replica
 //! that installed a snapshot or was moved would skip that entry. So the parent does neither
 //! meanwhile.
 //!
@@ -36,7 +39,8 @@ pub(crate) struct SplitHolds {
     reader: Reader,
     /// The single [`ChangePermit`].
     changes: Arc<Semaphore>,
-    /// The end of the log when a publication was first seen; only a seeded defect uses it.
+    /// The end of the log when a publication was first seen; only a bug that tests enable on
+    /// purpose uses it.
     published_at: AtomicU64,
 }
 

@@ -1,5 +1,6 @@
 //! Seeds the new range of a split (the *child*) with the state of the old one (the *parent*) just
-//! before its `Split` entry.
+//! before its `Split` entry. A *range* is a shard. That copy of the state is the *seed*, and the
+//! child's replicas exist, empty, before the split.
 //!
 //! The parent pauses its apply at that entry and flushes, so that its files hold exactly that
 //! state. It *stages* hard links to them beside the child's storage engine. The empty child is then
@@ -49,10 +50,11 @@ const RELEASE_MAX: Duration = Duration::from_secs(30);
 /// Bytes of the log that are searched for a `Split` at a time.
 pub(crate) const SEARCH_BYTES_MAX: u64 = 4 << 20;
 
-/// The dependencies of apply for a seed.
+/// The services that the parent's state machine needs to seed a child.
 pub(crate) struct Seeder {
     /// Finds and seeds the child's replica on this node.
     pub(crate) relatives: Arc<dyn Relatives>,
+    /// The parent's range and replica IDs.
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) clock: Arc<dyn Clock>,
@@ -63,7 +65,8 @@ pub(crate) struct Seeder {
 
 /// One attempt to seed a child.
 pub struct Seeding {
-    /// The records that turn the parent's state into the child's.
+    /// The changes of metadata, such as the bounds of the range, that turn the parent's state into
+    /// the child's.
     seed: Seed,
     range: RangeDescriptor,
     parent: GroupId,
@@ -76,6 +79,7 @@ pub struct Seeding {
     journal: Arc<Journal>,
     /// Threads that may wait for the disk.
     pool: Pool,
+    /// The parent's leadership state, with the clock by which data expires.
     leadership: Arc<Leadership>,
     clock: Arc<dyn Clock>,
     stop: Stop,
@@ -101,6 +105,7 @@ impl Machine {
         let seeder = &self.seeder;
         let opening = Deadline::after(OPENING_MAX);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        // Records for how long the split has waited for its seed.
         let waiting = self.progress.seed_wait.begin(seeder.clock.monotonic());
         loop {
             let attempt = seeder.stop.or(self.try_seed(entry)).await;

@@ -16,8 +16,9 @@ use tokio::sync::oneshot;
 use super::Hub;
 use crate::WatchError;
 
-/// Maximum number of waiters per range (shard). The factor lets one range that may split accept as
-/// many as the eight ranges of a keyspace that never splits.
+/// Maximum number of waiters per range (shard). A keyspace that may split starts with one range,
+/// and any other with eight by default. The factor, 8, lets that one range accept as many waiters
+/// as those eight together.
 const GRANT_WAITERS_MAX: usize = 100_000 * SPLITTABLE_FACTOR;
 
 impl Hub {

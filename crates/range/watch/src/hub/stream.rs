@@ -6,8 +6,10 @@
 //! under the hub's lock, and only if nothing newer was published, so no revision is missed.
 //!
 //! A watch is tied to one *epoch* of its range (shard). A split increases the epoch, and so cancels
-//! the watch. A *suspended* range rejects clients, as during a restore. To load a large revision, a
-//! watch needs one of the node's few memory *slots*.
+//! the watch. A *suspended* range rejects clients, as during a restore. A watch can ask for the
+//! *previous version* of each changed key, and for *progress*: a report of the revision up to which
+//! everything was delivered. To load a large revision, a watch needs one of the node's few memory
+//! *slots*.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

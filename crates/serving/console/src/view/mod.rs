@@ -1,4 +1,4 @@
-//! Collects the state of the cluster for the console.
+//! Collects the state of the cluster for the web console.
 //!
 //! When a page (in a browser) polls, this node requests a report from every node, itself included,
 //! and combines them into a [`Snapshot`]. All pages share it, so this happens at most about once a
@@ -7,8 +7,8 @@
 //! Invariants:
 //! * Every page shows the same snapshot, encoded once.
 //! * If the cluster has users, pages are only for its administrators.
-//! * Reports are requested with the credentials of a node, so a page learns nothing of keyspaces
-//!   with users of their own.
+//! * Reports are requested with the credentials of a node, so a page learns nothing that the
+//!   separate users of an etcd keyspace (a set of keys served through etcd's API) protect.
 
 mod health;
 mod heat;
@@ -77,6 +77,7 @@ pub(crate) struct Snapshot {
     reports: NodeReports,
     /// The health of the cluster.
     assessment: Assessment,
+    /// The recent request rates and latencies, if they are known.
     traffic: Option<Traffic>,
     /// The connections of the tenants (etcd keyspaces with their own CA) to this node.
     tenants: Vec<TenantUsage>,
@@ -92,7 +93,7 @@ impl Snapshot {
         self.reports.get(&self.own)?.moves.as_ref()
     }
 
-    /// Returns a document as JSON.
+    /// Returns a document as JSON. `may_write` tells the page whether the console allows changes.
     pub fn document(&self, document: Document, may_write: bool) -> Bytes {
         let encoded = || match document {
             Document::Overview => encode(&Overview::of(self, may_write)),

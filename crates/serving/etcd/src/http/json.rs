@@ -66,7 +66,8 @@ pub(super) async fn respond(
         Err(status) => return refusal(&status),
     };
     let Ok(mut response) = routes.call(request).await;
-    // A service supplies a very long message as a `Splice`, which becomes the body here.
+    // A service encodes a very long message while it is sent, and passes that stream in the
+    // response extension `Splice`. It becomes the body here.
     Splice::apply(&mut response);
     // A large response has a reservation in the node's memory budget.
     let held = response.extensions_mut().remove::<HeldReservation>();

@@ -1,5 +1,6 @@
-//! The translation from and to JSON, compared with that of prost-reflect, which takes longer to
-//! compile than all of this crate's own code.
+//! Tests this crate's conversion between protobuf and JSON against that of prost-reflect. The
+//! server does not use that library, which takes longer to compile than all of this crate's own
+//! code.
 
 use bytes::Bytes;
 use holdfast_wire::etcd::DESCRIPTORS;

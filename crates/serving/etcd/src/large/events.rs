@@ -3,11 +3,15 @@
 //! The deletion of an interval or the expiry of a lease can remove gigabytes in one revision. The
 //! replica then omits the previous versions, and this module reads them at the revision before
 //! their event. The keys of such a bulk deletion arrive packed into *runs*, each one event for many
-//! keys, and are unpacked a few at a time. As for [other large responses](super), a first pass
-//! measures the parts of the message, and a second pass produces them.
+//! keys, and are unpacked a few at a time.
 //!
-//! A *part* is a group of events encoded at one time. If the client allows *fragments* (etcd's
-//! way to divide a watch response), each part is a message of its own.
+//! The message is never in memory as a whole: a first pass measures its parts, and a second pass
+//! produces them while it is sent.
+//!
+//! A *part* is a group of events encoded at one time. If the client allows *fragments* (etcd's way
+//! to divide a watch response), each part is a message of its own. An event's *previous version* is
+//! etcd's `prev_kv`, and `previous` says whether the client wants it. A `Reader` fetches such
+//! versions from a replica.
 
 use std::ops::Range;
 
@@ -76,7 +80,8 @@ impl Service {
     /// Returns `response` with the events of `revisions`, some of which are packed into runs.
     ///
     /// A separate task prepares it, because a stream is polled only while its client reads, and
-    /// would keep its permit for bulk responses meanwhile.
+    /// would keep its permit meanwhile. Only a few watches at a time get a permit to send a bulk
+    /// deletion.
     pub(crate) async fn with_runs(
         self,
         context: RequestContext,

@@ -54,16 +54,18 @@ enum Part {
 
 /// The way to obtain the items of a part.
 pub(super) enum Source {
-    /// Reading an interval of keys.
+    /// Reading an interval of keys from the store again.
     Range(EtcdRange),
     /// Looking up keys.
     Keys { keys: Vec<Bytes>, revision: i64 },
     /// They are in memory.
     Entries(Vec<Entry>),
-    /// Adding the previous versions to events of one revision.
+    /// Looking up the previous version of the key of each of these watch events, which belong to
+    /// one revision.
     Events(Vec<Event>),
-    /// Unpacking changes of one revision, each of which may stand for many deleted keys, and adding
-    /// their previous versions if they are wanted.
+    /// Expanding the changes of one revision into one event per key, with its previous version if
+    /// `previous` is set. To save memory, the deletions of many keys can be *packed* into one
+    /// change that lists the keys.
     Packed { changes: Vec<holdfast_kv::Event>, previous: bool },
 }
 

@@ -12,11 +12,12 @@
 //! one part at a time.
 //!
 //! As in etcd, a *range* here is a read of an interval. A transaction first runs as a [`skeleton`],
-//! which returns no entries.
+//! a copy that returns no entries. The passes then read those at the revision at which it ran.
 //!
-//! The `hold_*` methods of the gateway reserve memory in the node's budget for responses, and
-//! `held` is such a reservation. A `Form` is the type of message in which the client expects the
-//! result. A `Scan` divides a range into reads, and a `Page` is the result of one.
+//! The `hold_*` methods of the gateway, which routes requests to replicas, reserve memory in the
+//! node's budget for responses, and `held` is such a reservation. A `Form` is the type of message
+//! in which the client expects the result, and its `frame` wraps a layout in that message. A `Scan`
+//! divides a range into reads, and a `Page` is the result of one.
 //!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
@@ -48,8 +49,8 @@ use reader::{Page, Reader, Scan, is_in_key_order};
 
 /// Size of the first read of a range that may be large: nearly all that one read may return.
 const FIRST_PAGE_BYTES: u64 = REQUEST_BYTES_MAX as u64 - (1 << 20);
-/// Highest limit of a range that is expected to fit into one read. A page has no count, so a higher
-/// limit costs another read if more keys follow.
+/// Highest limit of a range that is expected to fit into one read. A `Page` lacks the total count
+/// of keys, which etcd's response needs, so a higher limit costs another read if more keys follow.
 const PAGE_KEYS_MAX: i64 = 2_000;
 /// Memory that a response reserves for the part that it is reading or sending.
 const WORKING_BYTES: usize = 4 << 20;
@@ -100,6 +101,7 @@ impl Service {
         form: Form,
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let scan = Scan::of(range, None);
+        // `only` wraps the read in a transaction.
         let first = only(scan.request(FIRST_PAGE_BYTES));
         let (read_at, outcome) = self.run(context, first, Some(read.clone())).await?;
         let first = Page::of(outcome)?;
@@ -111,6 +113,7 @@ impl Service {
             let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes) else {
                 return Ok(None);
             };
+            // Sorts the entries and applies the limit. `more` is whether any were cut off.
             let more = range.arrange(&mut entries);
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
@@ -144,7 +147,7 @@ impl Service {
     }
 
     /// Executes a transaction whose response did not fit into one read, or into the free memory.
-    /// `reads` is as for [`Service::run`].
+    /// `reads` has the read options if it only reads.
     pub(crate) async fn run_large<T>(
         &self,
         context: &RequestContext,

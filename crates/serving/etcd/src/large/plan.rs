@@ -1,4 +1,5 @@
-//! The first pass over a large response, which measures its entries and builds its [`Layout`].
+//! The first pass over an etcd response that is too large to build in memory. It measures the
+//! entries and builds the response's [`Layout`].
 //!
 //! The transaction has already run as a [skeleton](super::skeleton): with its compares and writes,
 //! but without returning entries. The planner walks the steps of the skeleton's response, and reads
@@ -8,7 +9,8 @@
 //! and sends them.
 //!
 //! A `Reader` reads the entries in pages, and a `Sorter` sorts those that are not requested in key
-//! order. *Spare* memory is taken from the node's response budget without waiting for it.
+//! order. All large responses of a node share a memory budget. *Spare* memory is what is free in
+//! that budget now, and can be taken without waiting.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

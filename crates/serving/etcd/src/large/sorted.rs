@@ -3,10 +3,10 @@
 //! Only the keys and their metadata are sorted in memory, and the second pass looks up the values.
 //! Sorting by value needs the values too.
 //!
-//! The first pass builds the [`Layout`] of the response: its parts, each with a [`Measure`]
-//! (encoded length and hash). A *range* is a read of an interval, and `Stop` is the reason why a
-//! pass ends early. *Spare* memory is taken from the node's budget for responses without waiting,
-//! and only while half of that stays free.
+//! The first pass builds the [`Layout`] of the response: its *parts*, which are encoded and sent
+//! one at a time, each with a [`Measure`] (encoded length and hash). A *range* is etcd's read of a
+//! key interval, and `Stop` is the reason why a pass ends early. *Spare* memory is taken from the
+//! node's budget for responses without waiting, and only while half of that stays free.
 
 use std::borrow::Borrow;
 
@@ -59,6 +59,8 @@ impl Sorter {
         let mut entries = rows.into_iter().map(|row| row.entry);
         for (part, measure) in parts {
             let entries = entries.by_ref().take(part.len());
+            // A part either keeps its complete entries, or only the keys that the second pass reads
+            // again.
             let source = if range.keys_only || range.sort() == EtcdSort::Value {
                 Source::Entries(entries.map(|entry| returned(range, entry)).collect())
             } else {
@@ -91,6 +93,7 @@ impl Sorter {
             if limit_of(range).is_some_and(|limit| rows.len() / 2 > limit || bytes > bytes_left) {
                 // One row beyond the limit shows that there are more.
                 let limit = range.limit.saturating_add(1);
+                // Sorts the rows so far, and drops the rest to free memory.
                 EtcdRange { limit, ..range.clone() }.arrange(&mut rows);
                 bytes = weight(&rows);
             }

@@ -1,10 +1,11 @@
 //! etcd's service `Maintenance`: alarms, status, hashes, snapshots and leadership transfer.
 //!
-//! Tasks for which etcd needs an operator, such as reclaiming space or transferring leadership
-//! before a stop, are automatic or cost nothing here. Alarms that were raised stay in the
-//! keyspace's replicated state until they are cleared. Problems of the node that receives the
-//! request (its disk is full, its replica is damaged) are reported beside them, and disappear with
-//! their cause.
+//! Holdfast reclaims disk space and transfers leadership before a stop by itself, so these tasks
+//! need no operator, as they do in etcd.
+//!
+//! Alarms that were raised stay in the keyspace's replicated state until they are cleared. Problems
+//! of the node that receives the request (its disk is full, its replica is damaged) are reported as
+//! alarms too, but are not stored, and disappear with their cause.
 //!
 //! The `gateway` routes requests to replicas. `context` extracts the caller, deadline and keyspace
 //! of a request, and `context_with_role` also checks the caller's role. `done` counts a result in

@@ -1,5 +1,5 @@
-//! Streams a snapshot of a keyspace: a file that `etcdutl` can restore, in blobs, and then its
-//! SHA-256.
+//! Streams a snapshot of a keyspace: a file that `etcdutl` can restore, in *blobs* (chunks), and
+//! then its SHA-256.
 //!
 //! The keys are read twice at one revision. The first pass builds the index that fixes the size of
 //! the file, before the response starts. The second pass reads the values as they are sent, so a
@@ -129,7 +129,8 @@ impl Snapshot {
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
 struct Memory {
     budget: Arrivals,
-    /// The reservation in `budget`.
+    /// The reservation in `budget`. An `Arrival` usually accounts for a request that is being
+    /// received.
     taken: Arrival,
     bytes: usize,
 }

@@ -1,11 +1,11 @@
-//! Reads a keyspace for a snapshot, at one revision.
+//! Reads a keyspace at one revision, for the file that `etcdctl snapshot save` downloads.
 //!
 //! The first pass lists the keys, and the second reads their values. Both run with the caller's
 //! identity, within the rate limit of the keyspace. If a client compacts the revision meanwhile,
-//! the keys that have changed since come from a [`Mark`], which retains their old versions
-//! ("kept").
+//! the keys that have changed since come from a [`Mark`], which still has their old versions.
 //!
-//! A *mark* is a revision whose data the shard retains for backups, despite compaction. `Wanted` is
+//! A *mark* is a revision whose data the shard retains for backups, despite compaction. Its data is
+//! called *kept*, and is read in pages, each of which returns the *cursor* of the next. `Wanted` is
 //! a key from the first pass whose value the writer of the snapshot file needs next.
 
 use std::time::Duration;
@@ -37,7 +37,8 @@ const USERS_VERSION: u32 = 5;
 enum Next {
     /// At this key.
     Key(Bytes),
-    /// At this cursor of the mark, which starts at the first key. Those before `from` are skipped.
+    /// At this cursor in the kept data, after a compaction. That data is read from its first key,
+    /// so the keys before `from`, which are already listed, are skipped.
     Kept {
         from: Bytes,
         cursor: Bytes,

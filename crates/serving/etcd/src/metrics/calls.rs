@@ -3,6 +3,9 @@
 //! [`Counted`] wraps the whole service and works on HTTP frames. So it also sees the requests that
 //! are rejected before they are decoded, and the streams that clients abandon. Only authorized
 //! callers affect the counters of a keyspace.
+//!
+//! A *keyspace* appears to its clients as a separate etcd cluster. `Service` is the state that the
+//! etcd handlers share, and its `gateway` is the node's request router.
 
 use std::convert::Infallible;
 use std::pin::Pin;

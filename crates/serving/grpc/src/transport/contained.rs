@@ -105,8 +105,8 @@ impl Future for Serving {
         };
         Poll::Ready(match response {
             Ok(Ok(mut response)) => {
-                // A service supplies a very long message as a `Splice`, which becomes the body
-                // here.
+                // A service encodes a very long message while it is sent, and passes that stream in
+                // the response extension `Splice`. It becomes the body here.
                 Splice::apply(&mut response);
                 // A large response keeps its memory reservation until it has been sent.
                 let held = response.extensions_mut().remove::<HeldReservation>();

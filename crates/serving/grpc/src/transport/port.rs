@@ -11,6 +11,9 @@
 //!
 //! A *tenant* is an etcd keyspace with its own CA. A connection with a tenant's certificate may
 //! call only some methods.
+//!
+//! The `Gateway` routes client requests to replicas, and `Stop` signals the node's shutdown. *Other
+//! protocols*, such as the etcd and REST APIs, share this port with Holdfast's own gRPC services.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -1,7 +1,7 @@
 //! The configuration of a node. Values come from a TOML file, the environment and flags such as
 //! `--set`, and later sources win. They are merged key by key and then parsed once.
 //!
-//! Owns: the sections of this crate and of the crates below it, their defaults and validation.
+//! Owns: the sections of this crate and of its dependencies, their defaults and validation.
 //! Must never know: where the file is stored, what `server` does with it.
 //! Invariants:
 //! * An unknown key is rejected, with a suggestion of the most similar known key.
@@ -55,7 +55,7 @@ pub struct Config {
     pub log: LogSection,
     pub audit: AuditSection,
     pub shutdown: ShutdownSection,
-    /// Sections of the crates above this one, every key with its value.
+    /// Sections of the crates that depend on this one, every key with its value.
     #[serde(skip)]
     pub others: toml::Table,
 }
@@ -110,7 +110,8 @@ impl ConfigError {
 }
 
 impl Config {
-    /// Merges `sources`, parses the result once, fits it to the machine and checks it.
+    /// Merges `sources`, parses the result once, scales its sizes to the machine's memory and file
+    /// descriptors, and checks it.
     ///
     /// # Errors
     /// [`ConfigError`]: names the key or its source; correct it, then start again.

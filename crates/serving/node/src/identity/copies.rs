@@ -14,7 +14,8 @@
 //! A node is *rolled back* if its data directory is older than its peers remember. `check` compares
 //! a reported start with the record of a known one, and fails if they contradict each other.
 //! `Record` is this node's stored identity, with its own starts and those that it knows of other
-//! nodes.
+//! nodes. A start is *elsewhere* if its address differs from a given one. A peer is a *stranger* if
+//! it is unknown, or known at another address.
 //!
 //! Invariants:
 //! * Nothing here admits a peer. If a node distrusts a witness, it exchanges nothing with it.

@@ -4,7 +4,7 @@
 //! replicas. The fence *refuses* the lost nodes, so that they cannot return with their old data. It
 //! also *holds* the ranges that are being rebuilt: their Raft messages are dropped until the
 //! recovery finishes. A [`RecoveryRecord`] lists both. Its field `fence` is set only during a
-//! recovery.
+//! recovery. The module `sealed` reads and writes small files with a version and a checksum.
 //!
 //! Owns: the file `RECOVERY`.
 //! Invariants:

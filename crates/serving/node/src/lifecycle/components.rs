@@ -5,8 +5,10 @@
 //! [`Prepared`] has what they are built from: the configuration, threads, sockets and the locked
 //! data directory (`lock`). Its `world` is the platform: disk, network, clocks and TLS.
 //!
-//! A *reactor* is a thread that runs replicas, and a `pool` has threads for blocking work. The
-//! `map` is this node's copy of the cluster map, which lists the nodes and ranges (shards).
+//! `versions` has the format versions that this binary supports, and the one in use. `identity` has
+//! the node's persistent IDs, and its *fence* lists the nodes that it refuses. A *reactor* is a
+//! thread that runs replicas, and a `pool` has threads for blocking work. The `map` is this node's
+//! copy of the cluster map, which lists the nodes and ranges (shards).
 
 use std::io;
 use std::sync::Arc;
@@ -121,17 +123,19 @@ pub(super) fn system(
         registry: Arc::new(registry.clone()),
         // The same replicas, with the operations for a recovery from a lost majority.
         recovering: Arc::new(registry.clone()),
+        // The load of this node's reactors and ranges.
         loads: loads.clone(),
         map: map.clone(),
         pool: prepared.pool.clone(),
         balance_leaders: prepared.config.cluster.balance_leaders,
         dead_after: Duration::from_millis(prepared.config.cluster.dead_after_ms),
-        // A restarted voter waits for the boot delay because every leader lease has expired by
-        // then.
+        // The *boot delay*, for which a restarted voter does not vote, outlasts every leader lease.
+        // So it serves as an upper bound on a lease.
         lease_max: super::options::timings(&prepared.config).boot_delay(),
         // *Seeds* are asked whether a cluster exists; *founders* bootstrap a new one together.
         seeds: prepared.config.cluster.seeds_and_founders(),
         founders: prepared.config.cluster.founders.clone(),
+        // The periodic consistency checks, which compare the replicas of a range.
         checks: CheckOptions {
             bytes_per_second: prepared.config.engine.check_bytes_per_second,
             interval: Duration::from_millis(prepared.config.cluster.check_interval_ms),

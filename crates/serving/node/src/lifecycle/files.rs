@@ -63,7 +63,8 @@ impl NodeFiles for Files {
         self.identity.known_addresses().into_iter().map(|(_, address)| address).collect()
     }
 
-    /// Returns the latest start of each node that this one has contacted or learned of.
+    /// Returns, for each node that this one has contacted or learned of, its address and its latest
+    /// known process start. They serve to detect a wiped or rolled-back data directory.
     fn known_nodes(&self) -> Vec<KnownNode> {
         self.identity.known()
     }
@@ -82,7 +83,7 @@ impl NodeFiles for Files {
         sealed::store(&*self.disk, &self.dir, Kind::Map, map).map_err(text)
     }
 
-    /// Returns the plan of an unfinished bootstrap.
+    /// Returns the plan of an unfinished bootstrap: the IDs and the first shards of a new cluster.
     fn founding(&self) -> Result<Option<FoundingPlan>, String> {
         sealed::load(&*self.disk, &self.dir, Kind::Founding).map_err(text)
     }
@@ -96,7 +97,8 @@ impl NodeFiles for Files {
         removed.and_then(|()| self.disk.sync_dir(&self.dir)).map_err(text)
     }
 
-    /// Records that the directory has reached the cluster version `version`.
+    /// Records that the directory has reached `version`, a *cluster version*, which determines the
+    /// formats and features that the nodes use.
     fn raise(&self, version: u32) -> Result<(), String> {
         data_dir::raise(&*self.disk, &self.dir, &self.versions, version).map_err(text)
     }

@@ -1,13 +1,15 @@
 //! The checks with other nodes that must pass before a starting node serves requests.
 //!
-//! The node *introduces* itself: it sends each peer a handshake with its identity and history. A
-//! peer refuses it if its data directory was wiped or rolled back, and the node then exits. A node
-//! whose address has changed also checks that it is not a clone of a node that still runs at the
-//! old address (the *original*), and that its peers can reach it at the new one.
+//! The node *introduces* itself: it sends each peer a handshake with its identity and the positions
+//! that its write-ahead log had reached at its recent starts. A peer refuses it if its data
+//! directory was wiped or rolled back, and the node then exits. A node whose address has changed
+//! also checks that it is not a clone of a node that still runs at the old address (the
+//! *original*), and that its peers can reach it at the new one.
 //!
 //! The *map* is this node's cached copy of the cluster map, which lists the nodes and their
 //! addresses. The *seeds* are the peer addresses in its configuration. The *boot delay* is the time
-//! after a start during which its replicas do not vote.
+//! after a start during which its replicas do not vote. The *store id* identifies a data directory,
+//! so a clone has the same one. `store_refusal` records on disk that the node was refused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Binds the listening sockets of a node, with TLS if it is configured.
 //!
-//! A `World` is the platform that the node runs on. A *keyspace* is a named set of keys, and an
-//! additional client port can be dedicated to one.
+//! A `World` has what the node gets from its environment: the network (real or simulated), the TLS
+//! settings, and the additional protocols (*adapters*) and client ports to serve. A *keyspace* is a
+//! named set of keys, and an additional client port can be dedicated to one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

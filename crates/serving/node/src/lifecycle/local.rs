@@ -51,7 +51,7 @@ impl LocalNode for ThisNode {
     }
 
     /// Returns, only once, the revision and time that a replica of `range` had reached when it left
-    /// this node.
+    /// this node. Clients may have seen that state, so later reads must not be older.
     fn take_last_point(&self, range: RangeId) -> Option<Point> {
         let point = self.registry.take_last_point(range)?;
         Some(Point { revision: point.revision, clock_ms: point.clock_ms })
@@ -77,6 +77,7 @@ impl LocalNode for ThisNode {
         }
     }
 
+    /// Returns the *cluster version* that this node is at, which enables formats and features.
     fn version(&self) -> u32 {
         self.system.upgrades.cluster_version()
     }
@@ -91,6 +92,7 @@ impl LocalNode for ThisNode {
         self.transport.clock().agreed()
     }
 
+    /// Returns which requests `range` can serve: for example all, or none that need a quorum.
     fn availability(&self, range: RangeId) -> Availability {
         self.system.health.availability_of(range)
     }
@@ -104,6 +106,7 @@ impl LocalNode for ThisNode {
         Some(self.registry.hosted().get(&range)?.data_bytes())
     }
 
+    /// Returns whether the disk is full, and the bytes that can be written until it is.
     fn disk_figures(&self) -> DiskFigures {
         let room_bytes = self.registry.room_bytes().unwrap_or_default();
         DiskFigures { is_full: self.registry.room() == Room::None, room_bytes }
@@ -126,7 +129,8 @@ impl LocalNode for ThisNode {
         })
     }
 
-    /// Whether writes to the disk have made no progress for a moment.
+    /// Whether writes to the disk have made no progress for a moment. If that lasts long, the disk
+    /// counts as *lost*, and `admit` fails.
     fn is_disk_silent(&self) -> bool {
         self.registry.is_disk_silent()
     }
@@ -141,7 +145,7 @@ impl LocalNode for ThisNode {
         self.system.transfers.is_leaving_for_room(range)
     }
 
-    /// Whether `node` has too little disk space for the bulk import of a keyspace.
+    /// Whether `node` has too little disk space to load a keyspace from a backup or from etcd.
     fn refuses_imports(&self, node: NodeId) -> bool {
         if node == self.node() {
             self.registry.refuses_imports()

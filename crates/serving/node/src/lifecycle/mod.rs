@@ -63,7 +63,7 @@ pub enum StartError {
     /// A small file of the data directory, such as `IDENTITY`, cannot be read.
     #[error(transparent)]
     File(#[from] SealedError),
-    /// Journal or replicas cannot be opened.
+    /// The write-ahead log or the replicas cannot be opened.
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// An address cannot be bound.
@@ -75,8 +75,8 @@ pub enum StartError {
         /// Usually, another process holds the port.
         source: std::io::Error,
     },
-    /// The directory is outdated or a copy, or its node was removed. The cluster continues without
-    /// it; see [`clear_refusal`].
+    /// The peers have refused this node, because its data directory was rolled back or copied, or
+    /// the node was removed. The refusal is stored until [`clear_refusal`] deletes it.
     #[error("{0}")]
     Refused(String),
     /// The cluster is at a version that this binary does not support. Start a newer one.
@@ -105,7 +105,7 @@ pub enum StartError {
         /// The configured cluster.
         expected: holdfast_model::ClusterId,
     },
-    /// `--single` does not fit the data or the configuration.
+    /// `--single`, which bootstraps a one-node cluster, does not fit the data or the configuration.
     #[error("--single: {0}")]
     Single(String),
     /// Threads or other resources of the operating system are unavailable, or the build is broken.
@@ -113,7 +113,8 @@ pub enum StartError {
     System(String),
 }
 
-/// The platform that a node runs on, and the adapters it serves besides its own API.
+/// The platform that a node runs on, and its *adapters*: the protocols, such as etcd's, that it
+/// serves besides its own API.
 #[derive(Clone)]
 pub struct World {
     /// Files, clocks, randomness.

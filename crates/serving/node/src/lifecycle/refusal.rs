@@ -37,10 +37,12 @@ pub fn clear_refusal(
     };
     // Taking the lock would create a data directory at a mistyped path.
     load()?;
+    // `NEWEST` is the newest version of the data formats that this binary supports.
     let _lock = DataDir::open(disk, dir, NEWEST)?;
     let mut record = load()?;
-    // The node may have cached the cluster map of a cloned cluster, and would spread it as the
-    // newer one. At revision 1, the lowest after the bootstrap, any other map replaces it.
+    // The node may have cached the *map* (the list of nodes and shards) of a cloned cluster, and
+    // would spread it as the newer one. At revision 1, the lowest after the bootstrap, any other
+    // map replaces it.
     if let Some(map) = saved_map(disk, dir)? {
         sealed::store(disk, dir, Kind::Map, &MapResponse { revision: map.revision.min(1), ..map })?;
     }

@@ -1,8 +1,9 @@
-//! The second half of a node's start: builds the components, has the peers accept the node, and
-//! begins to serve clients.
+//! The second half of a node's start, after `prepare` has gathered its resources (`Prepared`). It
+//! builds the components, has the peers accept the node, and begins to serve clients.
 //!
 //! The *registry* hosts the local replicas, the *gateway* routes client requests, and `system` has
-//! the cluster's control loops. *Reactors* are the threads that run replicas and connections.
+//! the cluster's control loops. *Reactors* are the threads that run replicas and connections. The
+//! `World` is the platform that the node runs on, real or simulated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,17 +61,20 @@ impl Node {
             Arc::new(self.system.clone()),
             Arc::new(self.gateway.clone()),
         );
-        // Trusts the advertised address, unless the cluster map has another one for this node.
+        // A node has *moved* if the cluster map has another address for it. Otherwise it ignores
+        // unknown peers that have met it at another address, because they have met a clone.
         self.confirm_address_unless_moved();
         service.serve(peer, &self.tasks);
         // Frees the disk space of removed replicas in the background.
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
-        // Is this node a clone of one that still runs? Do its peers accept it? Can they reach it?
+        // A node that has moved must not be a clone of one that runs at the old address. The node
+        // then asks its peers to accept it and, if it has moved, checks that they can reach it.
         self.check_original().await?;
         self.introduce().await?;
         self.check_address().await?;
         let is_introduced = *self.transport.verdict().borrow() != PeerVerdict::Unknown;
         assert!(is_introduced, "a node serves only after its peers were asked to accept it");
+        // Gives the backup service access to the gateway's leases.
         self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
         let gateway = self.gateway.clone();
@@ -109,11 +113,13 @@ impl Node {
     }
 }
 
-/// Lets the storage engines write tables with summaries, a newer file format, once every node can
-/// read it. After a restart, the node knows that only when it has first read the cluster's
-/// metadata. A table that is flushed before then is rewritten later.
+/// Lets the storage engines write tables in the newer format that has *summaries* of their
+/// contents, such as key counts, once every node can read it. After a restart, the node knows that
+/// only when it has first read the cluster's metadata. A table that is flushed before then is
+/// rewritten later.
 fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
     let memory = Arc::downgrade(registry.memory());
+    // `common` is a cluster version that all nodes have reached.
     versions.observe_common(move |common| {
         if let Some(memory) = memory.upgrade().filter(|_| common >= SUMMARIES) {
             memory.allow_summaries();

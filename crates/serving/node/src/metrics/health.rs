@@ -1,12 +1,13 @@
 //! The health metrics, on which the alert rules are based.
 //!
-//! A *range* is a shard, replicated by one Raft group. Its *margin* is the number of voters, and
-//! the zones, that it can still lose. A *suspended* range rejects clients, for example during a
-//! restore. A *part* is one range's share of a transaction across ranges, and *claims* (locks) its
-//! keys.
-//!
-//! A transaction's *decision* is its commit record, for which its parts wait. A *recovery* rebuilds
-//! the ranges that have lost their majority. `Page` is the Prometheus text that is being written.
+//! Terms:
+//! * A *range* is a shard, replicated by one Raft group. Its *margin* is the number of voters, and
+//!   the zones, that it can still lose without losing its majority.
+//! * A *suspended* range rejects clients, for example during a restore from a backup.
+//! * A *part* is one range's share of a two-phase commit. It *claims* (locks) its keys until it
+//!   learns the *decision*, which is whether the transaction has committed.
+//! * A *recovery* rebuilds the ranges that have lost their majority.
+//! * `Page` is the Prometheus text that is being written.
 
 use holdfast_cluster::{Health, RangeView};
 use holdfast_health::{RangeMargin, can_commit};

@@ -28,10 +28,12 @@ use tonic::{Response, Status};
 use super::transport::Transport;
 
 impl OtherNodes for Transport {
+    /// Keeps connections to `nodes` at these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         self.set_nodes(nodes);
     }
 
+    /// The offset of this node's wall clock from those of its peers.
     fn clock_skew(&self) -> Option<ClockSkew> {
         self.clock().skew()
     }
@@ -63,10 +65,12 @@ impl OtherNodes for Transport {
         self.unheard_for(node)
     }
 
+    /// The time for which `node` has responded without interruption.
     fn connected_for(&self, node: NodeId) -> Option<Duration> {
         self.connected_for(node)
     }
 
+    /// The snapshots that this node could begin to receive and to send now.
     fn free_slots(&self) -> Slots {
         self.free_slots()
     }
@@ -76,11 +80,12 @@ impl OtherNodes for Transport {
         Box::pin(self.can_lead_more(node))
     }
 
-    /// Whether another node has reached this one since its start.
+    /// Whether another node has contacted this one since this one started.
     fn is_reached(&self) -> bool {
         self.is_reached()
     }
 
+    /// Whether inodes limit the free disk space of `node`, as last reported.
     fn lacks_inodes(&self, node: NodeId) -> bool {
         self.lacks_inodes(node)
     }
@@ -89,11 +94,12 @@ impl OtherNodes for Transport {
         self.room(node)
     }
 
+    /// Whether the disk of `node` hangs or its logs make no progress, as last reported.
     fn does_disk_hang(&self, node: NodeId) -> bool {
         self.does_disk_hang(node)
     }
 
-    /// Whether `node` has reported that it cannot flush.
+    /// Whether `node` has reported that it cannot flush its memtables.
     fn do_flushes_fail(&self, node: NodeId) -> bool {
         self.do_flushes_fail(node)
     }
@@ -115,11 +121,12 @@ impl OtherNodes for Transport {
         self.inner.delays.store(delays.into());
     }
 
+    /// The sizes of the ranges (shards) that other nodes lead, as last reported.
     fn sizes(&self) -> BTreeMap<RangeId, RangeSize> {
         self.sizes()
     }
 
-    /// Sets the sizes of the ranges (shards) led here, which peers get with their next request.
+    /// Sets the sizes of the ranges led here, which peers get with their next request.
     fn publish_sizes(&self, sizes: Vec<RangeSize>) {
         self.publish_sizes(sizes);
     }
@@ -138,6 +145,7 @@ impl OtherNodes for Transport {
         Box::pin(self.probe_member(node, address))
     }
 
+    /// Records that `node` responds at `address`, as a fallback for the one from `set_nodes`.
     fn note_address(&self, node: NodeId, address: &str) {
         self.note_address(node, address);
     }

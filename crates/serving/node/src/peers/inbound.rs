@@ -48,7 +48,7 @@ pub trait InboundHandler: Send + Sync + 'static {
     fn session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal>;
 
     /// Serves a heartbeat, vote, leadership transfer or read-index request, or a shared heartbeat,
-    /// which covers many ranges. The response may be a [`Refusal`].
+    /// which is one message for many idle ranges. The response may be a [`Refusal`].
     fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body>;
 
     /// Responds to a leader's offer of a snapshot: returns the files that have arrived in an
@@ -76,7 +76,8 @@ pub trait InboundHandler: Send + Sync + 'static {
         false
     }
 
-    /// Returns the level of free disk space.
+    /// Returns the level of free disk space: enough or unknown (`Unspecified`), `Scarce`, or
+    /// `None`, at which the node rejects writes that add data.
     fn room(&self) -> Room {
         Room::Unspecified
     }
@@ -98,6 +99,8 @@ pub trait InboundHandler: Send + Sync + 'static {
     }
 
     /// Reports that this node is about to forward a client's request for `range` to another node.
+    /// The client may read the result here, so the local replica applies commits without delay for
+    /// a while.
     fn forwarding(&self, _range: RangeId) {}
 
     /// Returns the position below which the node's journal is durable; it only grows.

@@ -8,14 +8,14 @@
 //! nodes it knows before it participates in anything. Both sides report the latest start of every
 //! node they know. A node stops if it learns of a later start of its own, or if any peer refuses
 //! it. [`PeerVerdict::Refused`] is stored until an operator clears it. Reports from a clone of the
-//! cluster do not count (`identity/copies.rs`).
+//! cluster, which runs on copies of its data directories, do not count (`identity/copies.rs`).
 //!
-//! A copy of a running node's disk has the latest start, but lacks later writes. So every frame
-//! carries the position up to which the sender's journal (its write-ahead log) is durable, which
-//! covers all that the frame acknowledges. An introduction reports where the journal ended at each
-//! recent start. A node whose journal ended before a position that any peer knows is refused too.
-//! The journal never goes back by itself: a torn tail was never durable, and a journal that has
-//! lost durable records to corruption reports that.
+//! A copy of a running node's disk has the latest start, but lacks later writes. So every frame (a
+//! batch of messages between nodes) carries the position up to which the sender's journal (its
+//! write-ahead log) is durable, which covers all that the frame acknowledges. An introduction
+//! reports where the journal ended at each recent start. A node whose journal ended before a
+//! position that any peer knows is refused too. The journal never goes back by itself: a torn tail
+//! was never durable, and a journal that has lost durable records to corruption reports that.
 //!
 //! Example: B acknowledges a write to A in a frame with position 900. B is then restored from a
 //! volume snapshot that ends at 850. Its next introduction reports 850, so A refuses it.
@@ -58,7 +58,8 @@ use super::transport::{Inner, Transport};
 use super::walls::Reading;
 use crate::identity::{IdentityError, Introduction};
 
-/// The version that nodes without version ranges report, and that they require of others.
+/// The fixed protocol version in a handshake. Old releases, which announce no interval of supported
+/// versions, require exactly this one.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
 /// Delay before a failed introduction is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -5,8 +5,9 @@
 //! [`keep_connected`] reopens it with exponential backoff. All other streams open on demand
 //! (`lanes.rs`).
 //!
-//! A `Conn` is one open stream, and `Inner` is the state that the node's whole transport shares. A
-//! *range* is a shard.
+//! The *handshake* verifies the peer's identity and reads its wall clock. Each stream begins with a
+//! `Hello` message from both sides. A `Conn` is one open stream, and `Inner` is the state that the
+//! node's whole transport shares. A *range* is a shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -67,7 +68,7 @@ pub(super) static ROUND_TRIP_BOUNDS: [Duration; 16] = {
 #[derive(Debug)]
 pub(super) struct PeerNode {
     pub(super) id: NodeId,
-    /// Changes take effect with the next connection.
+    /// The addresses at which the peer may listen. Changes take effect with the next connection.
     pub(super) addresses: Mutex<Addresses>,
     /// The lead stream; empty while it is down.
     pub(super) lead: ArcSwapOption<Conn>,
@@ -81,19 +82,20 @@ pub(super) struct PeerNode {
     pub(super) changed_at_ms: AtomicU64,
     /// Whether its disk is short of inodes, as last reported.
     pub(super) lacks_inodes: AtomicBool,
-    /// Whether it has too little disk space for the bulk import of a keyspace, as last reported.
+    /// Whether it has too little disk space for the bulk import of a restore or a migration from
+    /// etcd, as last reported.
     pub(super) refuses_imports: AtomicBool,
     /// Its level of free disk space, as last reported: a [`Room`] (enough, scarce or none).
     pub(super) room: AtomicI32,
     /// Whether its disk hangs, as last reported.
     pub(super) disk_hangs: AtomicBool,
-    /// Whether it cannot flush, as last reported.
+    /// Whether it cannot flush its memtables, as last reported.
     pub(super) flushes_fail: AtomicBool,
     /// The nodes that it cannot reach, as last reported; `None` from an earlier release.
     pub(super) reach: Mutex<Option<Reach>>,
     /// Its client ports that serve other protocols than the native one, as last reported.
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
-    /// The sizes of the ranges it leads, of keyspaces with a quota, as last reported.
+    /// The sizes of the ranges that it leads and that count towards a quota, as last reported.
     pub(super) sizes: Mutex<Vec<RangeSize>>,
     /// The revision of its copy of the cluster map, as last reported.
     pub(super) map_revision: AtomicU64,
@@ -104,7 +106,7 @@ pub(super) struct PeerNode {
     pub(super) reset: Notify,
     /// The readings of its wall clock.
     pub(super) wall: PeerWall,
-    /// The times that those readings took on an open connection.
+    /// The round-trip times of those readings, except when they had to open a connection.
     pub(super) round_trips: Histogram,
     /// The latest round trips on the lead stream.
     pub(super) recent_round_trips: Mutex<RoundTrips>,

@@ -65,8 +65,9 @@ impl Inner {
     /// Checks that `response` is not from another copy of the cluster.
     pub(super) fn check_responder(&self, response: &HandshakeResponse) -> Result<(), String> {
         let Some(responder) = self.responder(response) else { return Ok(()) };
-        // `check_witness` examines the responder's records of other nodes. `check_responder` checks
-        // that it is not a second process of a known node. `Diverged` means that it is a clone.
+        // `check_witness` compares the starts of other nodes that the responder knows with this
+        // node's records; `Diverged` means that it belongs to a copy of the cluster.
+        // `check_responder` checks that it is not a second process of a known node.
         match self.identity.check_witness(&responder, &response.known) {
             Err(error @ IdentityError::Diverged { .. }) => Err(error.to_string()),
             _ => self.identity.check_responder(&responder).map_err(|error| error.to_string()),

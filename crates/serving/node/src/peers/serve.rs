@@ -121,10 +121,12 @@ pub(super) struct Serve<S> {
     reads: BTreeMap<u64, AbortHandle>,
     /// The unsent pieces of large responses.
     backlog: Backlog,
-    /// The latest count of sent bytes that the caller wants acknowledged; 0 if none is due.
+    /// The caller reports how many bytes it has sent, and gets that count back once they have
+    /// arrived. This is the count to return next; 0 if none is due.
     arrived_bytes: u64,
-    /// The first message of the response stream, until it is sent.
+    /// The greeting that opens the response stream, until it is sent.
     hello: Option<Hello>,
+    /// The interval of pings.
     ping: Cadence,
     ping_timer: Timer,
     has_sent_since_ping: bool,

@@ -7,8 +7,9 @@
 //!
 //! A *store id* identifies a data directory. A *start* is one run of a node's process, with a boot
 //! counter and a random boot id. Nodes remember each other's starts, to detect a data directory
-//! that was rolled back or copied. The *fence* is this node's record of the nodes that a disaster
-//! recovery has declared lost.
+//! that was rolled back or copied. An `Introduction` is what a peer states of itself in a
+//! handshake: these IDs, its earlier starts and its address. The *fence* is this node's record of
+//! the nodes that a disaster recovery has declared lost.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -131,8 +132,8 @@ impl PeerService {
         if let Some(reason) = lost.or_else(|| self.system.refusal(node)) {
             return Ok(reason);
         }
-        // Checks the peer against its known starts, and stores it unless it is refused. `known` are
-        // the peer's records of other nodes.
+        // `meet` compares the introduction with the starts that this node remembers, and stores it
+        // unless it is refused. `known` is what the peer remembers of other nodes.
         match self.inner.meet(peer, request.known.clone()).await {
             Ok(()) => {
                 self.inner.note_arrival(node);

@@ -26,8 +26,9 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Time limit for the response to a ping. Hyper requires one, but [`Monitored`] does this job.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// Longest wait for one step of a peer, such as a handshake, while its connection works. A step
-/// needs only a few syncs, so a longer wait means that the peer's disk hangs.
+/// Longest wait for a peer to process one request (a *step*), such as a handshake, while its
+/// connection works. A step needs only a few syncs, so a longer wait means that the peer's disk
+/// hangs.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(30);
 
 /// The error for a peer that sends nothing, or does not finish a step.
@@ -39,6 +40,7 @@ pub(super) struct Monitored {
     stream: Stream,
     /// The silence that is allowed now.
     limit: Duration,
+    /// A resettable timer that fires after `limit` without activity.
     alarm: Alarm,
     /// The operation that waits for the other end to take bytes.
     blocked: Option<Output>,

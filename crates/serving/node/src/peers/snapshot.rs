@@ -96,7 +96,8 @@ fn sample_journal(inner: &Inner) -> bool {
             return pace.is_log_filling();
         }
     }
-    // Without the lock, since this asks the journal and every replica.
+    // Reads the statistics of syncs without the lock, since they come from the journal and from
+    // every replica.
     let syncs = inner.inbound.get().map(|inbound| inbound.syncs());
     let mut pace = inner.snapshot_limits.pace.lock();
     if let Some(syncs) = syncs {
@@ -136,7 +137,9 @@ pub(super) async fn send(
     let first = SnapshotChunk { body: Some(Body::Header(header)) };
     let window = Window::new(inner.clock.clone());
     window.set_acknowledging(true);
-    // `counts` carries the totals of sent bytes whose arrival `confirm` is to establish.
+    // `pump` sends the chunks, and passes running totals of their bytes through `counts`. For each
+    // total, `confirm` sends an empty request behind the chunks. Its response proves that they have
+    // arrived, and frees the window.
     let (counts, unconfirmed) = mpsc::channel(COUNTS_MAX);
     let confirming = confirm(client.clone(), unconfirmed, &window);
     let pump = async {

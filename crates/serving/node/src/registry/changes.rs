@@ -4,8 +4,9 @@
 //! of its own, under a lock for its range.
 //!
 //! A *range* is a shard, and a node has at most one replica of it, which a [`GroupId`] identifies.
-//! The [`Registry`] is the set of all local replicas. A split first creates an empty *child*
-//! replica, which its *parent* then *seeds* with half of its data.
+//! The [`Registry`] is the set of all local replicas, and a `ReplicaDescriptor` has the IDs, range
+//! and settings of one to create. A split first creates an empty *child* replica, which its
+//! *parent* then *seeds* with half of its data.
 //!
 //! Owns: the lock of each range, which serializes the changes of its replica.
 //! Invariants:
@@ -139,7 +140,8 @@ impl Registry {
         }
         let parents = checked.values().filter_map(|(_, one)| parent_of(one)).collect();
         let registry = self.clone();
-        // The number of the latest disaster recovery, to detect one that begins meanwhile.
+        // The *fence* is this node's record of disaster recoveries, which rebuild ranges that have
+        // lost their majority. `attempt` numbers the latest, to detect one that begins meanwhile.
         let attempt = self.inner.deps.identity.fence().record().attempt;
         let creation = self.inner.range_locks.begin_creation();
         let creating = holdfast_runtime::spawn(async move {

@@ -2,8 +2,8 @@
 //! `holdfast-cluster` inspect, create, destroy and recover this node's replicas. The methods only
 //! delegate.
 //!
-//! A [`GroupId`] identifies one replica of a range (a shard). The *journal* is the write-ahead log
-//! that all replicas share.
+//! The `Registry` holds those replicas. A [`GroupId`] identifies one replica of a range (a shard).
+//! The *journal* is the write-ahead log that all replicas share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,6 +59,8 @@ impl LocalReplicas for Registry {
         Box::pin(async move { self.create(replicas).await.map_err(|error| error.to_string()) })
     }
 
+    /// Deletes a replica and its data. The caller must have read in the cluster's metadata that it
+    /// was removed from its range.
     fn destroy(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.destroy(group).await.map_err(|error| error.to_string()) })
     }
@@ -74,25 +76,29 @@ impl LocalReplicas for Registry {
         Box::pin(async move { saved.await.map_err(|error| error.to_string()) })
     }
 
-    /// Returns the level of free disk space.
+    /// Returns free disk space as one of three levels: enough, scarce (other nodes should lead), or
+    /// none (writes that add data are rejected).
     fn room(&self) -> Room {
         self.room()
     }
 
-    /// Returns the details of disk space and health. `room_bytes` can be written before the disk
-    /// counts as full. A *silent* disk has made no progress for a moment, and one that *hangs* for
-    /// some seconds. Logs *stand still* while the journal is full.
+    /// Returns exact figures of disk space and health.
     fn space(&self) -> Space {
         Space {
+            // Bytes that can be written before the disk counts as full.
             room_bytes: self.room_bytes(),
             available_bytes: self.available_bytes(),
             scarce_inodes: self.scarce_inodes(),
+            // Free inodes and bytes from which a full disk accepts writes again.
             recover_above_inodes: self.inner.options.space.recover_above_inodes(),
             recover_above_bytes: self.inner.options.space.recover_above_bytes,
             is_journal_full: self.is_journal_full(),
+            // The Raft logs do not advance because the journal is full.
             do_logs_stand_still: self.do_logs_stand_still(),
             stalled_for: self.stalled_for(),
+            // The disk has not responded for seconds.
             does_disk_hang: self.does_disk_hang(),
+            // It has not responded for a moment: the node keeps its leaderships, but takes no more.
             is_disk_silent: self.is_disk_silent(),
             do_flushes_fail: self.do_flushes_fail(),
         }
@@ -121,11 +127,12 @@ impl RecoveringReplicas for Registry {
         self.inner.tombstones.record().0.highest
     }
 
-    /// Isolates the replicas of the ranges that are being rebuilt.
+    /// Restarts the replicas of the ranges that are being rebuilt, cut off from all Raft messages.
     fn hold(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.hold().await.map_err(|error| error.to_string()) })
     }
 
+    /// Forgets which replicas `hold` has restarted, so that the next recovery restarts them again.
     fn end_hold(&self) {
         self.end_hold();
     }
@@ -140,7 +147,8 @@ impl RecoveringReplicas for Registry {
         Box::pin(async move { self.create_empty(&range).await.map_err(|error| error.to_string()) })
     }
 
-    /// Destroys a replica of an isolated range and records it as removed, even if it is absent.
+    /// Deletes a replica of a range that is being rebuilt. Unlike `destroy`, it does not depend on
+    /// the cluster's metadata. It records the replica as removed, even if that is absent.
     fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.discard(group).await.map_err(|error| error.to_string()) })
     }

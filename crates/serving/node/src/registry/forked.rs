@@ -5,7 +5,9 @@
 //! Its files have the last copy of the writes that the range has lost, so they are kept for the
 //! operator. A *range* is a shard, and a [`GroupId`] identifies one replica of it.
 //!
-//! The *journal* is the write-ahead log that holds the Raft logs of all replicas of the node.
+//! The *journal* is the write-ahead log that holds the Raft logs of all replicas of the node. The
+//! `Registry` holds those replicas, and `Hosted` is one that was opened. The *map* is the node's
+//! cached list of nodes and ranges.
 //!
 //! Invariants:
 //! * A directory with the file `FORKED` is deleted only by the operator, not when its replica is

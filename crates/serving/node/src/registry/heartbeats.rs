@@ -4,7 +4,9 @@
 //! An idle range *sleeps*: its leader sends no heartbeats of its own. Each *reactor* (a thread that
 //! runs replicas) sends the shared heartbeats for its own ranges, on the streams that their own
 //! heartbeats would use. Otherwise, a reactor that hangs or a stream that is down would keep
-//! unreachable leaders in office.
+//! followers from replacing leaders that they cannot reach.
+//!
+//! The `Registry` has all replicas of this node, and `hosted()` returns the running ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +43,8 @@ impl Registry {
         let mut nodes: BTreeMap<NodeId, Vec<(Replica, SleepingRange)>> = BTreeMap::new();
         let hosted = self.hosted();
         let here = hosted.values().filter(|h| reactor_of(h.group.range, reactors) == reactor);
-        // The fence *holds* the ranges that a disaster recovery is rebuilding; they send nothing.
+        // The *fence* is this node's record of a disaster recovery. It *holds* (lists) the ranges
+        // that are being rebuilt, which must exchange no Raft messages.
         let fence = self.inner.deps.identity.fence();
         for hosted in here.filter(|h| !fence.holds(h.group.range)) {
             for (node, range) in hosted.replica.shared_heartbeats() {

@@ -1,10 +1,11 @@
 //! Implements [`InboundHandler`]: delivers Raft messages and snapshots from the transport to the
 //! local replicas, and reports the state of the disk to the transport.
 //!
-//! The [`Registry`] hosts this node's replicas. A [`Route`] names the range (shard), the sender and
-//! the receiver of a message. A *session* is the sequence of append requests from one leader, and a
-//! *shared heartbeat* covers many idle ranges. The *journal* is the write-ahead log of all
-//! replicas.
+//! The [`Registry`] hosts this node's replicas. A `Refusal` is the error for the sender, and `busy`
+//! creates one for a message that cannot be served now. A [`Route`] names the range (shard), the
+//! sender and the receiver of a message. A *session* is the sequence of append requests from one
+//! leader, and a *shared heartbeat* covers many idle ranges. The *journal* is the write-ahead log
+//! of all replicas.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,8 +24,8 @@ use crate::peers::{
     InboundHandler, InboundSession, Route, SnapshotSink, SyncTotals, busy, unknown_replica,
 };
 
-/// Time without a command after which clients count as quiet. It is longer than a sync takes on a
-/// disk that is very busy.
+/// Time without a write after which the node's clients count as idle. It is longer than a sync
+/// takes on a disk that is very busy.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
 
 impl Registry {
@@ -36,7 +37,8 @@ impl Registry {
 
     /// Returns the replica a message is for, if it is hosted here under exactly that id.
     fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
-        // A disaster recovery blocks the Raft messages of the ranges that it is rebuilding.
+        // A disaster recovery blocks the Raft messages of the ranges that it is rebuilding. The
+        // *fence* is its record on this node.
         if self.inner.deps.identity.fence().holds(route.range) {
             return Err(busy("the range is being recovered"));
         }
@@ -44,7 +46,7 @@ impl Registry {
         let replica = hosted.get(&route.range).filter(|h| h.group.replica == route.to);
         let replica = replica.ok_or_else(|| unknown_replica(route))?.replica.clone();
         match replica.leader().role {
-            // Its group still sends it messages while the node stops.
+            // Its Raft group still sends it messages while the node stops.
             Role::Stopped => Err(busy("the replica has stopped")),
             _ => Ok(replica),
         }
@@ -132,7 +134,8 @@ impl InboundHandler for Inbound {
         })
     }
 
-    /// Whether this node has too little disk space for the bulk import of a keyspace.
+    /// Whether this node has too little disk space for the bulk import of a restore or a migration
+    /// from etcd.
     fn refuses_imports(&self) -> bool {
         self.registry().is_some_and(|registry| registry.refuses_imports())
     }
@@ -141,7 +144,7 @@ impl InboundHandler for Inbound {
         self.registry().is_some_and(|registry| registry.scarce_inodes().is_some())
     }
 
-    /// Returns the level of free disk space.
+    /// Returns the level of free disk space: enough, scarce or none.
     fn room(&self) -> Room {
         self.registry().map(|registry| registry.room()).unwrap_or_default()
     }

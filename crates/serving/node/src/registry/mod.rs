@@ -3,7 +3,9 @@
 //! A *range* is a shard, replicated by one Raft group. Each replica has its own LSM *engine*. All
 //! share the *journal*, a write-ahead log in which each replica's Raft log is a *group*. Replicas
 //! run on *reactors*, which are single-threaded async runtimes. A replica that has lost data is
-//! *retired*: it never runs again, and the cluster replaces it.
+//! *retired*: it never runs again, and the cluster replaces it. A replica's *descriptor* is the
+//! record in the journal with its cluster, range and settings. A *recovery* is an operator's
+//! rebuilding of ranges that have lost their majority.
 //!
 //! Owns: the journal with its writer thread, the engines with their job threads, the creation,
 //! destruction and seeding (the first data after a split) of replicas, the budget of in-flight

@@ -20,6 +20,10 @@
 //! An `Advance` command comes last. It raises the range's revision to a *floor*, so that revisions
 //! which clients have seen are not used again.
 //!
+//! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `Hosted` is a running
+//! one. The *plan* is the recovery's decision for each range, which arrives as a `ForcedRange` or
+//! an `EmptyRange`. A split gives the upper half of a span to a new range, its *child*.
+//!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and
 //!   snapshot transfers, drops the messages that it has queued, and ends the lease of a leader.
@@ -89,7 +93,7 @@ impl Registry {
     }
 
     /// Makes a replica the only member of its range, and returns the entry of that membership;
-    /// `None` if its log is older than `forced` says.
+    /// `None` if its log ends before `forced.last`, which the recovery has seen there.
     ///
     /// # Errors
     /// [`RegistryError`]: it may be done in part or completely; call again.
@@ -101,7 +105,8 @@ impl Registry {
             GroupId { range: RangeId(forced.range_id), replica: ReplicaId(forced.replica_id) };
         let _lock = self.inner.range_locks.take(group.range).await;
         let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
-        // An earlier call may have finished already.
+        // An earlier call may have finished already. `alone_since` returns the log entry that made
+        // the replica the only member.
         let is_advanced = hosted.replica.reader().compacted().0 >= forced.floor;
         if let Some(done) = alone_since(&hosted).filter(|at| is_advanced && at.term >= forced.term)
         {
@@ -117,7 +122,7 @@ impl Registry {
         self.stop_for_restart(&hosted).await?;
         // Drops a `Split` from the log if no child can take the upper half.
         if let Err(error) = self.keep_upper_half(&hosted, forced).await {
-            // The replica still has data that a backup can salvage.
+            // The replica still has data that a backup can read without a quorum.
             self.restart(&hosted, None).await?;
             return Err(error);
         }
@@ -137,7 +142,8 @@ impl Registry {
     /// [`RegistryError`]: it may be done in part or completely; call again.
     pub(super) async fn create_empty(&self, empty: &EmptyRange) -> Result<EntryId, RegistryError> {
         let mut descriptor = empty.descriptor.clone().unwrap_or_default();
-        // As a founder, the replica would initialize its Raft group and serve before `Advance`.
+        // A `founder` proposes the first membership of its Raft group, and would then serve before
+        // `Advance`.
         descriptor.founder = false;
         let range = parsed(&descriptor)?;
         let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };
@@ -199,7 +205,8 @@ impl Registry {
     async fn restart_forced(&self, old: &Hosted, force: Force) -> Result<EntryId, RegistryError> {
         let hosted = match self.restart(old, Some(force)).await {
             Ok(hosted) => hosted,
-            // Nothing was applied. The replica still has data that a backup can salvage.
+            // Nothing was applied. The replica still has data that a backup can read without a
+            // quorum.
             Err(error @ RegistryError::Replica(Error::Journal(_))) => {
                 self.restart(old, None).await?;
                 return Err(error);

@@ -2,7 +2,8 @@
 //!
 //! Polling a thousand engines takes longer than a small job. So with many engines, a worker makes a
 //! *full scan* only at an interval that grows with their number. In between, it polls a shortlist
-//! of engines that had work at the last scan.
+//! of engines that had work at the last scan. Each replica has one engine, which its `GroupId`
+//! identifies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

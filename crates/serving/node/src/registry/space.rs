@@ -9,11 +9,14 @@
 //! With the default thresholds, a disk becomes `Scarce` below 640 MiB and `None` below 512 MiB. At
 //! 768 MiB it is `Scarce` again, and after 30 s there it has enough. No restart is needed.
 //!
-//! A disk has a [`Supply`] of bytes, and usually one of inodes. The scarcer one decides.
+//! Free bytes and free inodes are each a [`Supply`] with its own thresholds. The scarcer one
+//! decides the level.
 //!
-//! A disk that writes nothing while data waits is *silent* after 2 s, *hangs* after 5 s (later if
-//! it is merely slow), and is *lost* after 30 s. `Registry` holds the node's replicas, an
-//! *engine* is the LSM tree of one of them, and a *reactor* is a thread that runs them.
+//! A disk that writes nothing while data waits passes three stages. After 2 s it is *silent*, and
+//! the node accepts no more leaderships. After 5 s (later if it is merely slow) it *hangs*, and
+//! counts as `Scarce`. After 30 s it is *lost*, and the node stops serving clients. `Registry`
+//! holds the node's replicas, an *engine* is the LSM tree of one of them, and a *reactor* is a
+//! thread that runs them.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -49,10 +52,10 @@ const FLUSH_FAILURE_MAX: Duration = Duration::from_secs(2);
 /// this long. Free space fluctuates, because a compaction writes before it deletes.
 const RECOVER_AFTER: Duration = Duration::from_secs(30);
 
-/// Disk space as of the last check.
+/// All measurements of the disk as of the last check: its free space, and its hangs and failures.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// A [`Room`].
+    /// The level of free space, a [`Room`] as an integer.
     room: AtomicI32,
     available_bytes: AtomicU64,
     /// The free inodes, if they are scarcer than bytes. A lock, because any reactor reads it.

@@ -1,4 +1,5 @@
-//! The local step of a range split: the parent replica *seeds* the child replica on its node.
+//! The local step of a range split: the parent replica *seeds* the child replica on its node, that
+//! is, gives it its first data.
 //!
 //! Before a split, the cluster creates an empty *child* replica beside each replica of the *parent*
 //! range. When the parent applies the split, it hands the upper half of its data to the child. This
@@ -42,8 +43,8 @@ use super::{Inner, Registry, RegistryError};
 /// Pause before the next attempt to start a child that was stopped for its seed.
 const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The registry of local replicas, as a replica sees it during a split. Weak, because the registry
-/// holds these replicas.
+/// Gives a replica access to its parent or child in the `Registry`, which holds this node's
+/// replicas. Weak, because the registry holds these replicas.
 pub(super) struct Family(pub(super) Weak<Inner>);
 
 impl Family {
@@ -125,6 +126,7 @@ impl Registry {
     pub(super) fn needs_seed(&self, child: GroupId) -> bool {
         let is_reseeded = defect!(SEEDED_TWICE) && self.running(child).is_some();
         (self.has_empty_log(child) || is_reseeded)
+            // A replica whose ID is at most the highest removed one never runs on this node.
             && self.highest_removed(child.range) < Some(child.replica)
     }
 

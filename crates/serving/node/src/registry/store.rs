@@ -1,8 +1,10 @@
 //! The storage of a node: the journal (the write-ahead log of all replicas) with its writer thread,
 //! and the directories, memory and background workers of the replicas' LSM engines.
 //!
-//! The data directory has the journal in `journal/`, and each engine in `ranges/RANGE-REPLICA/`.
-//! A [`GroupId`] identifies a replica, and its Raft log in the journal.
+//! The data directory has the journal in `journal/`, and each engine in `ranges/RANGE-REPLICA/`. A
+//! [`GroupId`] identifies a replica, and its Raft log in the journal. A *segment* is one file of
+//! the journal. `Fatal` is the callback that exits the process when the disk can no longer be
+//! trusted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -45,9 +47,9 @@ pub struct Environment {
 pub(super) struct JournalContents {
     /// The intact replicas, which are to be opened.
     pub(super) whole: Vec<(GroupId, ReplicaDescriptor)>,
-    /// Replicas that lost something durable: never opened again.
+    /// Replicas whose logs have lost durable records. They are never opened again.
     pub(super) retired: Vec<GroupId>,
-    /// The end of the journal, and whether nothing durable was lost there.
+    /// The position of the journal's end, and `true` if no durable record was lost there.
     pub(super) journal_end: (u64, bool),
 }
 

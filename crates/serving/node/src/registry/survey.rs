@@ -3,8 +3,9 @@
 //! from. The *journal* holds the Raft logs of all replicas, each under its [`GroupId`].
 //!
 //! A replica is *running*, *closed* (it exists but does not run now), or *retired* (it has lost
-//! data). It is *held* while the recovery isolates it, and *suspended* while its range rejects
-//! clients. `Hosted` is a running replica of this node.
+//! data). It is *held* while the node drops its Raft messages for the recovery, and *suspended*
+//! while its range rejects clients. The `Registry` manages this node's replicas, and `Hosted` is a
+//! running one. A replica's *descriptor* is the metadata that it was created with.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +40,9 @@ impl Registry {
             Some(hosted) => hosted.replica.last_command_at_ms().await.unwrap_or(0),
             None => 0,
         };
-        // A backup marks its consistent *cut* with an entry in each log. The unapplied marks are
-        // listed before the revision is read, so that one that is applied meanwhile is not missed.
+        // A backup records its *cut*, a consistent state of all ranges, with an entry in each log.
+        // The unapplied ones are listed before the revision is read, so that one that is applied
+        // meanwhile is not missed.
         let unapplied_cuts = match &hosted {
             Some(hosted) => hosted.replica.unapplied_cuts().await.map(|ids| SurveyedCuts { ids }),
             None => None,
@@ -83,6 +85,8 @@ impl Registry {
         // For a moment after a snapshot is installed, the log ends before it.
         let applied = status.applied.map(entry_id);
         let is_ahead = |applied: &EntryId| logged.last.is_none_or(|at| at.index < applied.index);
+        // The range's interval of key hashes, its split counter (`epoch`), and how long it keeps
+        // old versions (`history`).
         let config = hosted.range_config().map(|config| SurveyedConfig {
             keyspace_id: config.keyspace.0,
             start: config.span.start,

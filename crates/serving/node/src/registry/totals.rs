@@ -1,4 +1,7 @@
 //! Sums the statistics of all storage engines of the node, for metrics.
+//!
+//! The `Registry` has all replicas of this node, and `hosted()` returns the running ones. Each has
+//! its own LSM engine.
 
 use holdfast_lsm::{CompactionStyle, Stats};
 use holdfast_model::RangeId;

@@ -1,10 +1,11 @@
 //! The cursor of a REST watch, and its encoding as the ID of an event.
 //!
-//! A watch covers many ranges. Each owns a *span* of the ring of key hashes, and has its own
-//! sequence of revisions. A *position* is the hash of a key. One revision can change many keys, and
-//! each change is a separate event. The gateway's resume token counts only whole revisions, but a
-//! client may disconnect after any event. So a cursor stores for each span the last complete
-//! revision, and how many events of the next one were delivered. Any node can resume from it.
+//! A watch covers many ranges (shards). Each owns a *span* of the ring of key hashes, and has its
+//! own sequence of revisions. A *position* is the hash of a key. One revision can change many keys,
+//! and each change is a separate event. The *gateway*, the node's request router, has its own
+//! resume token. That counts only whole revisions, but a client may disconnect after any event. So
+//! a cursor stores for each span the last complete revision, and how many events of the next one
+//! were delivered. Any node can resume from it.
 //!
 //! Example: revision 8 deletes five keys, and the client receives two of the events. The cursor is
 //! (revision 7, 2 events). The watch resumes after revision 7, and skips two events of revision 8.
@@ -22,8 +23,9 @@
 //!    4  the lower half of xxh3-64 of everything before, little-endian
 //! ```
 //!
-//! If the spans may split, a number of events would not say which of them each half has delivered.
-//! The events of a revision are then delivered in ring order, and the id has version 2:
+//! If a span may split into two halves, a mere count would not say how many of the delivered events
+//! belong to each half. The events of a revision are then delivered in ring order, and the id has
+//! version 2:
 //! ```text
 //! size  field
 //!    1  version: 2

@@ -7,7 +7,8 @@
 //!
 //! The *gateway* routes the watch to the *ranges* (shards) that hold its keys. Each range has its
 //! own revisions and its own replicated clock. `ahead_ms` is the offset that converts expiry times
-//! from that clock to wall time. A `Problem` is an error response.
+//! from that clock to wall time. A `Problem` is an error response. A scan returns a *token*, its
+//! revision in each range. A *progress report* is an item without events that advances the cursor.
 
 mod cursor;
 mod poll;
@@ -109,6 +110,7 @@ fn last_id(headers: &HeaderMap) -> Option<&str> {
 fn previous_of(event: &Event) -> Option<&holdfast_kv::Entry> {
     match &event.previous {
         Previous::Loaded(previous) => previous.as_ref(),
+        // The replaced entry was not read for this event.
         Previous::OnDemand => None,
     }
 }

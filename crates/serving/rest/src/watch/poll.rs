@@ -5,7 +5,9 @@
 //! next change.
 //!
 //! A [`Source`] is the open watch. Its [`Cursor`] records what was delivered from each range's
-//! *span* of key hashes, and is encoded as the event ID.
+//! *span* of key hashes, and is encoded as the event ID. A response can end within a revision, so
+//! the cursor also counts the delivered events of that revision: `pass` counts one, and `finish`
+//! completes the revision. `reach` advances to the position in the watch's resume token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //!
 //! An API key is `hfk_<id>_<secret>`, both random. A hash of the secret is stored, and a fast one
 //! is enough, since 32 random bytes cannot be guessed. A token is `hft_` followed by signed
-//! [`Claims`], in the format that etcd keyspaces use too, but with the cluster's signing key.
+//! [`Claims`] (user, revision, time of issue). The separate users of an etcd keyspace get tokens of
+//! the same format, with another signing key.
 //!
 //! [`Rules`] is a node's copy of the users and their keys. A [`Proof`] says which credential has
 //! authenticated a caller. A token carries the *revision* (version) of the users at which it was
@@ -99,6 +100,7 @@ impl Rules {
         // A token from a clock that was far ahead must not be valid until that time.
         let age = wall.abs_diff(Duration::from_millis(claims.issued_ms));
         let is_node = claims.user == NODE_USER;
+        // `has_tokens_of` is false if the user's tokens from that revision were revoked.
         let is_valid = match is_node {
             true => age < NODE_TTL,
             false => age < LOGIN_TTL && self.has_tokens_of(&claims.user, claims.revision),

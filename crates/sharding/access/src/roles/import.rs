@@ -1,4 +1,5 @@
-//! Imports exported users, roles and tenants into the cluster's record.
+//! Imports exported users, roles and tenants into the `AuthRecord`, which holds all those of the
+//! cluster.
 //!
 //! A *merge* adds them to the existing ones and reports conflicts. A *replacement* discards the
 //! existing ones. Without a mode, they are imported only into a cluster that has no users or
@@ -6,15 +7,16 @@
 //!
 //! A *tenant* is an etcd keyspace with its own CA. Its *owner* is an identity that survives a
 //! change of that CA, and `has_owners` says whether the cluster version stores it. [`Drawn`] has
-//! that flag, the time, and a new random key for signing tokens. `portable` strips the fields that
-//! have a meaning only within one cluster.
+//! that flag, the time, and a new random key for signing tokens. `portable` returns a user without
+//! `tokens_from`, the revision before which its tokens are invalid, because that has a meaning only
+//! within one cluster.
 //!
 //! Invariants:
 //! * A repeated import changes nothing. It has the same response, except that a replacement no
 //!   longer lists what it has deleted.
-//! * A merge changes nothing that the cluster has. An imported user gets neither a role of the
-//!   cluster nor a permission that covers one of its other tenants, since equal names prove
-//!   nothing.
+//! * A merge changes nothing that the cluster has. An imported user does not get a different role
+//!   of the cluster that merely has the same name. Nor does it get a permission for a tenant that
+//!   only the cluster has.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +31,8 @@ use crate::errors::ApiError;
 
 impl ExportedUsers {
     /// Imports everything into `record`, as far as `mode` allows. Only a replacement disables
-    /// authentication. Tokens stay valid only if users are merged into an enabled cluster.
+    /// authentication. Tokens stay valid only if users are merged into a cluster whose
+    /// authentication is enabled.
     ///
     /// # Errors
     /// As [`apply`](super::apply).

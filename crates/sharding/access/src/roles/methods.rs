@@ -9,19 +9,21 @@
 //! checked again when permissions change, and "as Map" refers to the row of `Cluster/Map`.
 //!
 //! `Verb::Any` is satisfied by any permission. "Those of the lease" are the keys attached to it.
+//! "Some" means that the permission for any key of the keyspace is enough.
 //!
 //! Methods whose names are project terms (a *range* is a shard):
-//! * `Cut` captures all ranges at one instant, for a backup. `ReleaseMarks` lets them drop the old
-//!   versions that they retain for it.
+//! * `Cut` picks one revision of each range, which together are a consistent state for a backup.
+//!   The ranges retain the versions of that state until `ReleaseMarks` lets them drop these.
 //! * `Backup/Suspend`, `Import`, `Advance` and `Resume` restore a range: they block its clients,
 //!   load data, raise its revision, and unblock it.
 //! * `BackupSchedules/Claim` acquires the right to run a series of backups, and `Forget` deletes
 //!   its record.
 //! * `Cluster/Map` lists the nodes, keyspaces and ranges. `Moves` lists the replicas that are
 //!   moving to other nodes.
-//! * `Peer/Found` makes an empty node a member of a new cluster. `Exchange` carries Raft messages,
-//!   `Digest` hashes a replica for comparison, and `Report` returns a node's state for placing
-//!   replicas.
+//! * The service `Peer` is for requests between nodes. `Found` makes an empty node a member of a
+//!   new cluster, and `Join` of an existing one. `Recover` is a step in rebuilding ranges that have
+//!   lost their majority. `Exchange` carries Raft messages, `Digest` hashes a replica for
+//!   comparison, and `Report` returns a node's state for placing replicas.
 
 use crate::auth::Verb;
 

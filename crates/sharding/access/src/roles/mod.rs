@@ -1,12 +1,12 @@
 //! The users of the cluster, their roles and their credentials.
 //!
 //! Range 0, the shard with the cluster's metadata, stores them in one record. Every node follows
-//! its changes, and keeps a copy as [`Rules`]. So a node authenticates and authorizes requests from
-//! memory, without contacting another node. The record also lists the *tenants*: etcd keyspaces
-//! with their own CA.
+//! its changes, and keeps a copy as [`Rules`]: all users and what they may do. So a node
+//! authenticates and authorizes requests from memory, without contacting another node. The record
+//! also lists the *tenants*: etcd keyspaces with their own CA.
 //!
 //! Owns: the rules as of one revision of the users, API keys and tokens, the effects of changes,
-//! the table of all methods.
+//! the table of the permission that each gRPC method requires.
 //! Must never know: how range 0 is read and written.
 //! Invariants:
 //! * While authentication is enabled, an unauthenticated caller may do nothing, and learns nothing
@@ -53,7 +53,8 @@ pub struct Roles {
     are_enabled: AtomicBool,
     changes: watch::Sender<u64>,
     /// The first revision of range 0 whose users this node has not seen. It is 0 until the users
-    /// were read, so that even the cluster map of a bootstrap (revision 0) counts as newer.
+    /// were read, so that every list of keyspaces (cluster map) counts as newer than the users,
+    /// even that of a new cluster at revision 0.
     unseen_from: AtomicU64,
     /// The time for which the rules are valid after range 0 has confirmed them; `None` is no limit.
     staleness_max: Option<Duration>,

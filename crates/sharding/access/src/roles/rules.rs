@@ -39,8 +39,8 @@ pub struct Rules {
     users: HashMap<Arc<str>, User>,
     /// The API keys, by id.
     keys: HashMap<Arc<str>, Key>,
-    /// The ID of each tenant and its *owner*, an identity that survives a change of its CA, by
-    /// name.
+    /// By tenant name: its ID, and its *owner* string. A keyspace stores that string to record
+    /// whose data it has. It stays the same when the tenant's CA changes.
     tenants: HashMap<String, (u64, String)>,
 }
 
@@ -75,7 +75,7 @@ enum CallerRole<'a> {
 }
 
 impl Rules {
-    /// Prepares the users of a record.
+    /// Builds the rules from the cluster's stored users, roles and tenants.
     pub(super) fn of(record: &AuthRecord) -> Self {
         let everything = Role { name: ROOT.to_owned(), permissions: vec![everything()] };
         let roles = record.roles.iter().chain([&everything]).map(|role| {
@@ -119,7 +119,7 @@ impl Rules {
         self.is_enabled
     }
 
-    /// Whether the tenant called `name` exists, and is `owner`.
+    /// Whether the tenant called `name` exists, and has the owner string `owner`.
     pub fn is_owner(&self, name: &str, owner: &str) -> bool {
         self.tenants.get(name).is_some_and(|(_, own)| own == owner)
     }

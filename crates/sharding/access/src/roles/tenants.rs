@@ -1,11 +1,15 @@
 //! Adds, changes and deletes tenants in the cluster's record of users.
 //!
-//! A tenant is an etcd keyspace with its own CA, server names and server certificate. Its *owner*
-//! is an identity that survives a change of its CA. `has_owners` tells whether the cluster version
-//! stores owners, and the hashes of the CAs that tenants no longer use ("retired" CAs).
-//!
-//! The cluster map records the owner of a keyspace. `requires_address` means that a tenant's
-//! clients must connect through its server name or its port; the server sets it for new tenants.
+//! Terms:
+//! * A *tenant* is an etcd keyspace with its own CA, server names (SNI) and server certificate.
+//! * Its *owner* is a string that identifies it: at first its name and a hash of its CA, and
+//!   unchanged if the CA changes. A keyspace records the owner of its data, so that a later tenant
+//!   of the same name does not get that data by accident.
+//! * *Retired* CAs are those that tenants no longer use. Their hashes are kept, so that they never
+//!   become CAs of the cluster.
+//! * `has_owners` tells whether the cluster version stores owners and retired CAs.
+//! * `requires_address` means that a tenant's clients must dial its server name or its port, if it
+//!   has one. The server sets it for new tenants.
 
 use std::collections::BTreeSet;
 

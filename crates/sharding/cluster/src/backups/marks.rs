@@ -1,9 +1,10 @@
-//! Releases the marks of a holder, such as a backup schedule.
+//! Releases the marks of one *holder*, the name under which they were set, such as that of a backup
+//! schedule.
 //!
-//! A mark is a revision whose data a range (shard) retains for a backup. Each backup sets one in
-//! every range, at its *cut*: the consistent state that it copies. The release is tracked by span
-//! (arc of the hash ring), since ranges may split meanwhile. The ranges are listed in `Records`, a
-//! copy of the cluster's metadata in range 0.
+//! A *mark* is a revision from which on a range (shard) retains old versions for a backup. Each
+//! backup sets one in every range, at its *cut*: the consistent state that it copies. The release
+//! is tracked by span (arc of the hash ring), since ranges may split meanwhile. The ranges are
+//! listed in `Records`, a copy of the cluster's metadata in range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +27,9 @@ type Unreleased = BTreeMap<(u64, u64), u64>;
 
 impl BackupSchedules {
     /// Releases marks in every range of the keyspaces. Without names, that includes suspended
-    /// keyspaces (those that reject all clients), which may have been marked before a restore
-    /// replaced them. The new range of a split inherits the marks, so this waits until range 0
-    /// lists (*publishes*) it.
+    /// keyspaces (those that reject all clients), which may have been marked before a restore gave
+    /// their name to another keyspace. The new range of a split inherits the marks, so this waits
+    /// until range 0 lists (*publishes*) it.
     ///
     /// # Errors
     /// The first error of a range. The other ranges have released their marks nevertheless.
@@ -57,6 +58,7 @@ impl BackupSchedules {
             let released =
                 few_at_once(releases.into_iter(), CONCURRENT_RELEASES, |now| now * 2).await;
             for (keyspace, wanted, outcome) in released {
+                // `Marked` is also the outcome of a release, and has the range's current span.
                 match outcome {
                     Ok(Outcome::Marked { span, .. }) if !span.covers(wanted) => {
                         // The range has split, so the rest of the span belongs to a new range.

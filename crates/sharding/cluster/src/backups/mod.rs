@@ -5,8 +5,10 @@
 //! A process becomes the runner by *claiming* the schedule, and must keep renewing that claim. A
 //! *mark* is a revision whose data a range (shard) retains for a backup.
 //!
-//! A schedule's *condition* is its detailed status: the last failure, known damage of its backups,
-//! and the requests for further backups. A backup's *cut* is the consistent state that it copies.
+//! A schedule's *condition* is the status that its runner reports: the last failure, known damage
+//! of its backups, and the progress of on-demand backups. A backup's *cut* is the consistent state
+//! that it copies. `Records` is a decoded copy of range 0, and `Versioned` is one record with the
+//! revision of its last write.
 //!
 //! Invariants:
 //! * A schedule has at most one runner. Its record is attached to a lease in range 0, so it expires
@@ -86,11 +88,12 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
-        // For each recent disaster recovery, the highest revision of range 0 that it knew of.
+        // The *lineage* lists, for each recent recovery from a lost majority, the highest revision
+        // of range 0 that the recovery knew of.
         let lineage = records.lineage.clone();
         let store = self.context.system_range.store()?;
-        // A bound on the time of deleted schedules' backups, which distinguishes them from lost
-        // ones.
+        // No backup of a deleted schedule is later than this time. So a client can tell such a
+        // backup from one whose record the cluster has lost.
         let deleted = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
             deleted_cut_wall_ms: deleted.map_or(0, |deleted| deleted.value),
@@ -125,12 +128,15 @@ impl BackupSchedules {
         user: Option<&str>,
         deadline: Deadline,
     ) -> Result<Option<v1::BackupSchedule>, ApiError> {
+        // The cluster version enables features. `common` is the one that all nodes have reached,
+        // and `current` is this node's.
         if self.context.versions.common() < SCHEDULE_CONDITIONS {
             return Ok(None);
         }
         let mut request = request.clone();
         if self.context.versions.current() < BEGUN_BACKUPS {
-            // Older cluster versions cannot store these two fields.
+            // Older cluster versions cannot store these two fields: the times of the latest backup
+            // that was begun, and of a backup whose record the cluster has lost.
             (request.begun_cut_wall_ms, request.forgotten_cut_wall_ms) = (0, None);
         }
         let name = &request.name;

@@ -5,8 +5,9 @@
 //!
 //! A *schedule* is a named series of backups, and its *runner* is the process that takes them. It
 //! is *idle* if it has no runner. With an `interval_ms` of 0, it expects no further backup. Its
-//! `owner` is the user who created it, or empty if that user may back up all keyspaces. `Records`
-//! is a copy of the cluster's metadata.
+//! `owner` is the user who created it, or empty if that user may back up all keyspaces. Its *marks*
+//! are the revisions from which the shards retain history for its next incremental backup.
+//! `Records` is a copy of the cluster's metadata.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::BackupScheduleRecord;
@@ -19,8 +20,10 @@ const SCHEDULES_MAX: usize = 32;
 /// Maximum number of schedules that one transaction forgets.
 const RETIRED_MAX: usize = 8;
 
-/// Returns the schedules to delete when `new` is created: those that expect no backup and whose
-/// marks (retained revisions) have expired, or else, at the limit, the least valuable one.
+/// Returns the schedules to delete when `new` is created: the idle ones that expect no backup and
+/// whose marks have expired. If the cluster would still be at its limit, returns one idle schedule
+/// instead. It prefers one that expects no backup, then an undamaged one, then the least recently
+/// used.
 ///
 /// # Errors
 /// The limit is reached, and no schedule can be displaced.

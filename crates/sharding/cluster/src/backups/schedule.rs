@@ -1,8 +1,10 @@
 //! The record of a backup schedule: how requests change it, and when its next backup is due or
 //! late.
 //!
-//! The *runner* is the process that has claimed the schedule. The time of a backup is that of its
-//! *cut*, the consistent state that it copies. Ranges retain that state through *marks*.
+//! A *schedule* is a named series of backups. Its *runner*, the process that creates them, holds an
+//! expiring lock on it, the *claim*. The time of a backup is that of its *cut*, the consistent
+//! state that it copies. A *mark* makes a range retain its history from a cut on, so that the next
+//! backup can be incremental.
 //!
 //! The schedule's *condition* is its detailed status: the last failure, known damage, and the
 //! numbered requests for an extra backup.
@@ -24,8 +26,9 @@ use crate::system_range::layout::Records;
 const GRACE_MIN: Duration = Duration::from_secs(60);
 const GRACE_MAX: Duration = Duration::from_secs(3_600);
 
-/// Returns the record of a schedule that `user` may claim, or a new one. Otherwise a user with one
-/// keyspace could record a false success for the backups of all.
+/// Returns the record of a schedule that `user` may claim, or a new one. Only its owner may claim
+/// it: otherwise a user with access to one keyspace could record a false success for the backups of
+/// all. A `user` of `None` may claim any schedule.
 pub(super) fn owned(
     name: &str,
     stored: Option<&BackupScheduleRecord>,

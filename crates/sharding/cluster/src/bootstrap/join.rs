@@ -51,8 +51,8 @@ impl Joiner {
         // this cluster version allows.
         let files = self.context.files.clone();
         let version = seed.version;
-        // The newcomer flag makes the readiness check stricter, until the node has first been
-        // ready.
+        // A newcomer may be replacing an unreachable node, so its readiness check also waits until
+        // that node's replicas are replaced. The flag is cleared once it has first been ready.
         let raised = self
             .context
             .pool

@@ -97,6 +97,8 @@ impl From<ApiError> for PlanError {
 
 /// Makes an empty node a member of a new cluster.
 pub struct Bootstrap {
+    /// The node's shared services. Its `own` part has this node's identity, whose `membership` is
+    /// `None` while the node is *empty*, that is, belongs to no cluster.
     context: Arc<Context>,
     settings: OnceLock<BootstrapSettings>,
     /// Held while this node bootstraps or joins a cluster.

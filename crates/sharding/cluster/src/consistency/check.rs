@@ -3,14 +3,15 @@
 //! The leader first reserves the node of each replica, because a node reads only one replica at a
 //! time. It then chooses a log entry that no replica has applied yet. Each replica captures its
 //! state right after that entry, and returns digests (hashes) of it. [`holdfast_placement::judge`]
-//! decides what a difference means. That verdict is recorded in the system range (range 0), so that
-//! it outlives this leader.
+//! decides from the digests which replicas are wrong, if it can tell. That verdict is recorded in
+//! the cluster's metadata (range 0), so that it outlives this leader.
 //!
 //! A check is periodic, or *manual* if an operator requested it. Before a replica is replaced, a
 //! manual check searches for the records that differ.
 //!
-//! A *range* is a shard. A member's `Content` is its digests, with the version of the binary that
-//! computed them. `Digests` is the stream of responses from its node.
+//! A *range* is a shard. A *member* is one of its replicas, and a member's `Content` is its
+//! digests, with the version of the binary that computed them. `Digests` is the stream of responses
+//! from its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -128,7 +129,8 @@ struct HeldState {
 }
 
 impl HeldState {
-    /// Keeps polling `responses`, because a local replica checks its limits only when polled.
+    /// Keeps polling `responses`, because a local replica checks whether it may still keep the
+    /// state only when polled.
     fn new(index: LogIndex, mut responses: Digests) -> Self {
         let (release, released) = oneshot::channel::<()>();
         drop(holdfast_runtime::spawn(async move {
@@ -143,7 +145,7 @@ impl HeldState {
 
 /// The digests of a member and its kept state, or the reason why it returned no digests.
 type Read = Result<(Content, Option<HeldState>), Failure>;
-/// The contents of members.
+/// The result of each member.
 type Contents = Vec<(ReplicaId, Read)>;
 /// The states that members hold.
 type HeldStates = BTreeMap<ReplicaId, HeldState>;

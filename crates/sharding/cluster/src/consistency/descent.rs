@@ -1,9 +1,10 @@
 //! Finds the records in which replicas differ, after a consistency check has found unequal digests.
 //!
-//! Each replica still holds the state that was compared. The search descends the Merkle trees of
-//! those states, into the subtrees whose hashes differ. [`holdfast_kv::Descent`] chooses the levels
-//! to read, and this module requests them.
-//! The verdict does not depend on the result, so a failure only leaves the records unlisted.
+//! A *digest* is the hashes of the top-level subtrees of a replica's data. Each replica still holds
+//! the state that was compared. The search descends the Merkle trees of those states, into the
+//! subtrees whose hashes differ. [`holdfast_kv::Descent`] chooses each `Level`, a request for the
+//! children of some subtrees, and this module sends it. The check's *verdict* on which replicas
+//! differ does not depend on the result, so a failure only leaves the records unlisted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

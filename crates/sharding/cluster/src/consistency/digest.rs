@@ -4,8 +4,12 @@
 //! request names a log entry. The replica captures its state right after that entry, and reads it
 //! at a limited rate. The leader cancels a request by dropping its response stream.
 //!
-//! The leader may ask the replica to hold the state after the digests are sent. Further requests
-//! can then read levels of the state's Merkle tree.
+//! The leader may ask the replica to *hold* (keep) the captured state after the digests are sent.
+//! If they differ between replicas, further requests read one level of the state's Merkle tree at a
+//! time, to locate the records that differ.
+//!
+//! A consistency check compares the replicas of one *range* (shard). `Hosted` is a replica on this
+//! node, and a `Digester` hashes a captured state in steps.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;

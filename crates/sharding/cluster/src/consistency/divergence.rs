@@ -1,9 +1,11 @@
-//! Records the *verdicts* of consistency checks: which replicas of a range differ from the others,
-//! and which one is *distrusted*, that is, to be replaced.
+//! Records the *verdicts* of consistency checks: which replicas of a range (shard) differ from the
+//! others, and which one is *distrusted*, that is, to be replaced.
 //!
-//! The records are in the system range (range 0), so they outlive the leader that found the
-//! difference. Each later leader reports them, until a comparison finds the replicas equal or the
-//! replica is gone. The planner of moves reads them to replace the distrusted replica.
+//! A *check* compares the data of a range's replicas at one log entry. The records are in the
+//! system range (range 0), which stores the cluster's metadata, so they outlive the leader that
+//! found the difference. Each later leader reports them, until a comparison finds the replicas
+//! equal or the replica is gone. The planner of replica moves reads them to replace the distrusted
+//! replica.
 //!
 //! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
 //! verdict on the range was recorded since before the comparison began: see [`Baseline`].
@@ -50,8 +52,8 @@ pub(crate) struct Baseline {
 pub(crate) struct Superseded;
 
 impl Baseline {
-    /// Returns the baseline of a comparison that has not begun yet. If `records` lag, the verdict
-    /// may be [`Superseded`] needlessly.
+    /// Returns the baseline of a comparison that has not begun yet. `records` is this node's copy
+    /// of range 0. If it lags, the verdict may be [`Superseded`] needlessly.
     pub(crate) fn of(records: &Records, range: RangeId) -> Self {
         Self { range, record: records.divergences.get(&range).cloned(), as_of: records.revision }
     }

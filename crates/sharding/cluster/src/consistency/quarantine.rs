@@ -1,7 +1,9 @@
 //! Isolates a replica whose data has diverged, until it is replaced.
 //!
-//! A consistency check records such a replica as *distrusted* in the system range (range 0). The
-//! replica's own node reads that record and enforces it.
+//! A consistency check compares the replicas of a range (shard). It records such a replica as
+//! *distrusted* in the cluster's metadata, of which `Records` is a copy. The replica's own node
+//! reads that record and enforces it. `hosted` is a replica on this node, and `Transfers` transfers
+//! leaderships.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +40,7 @@ impl Quarantine {
             if hosted.replica.waits_for_disk() {
                 continue;
             }
+            // All replicas that the check has found to differ.
             let differing = records.divergences.get(range).map(|record| &record.value.replica_ids);
             let differing = differing.map(Vec::as_slice).unwrap_or_default();
             let members = hosted.replica.membership().members;

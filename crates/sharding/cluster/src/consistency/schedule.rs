@@ -1,13 +1,16 @@
-//! Schedules the periodic consistency checks of the ranges that this node leads.
+//! Schedules the periodic consistency checks of the ranges (shards) that this node leads.
 //!
-//! Each range is checked once per interval, at its own offset. The child of a split (the new range)
-//! is also checked as soon as the replicas of its parent are found to differ. It may have inherited
-//! the difference, which no later check of the parent would see.
+//! Each range is checked once per interval, at its own offset. The *child* of a split (the new
+//! range) is also checked as soon as the replicas of its *parent*, the range that split, are found
+//! to differ. It may have inherited the difference, which no later check of the parent would see.
 //!
 //! A check compares the data of a range's replicas. If they differ, it records a *verdict* in the
 //! cluster's metadata (`system_range`). A child is *published*, and can be checked, once that
 //! metadata lists it. `divergences` has the verdicts by range. An *obstacle* is the reason why a
 //! range could not be compared.
+//!
+//! A `ControlLoop` is a background task whose `step` returns the `Trigger` for its next run. In the
+//! `Context`, `registry.hosted()` has this node's replicas, and `checks` the settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

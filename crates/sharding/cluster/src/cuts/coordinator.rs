@@ -3,10 +3,10 @@
 //! A *cut* is one revision of each range (shard), which together are the state at one instant.
 //! Backups and snapshot scans read at a cut.
 //!
-//! The coordinator runs one attempt at a time, until one is valid. An attempt closes a *gate* in
-//! every range, which holds back writes. Once all gates are closed, it opens them, and each range
-//! first commits a *mark* command, whose revision is that range's share of the cut. The parent
-//! module has an example.
+//! The coordinator runs one attempt at a time, until one is *valid*: all its gates were closed at
+//! the same instant. An attempt closes a *gate* in every range, which holds back writes. Once all
+//! gates are closed, it opens them, and each range first commits a *mark* command, whose revision
+//! becomes that range's revision in the cut.
 //!
 //! The *steps* of an attempt are the requests to the ranges' leaders that prepare, close and open
 //! the gates. `Context` gives access to this node's replicas and the cluster's metadata.
@@ -51,8 +51,8 @@ pub(super) struct Coordinator {
     steps: Arc<Steps>,
     /// Limits the cuts in progress to [`CUTS_WAITING_MAX`].
     permits: Semaphore,
-    /// Held during an attempt, on purpose. It is released between attempts, so that a cut of an
-    /// unavailable keyspace does not delay the cuts of others.
+    /// Held for a whole attempt, so that only one runs. It is released between attempts, so that a
+    /// cut of an unavailable keyspace does not delay the cuts of others.
     attempt_lock: Mutex<SharedState>,
 }
 
@@ -72,7 +72,7 @@ pub(super) enum Purpose {
 struct SharedState {
     /// The adaptive timeout after which closed gates open by themselves.
     hold: Hold,
-    /// The time of the last valid cut.
+    /// The wall-clock time of the last valid cut.
     wall_ms: u64,
 }
 
@@ -81,10 +81,12 @@ struct Job<'a> {
     request: &'a v1::CutRequest,
     purpose: Purpose,
     deadline: Deadline,
+    /// The number of failed attempts, except for those counted in `split_waits`.
     failures: u32,
     step_timeouts: Backoff,
     retry_delays: Backoff,
-    /// The number of attempts that found a split in progress, and whether the last one did.
+    /// The number of attempts that failed because a range was splitting, and whether the last one
+    /// did.
     split_waits: u32,
     waits_for_split: bool,
     /// The time for which writes were held back, in microseconds.

@@ -1,15 +1,17 @@
-//! Consistent cuts: one revision of each range, which together are the state at one instant.
+//! Consistent cuts: one revision of each range (shard), which together are the state at one
+//! instant.
 //!
-//! Backups and snapshot scans read at a cut. Asking each range for its revision is not enough: a
-//! write to one range could be missed while a later write to another range is included.
+//! Each range counts its own revisions. Backups and snapshot scans read at a cut. Asking each range
+//! for its revision is not enough: a write to one range could be missed while a later write to
+//! another range is included.
 //!
 //! # Terms
 //!
 //! * A *gate* is a barrier at which a range's leader holds back new commands.
 //! * A *mark* is the command that waits first at the gate. Its revision is the range's share of the
 //!   cut, and the range retains the data of that revision for a backup.
-//! * The *coordinator* is the leader of the system range (range 0). Any node accepts a request for
-//!   a cut, and forwards it there.
+//! * The *coordinator* is the leader of the system range (range 0), which stores the cluster's
+//!   metadata. Any node accepts a request for a cut, and forwards it there.
 //! * A *participant* is a node that leads ranges of the cut.
 //! * The *scope* is the set of keyspaces and ranges that the cut must cover.
 //!
@@ -66,6 +68,7 @@ const LEADER_POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Cuts {
     context: Arc<Context>,
     participant: Arc<Participant>,
+    /// Sends the coordinator's steps to the participants.
     steps: Arc<Steps>,
     coordinator: Coordinator,
     /// Lets concurrent snapshot scans share one cut.

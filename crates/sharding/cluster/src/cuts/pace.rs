@@ -1,10 +1,12 @@
 //! The timers of a consistent cut, which adapt so that cuts also succeed in a slow cluster.
 //!
 //! A *cut* is one revision of each range (shard), which together are the state at one instant. To
-//! take one, each range holds back writes at a *gate*. The *hold* is the time after which a gate
-//! opens by itself, which fails the attempt. The *drain* is the time for which the commit decisions
-//! of cross-range transactions are held back, so that the cut has each completely or not at all.
-//! Both double if they prove too short.
+//! take one, a coordinator has the leader of each range hold back writes at a *gate*. A *valid* cut
+//! requires that all gates were closed at the same time. Two timers limit the pause, and each
+//! doubles if it proves too short:
+//! * The *hold* is the time after which a gate opens by itself, which fails the attempt.
+//! * The *drain* is the time for which the commit decisions of cross-range transactions are held
+//!   back, so that the cut has each transaction completely or not at all.
 
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ const HOLD_ROUND_TRIPS: u32 = 3;
 /// After a valid cut, a hold above [`FIRST_HOLD_MAX`] is capped at this many times the time for
 /// which that cut paused writes.
 const HOLD_PAUSES: u32 = 4;
-/// The time limit of each step, which doubles with each failed attempt.
+/// The time limit of each step (a request from the coordinator to the leaders), which doubles with
+/// each failed attempt.
 pub(super) const STEP_TIMEOUTS: Backoff =
     Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// The delays after failed attempts.

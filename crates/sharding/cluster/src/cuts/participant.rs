@@ -36,6 +36,8 @@ const CUTS_REMEMBERED_MAX: usize = 16;
 
 /// Executes the steps of cuts on this node's replicas.
 pub(super) struct Participant {
+    /// The node's shared services. `registry` has its replicas, and `cut_pause` stops leader
+    /// balancing during a cut.
     context: Arc<Context>,
     /// The latest cuts by ID, each with its gate while that is closed. Every cut has its own gate,
     /// so a late step of one cannot open or close another. A lock, because steps arrive on any
@@ -111,8 +113,9 @@ impl Participant {
         response
     }
 
-    /// Holds back decisions, and waits until the transactions that are decided have finished. If
-    /// time runs out first, the marks show whether the cut is valid nevertheless.
+    /// Holds back commit decisions (two-phase commit), and waits until the transactions that are
+    /// decided have finished. If time runs out first, the marks show whether the cut is valid
+    /// nevertheless.
     async fn drain(&self, prepare: &CutPrepare, led: &[&Arc<Hosted>], deadline: Deadline) {
         let until = Deadline::after(Duration::from_micros(prepare.drain_us).min(HOLD_MAX));
         let holds = led.iter().map(|hosted| hosted.replica.hold_decisions(until)).collect();
@@ -139,7 +142,8 @@ impl Participant {
         let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
         let since = self.context.clock.monotonic();
         let mut closed = Closed { gate: Gate::new(hold), since, hold, marks: Vec::new() };
-        // The range retains the data at this mark for `keep_ms`, on behalf of the `holder`.
+        // The range retains the data at this mark for `keep_ms`, on behalf of the `holder`, a
+        // backup schedule. Of that holder's other marks, it keeps only that of `retain_cut`.
         let kept = Mark {
             holder: close.holder.into(),
             cut: close.cut_id,

@@ -8,6 +8,10 @@
 //! Each range contributes a *mark*: a revision, with the *span* (arc of the hash ring) that the
 //! range owned at that revision. The marked spans must cover the ring of each keyspace exactly
 //! once. A range or keyspace is *suspended* while it rejects all clients.
+//!
+//! `Records` is a copy of range 0. A leader's *report* (`CutRange`) has its range's mark, and says
+//! whether the range is suspended. A keyspace is *replaced* when another one, usually restored from
+//! a backup, takes its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,14 +35,15 @@ const NO_QUORUM: &str = "it has no reachable leader with a quorum";
 pub(super) struct Scope {
     /// By name.
     pub(super) keyspaces: Vec<v1::Keyspace>,
-    /// The keyspaces that are left out.
+    /// The requested keyspaces that are left out because a range has no leader or rejects clients.
     pub(super) unavailable: Vec<v1::Keyspace>,
     /// The index in `keyspaces` for each range ID.
     ranges: BTreeMap<u64, usize>,
     /// The children of planned splits among them. They take part once their parents have split.
     children: BTreeSet<u64>,
-    /// The ranges whose suspension can only be due to an export to etcd. Their data is complete, so
-    /// the cut accepts them even while they are suspended.
+    /// The ranges whose suspension can only be due to an export of their keyspace as an etcd
+    /// snapshot file. Their data is complete, so the cut accepts them even while they are
+    /// suspended.
     exportable: BTreeSet<u64>,
 }
 

@@ -1,10 +1,14 @@
 //! Computes the fault tolerance of the ranges (shards) that this node leads, and the tolerance that
 //! the cluster's machines would allow.
 //!
-//! The *margin* of a range is how many voters, and which zones, it can still lose without losing
-//! its quorum. A *zone* is a failure domain, and a *machine* is a peer address. `fitness.view()` is
-//! this node's view of all nodes' disks and connections. A range is *unpublished* if a split has
-//! created it and the cluster map does not list it yet.
+//! Terms:
+//! * The *margin* of a range is how many voters, and which zones, it can still lose without losing
+//!   its quorum. A range has *zone tolerance* if it survives the loss of any one zone.
+//! * A *zone* is a failure domain, such as a rack. A *machine* is a peer address, so a node and its
+//!   replacement at the same address count once.
+//! * `fitness.view()` is this node's view of all nodes' disks and connections.
+//! * A range is *unpublished* if a split has created it and the cluster map (the routing table)
+//!   does not list it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +44,7 @@ impl Goals {
             matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
         });
         let hosts = nodes.filter_map(|record| record.node.as_ref());
+        // A node of weight 0 takes no replicas, nor does any in a cluster version without moves.
         let hosts = hosts.filter(|node| node.weight_milli > 0 && records.allows_moves());
         let zones = hosts.map(|node| (node.peer_address.to_lowercase(), node.zone.clone()));
         let factors = records.keyspaces.values().filter_map(|record| {

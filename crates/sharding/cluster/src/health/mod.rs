@@ -5,9 +5,10 @@
 //! * A *problem* keeps the node from doing part of its work, as a full disk does.
 //! * A *warning* needs attention but does no harm yet, like a certificate that expires soon.
 //!
-//! In the shared `Context`, `own` is this node's membership and phase, `registry` has its replicas,
-//! and `fitness` is the state of all nodes' disks and connections. `system_range` is its copy of
-//! the cluster's metadata. A *move* relocates a replica, and a *split* divides a range (shard).
+//! In the shared `Context`, `own` has this node's cluster, ID and phase (starting, empty, serving
+//! or stopping), `registry` has its replicas, and `fitness` is the state of all nodes' disks and
+//! connections. `system_range` is its copy of the cluster's metadata. A *move* relocates a replica,
+//! and a *split* divides a range (shard).
 
 mod certificates;
 mod halves;
@@ -60,16 +61,18 @@ pub struct Health {
     context: Arc<Context>,
     moves: Arc<MoveStatus>,
     splits: Arc<SplitStatus>,
-    /// The replacements of keyspaces, as in a restore, that are stalled.
+    /// The problems of stalled *replacements*, in which a restored keyspace takes another one's
+    /// name.
     replacements: Arc<ReplacementProblems>,
     /// The results of consistency checks.
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
-    /// The cross-range transactions that this node has failed to resolve.
+    /// The cross-range transactions that hold locks here, and whose outcome this node cannot learn.
     blocked: OnceLock<BlockedParts>,
     /// The time at which the node started.
     started: Duration,
-    /// Written by [`Health::settle`] and read by probes; `None` once the replicas have caught up.
+    /// The progress of the replicas in catching up after the start; `None` once they have.
+    /// `Health::settle` writes it, and probes read it.
     progress: Mutex<Option<Progress>>,
 }
 
@@ -129,6 +132,7 @@ impl Health {
             disk_full: self.context.fitness.is_disk_full(),
             room_bytes: self.context.registry.space().room_bytes.unwrap_or_default(),
             problems: self.problems(),
+            // The reasons why moves and splits cannot proceed.
             waits: [self.moves.waiting(), self.splits.waiting()].concat(),
             backups: describe_all(&self.context.system_range.peek(), self.context.clock.wall()),
             format_version: current,
@@ -137,6 +141,7 @@ impl Health {
             unready,
             warnings,
             growth_warning: Some(growth_warning),
+            // Whether none of this node's voters keeps up with its leader's log.
             is_stalled: Some(self.stall().is_some()),
             map_revision: self.context.map.peek().revision.0,
             ..v1::StatusResponse::default()

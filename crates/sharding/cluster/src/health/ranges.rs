@@ -5,7 +5,8 @@
 //!
 //! A range is a shard, and range 0 stores the cluster's metadata. `Hosted` is a replica on this
 //! node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state at
-//! one moment. `Room` is the level of a node's free disk space.
+//! one moment. `Room` is the level of a node's free disk space. `has_room_on` and `has_room_for`
+//! check that the voters of a range have the disk space for writes.
 
 use std::collections::BTreeSet;
 
@@ -86,6 +87,7 @@ impl Health {
         }
         // `led_by` checks that the leader reaches a majority of voters that can append.
         match view.led_by(leader, &voter_nodes(hosted)) {
+            // This replica leads, but has applied none of its pending entries for seconds.
             Availability::Writable if replica.is_commit_stalled() => Availability::Stalled,
             // The system range accepts writes in any case, since they may be needed to free space.
             Availability::Writable if hosted.group.range != RangeId(0) => {
@@ -110,6 +112,8 @@ impl Health {
     }
 
     /// Returns whether a range that can commit accepts writes that add data, or why it does not.
+    /// `refuses_growth` means that the disk or the journal (the write-ahead log) has no space for
+    /// them.
     fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
         let usage = self.quotas.usage(hosted.range.keyspace);
         if !self.context.fitness.has_room_for(hosted)

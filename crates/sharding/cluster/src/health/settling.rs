@@ -11,7 +11,8 @@
 //!
 //! A *range* is a shard. `stall` returns the reason why no voter of this node can append to its
 //! log, if there is one. A *retired* replica is a damaged one, and a node is *away* if it has been
-//! unreachable for more than a moment.
+//! unreachable for more than a moment. A *newcomer* is a node that has never been ready since it
+//! joined. The *map* is the cached list of ranges and their replicas, and *range 0* stores it.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
@@ -74,7 +75,7 @@ pub(super) struct Progress {
     /// Whether the cluster map was confirmed by range 0, which stores it, since the start or since
     /// that range was unreachable.
     is_map_current: bool,
-    /// Whether the node has not been ready since it joined.
+    /// Whether the node has never been ready since it joined.
     is_newcomer: bool,
     /// The voters on this node that have completed their read.
     caught_up: BTreeSet<ReplicaId>,
@@ -96,6 +97,7 @@ impl Health {
         let Waits { replicas, repairs, growth, outages } = &waits;
         if [replicas, repairs, growth].iter().all(|reasons| reasons.is_empty()) {
             if outages.is_empty() {
+                // No `Progress` means that the node has settled.
                 *guard = None;
             } else if progress.is_map_current {
                 progress.lapsed = Some(outages.clone());
@@ -121,6 +123,7 @@ impl Health {
         for range in map.ranges.values() {
             let own = range.replica_on(self.context.own.id()).map(|replica| replica.id);
             let reached = Margin::of(voters(range).map(|node| ((), !away.contains(&node))));
+            // `spare_voters` is `None` if the reachable voters are no majority.
             let is_absent = is_stalled || reached.spare_voters.is_none();
             let is_damaged = retired.iter().any(|group| group.range == range.id);
             if is_damaged || is_absent && (own.is_some() || range.id == RangeId(0)) {

@@ -1,7 +1,12 @@
 //! Reports cross-range transactions that keep keys locked for too long.
 //!
-//! The *home* range of a transaction decides its outcome. Each other range prepares a *part*, which
-//! locks its keys until the outcome is known there.
+//! A *range* is a shard. The *home* range of a transaction decides its outcome. Each other range
+//! prepares a *part*, which locks its keys until the outcome is known there. The range's leader
+//! *resolves* a part by fetching the outcome from the home, and the part is *blocked* while that
+//! fails.
+//!
+//! `Health` reports the status and the problems of this node, and `registry.hosted()` returns its
+//! replicas.
 
 use std::time::Duration;
 

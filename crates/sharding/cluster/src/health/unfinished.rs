@@ -6,8 +6,8 @@
 //! backup. In a *replacement*, a restored keyspace takes the name of another. Range 0 stores the
 //! cluster's metadata.
 //!
-//! A keyspace is *in service* unless the cluster map marks it as suspended as a whole. `Hosted` is
-//! a replica on this node.
+//! A keyspace is a named collection of keys, divided into ranges. It is *in service* unless the
+//! cluster map marks it as suspended as a whole. `Hosted` is a replica on this node.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
@@ -25,7 +25,8 @@ pub(super) enum Suspension {
     Recovery,
     /// The keyspace takes part in a replacement.
     Replacement,
-    /// The keyspace was exported to etcd. This is intended, and can last.
+    /// The keyspace was exported as an etcd snapshot, and suspended so that etcd can take over its
+    /// clients. This is intended, and can last.
     Export { keyspace: String },
     /// No operation is recorded that would resume the range.
     Unexplained,

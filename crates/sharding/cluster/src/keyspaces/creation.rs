@@ -5,7 +5,8 @@
 //!
 //! Range 0 stores the cluster's metadata. `system_range.store()` is a client that reads range 0
 //! itself, while `load()` and `peek()` return this node's copy (`Records`), which may lag. The
-//! `registry` holds the replicas of this node.
+//! `registry` holds the replicas of this node. A split divides a *parent* range (shard), and its
+//! upper half becomes a new range, the *child*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::system_range::layout::{self, Records};
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::{POLL, decode};
 
-/// Longest time for which consistent cuts delay the creation of a split's new range, the child.
+/// Longest time for which the creation of a child waits in `yield_to_cuts`.
 const CUT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Creates the replicas that range 0 still wants.
@@ -42,7 +43,8 @@ impl ReplicaCreator {
         if replicas.iter().any(|replica| replica.parent_range_id != 0) {
             self.yield_to_cuts().await;
         }
-        // Begun before range 0 is read: a replica destroyed after that read is not created again.
+        // While this guard lives, a replica that is destroyed cannot be created again. It is taken
+        // before range 0 is read, so that a removal after that read is not undone.
         let _creating = self.context.registry.begin_creation();
         let keyspace = |d: &ReplicaDescriptor| {
             (d.keyspace.clone(), d.range.as_ref().map_or(0, |range| range.keyspace_id))
@@ -90,7 +92,7 @@ impl ReplicaCreator {
     }
 
     /// Whether range 0 has keyspace `id` and is not dropping it. It had `name` when its ranges were
-    /// created, and may have been replaced or renamed since.
+    /// created, and may have got another name since.
     async fn is_wanted(&self, name: &str, id: u64) -> Result<bool, ApiError> {
         let store = self.context.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);

@@ -15,7 +15,8 @@
 //! counts as a range in all steps, so the record of its split stays until the last step.
 //!
 //! A *range* is a shard, and range 0 stores the cluster's metadata as `Records`. The *map* is each
-//! node's routing table, derived from them. A *tenant* is an etcd keyspace with its own CA.
+//! node's routing table, derived from them. A *tenant* is an etcd keyspace with its own CA. A
+//! *forced* drop frees the name although unreachable replicas may still serve the old keyspace.
 //!
 //! Invariants:
 //! * Only a forced drop frees the name of a keyspace with a range that is not closed.

@@ -6,7 +6,8 @@
 //! majority has elected one of them.
 //!
 //! A *range* is a shard. `Records` is a decoded copy of the cluster's metadata. There, the record
-//! of a new keyspace lists its *planned* ranges, each with its founder in `leader_node_id`.
+//! of a new keyspace lists its *planned* ranges, each with its founder in `leader_node_id`. The
+//! `KeyspaceReconciler` is the background task that completes the creation of keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -86,6 +87,7 @@ impl KeyspaceReconciler {
         let (cluster, _) = self.context.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
         let requests = founders.into_iter().map(|node| {
+            // The creation parameters of the replicas that `node` is to hold.
             let mut replicas = descriptors(&cluster, slice::from_ref(keyspace), &ranges, node);
             replicas.retain(|replica| replica.founder);
             let count = replicas.len();

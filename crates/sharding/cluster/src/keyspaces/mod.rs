@@ -12,7 +12,8 @@
 //!    ranges are suspended before that.
 //!
 //! A keyspace is a named collection of keys, divided into ranges (shards). To *replace* one is to
-//! give its name to another, as in a restore.
+//! give its name to another, as in a restore. The *cluster version* is raised at the end of an
+//! upgrade. `MOVES`, `SPLITS`, `OWNERS` and the like are the first versions with each feature.
 
 mod creation;
 mod dropping;
@@ -60,6 +61,8 @@ const RECONNECT_PAUSES: u32 = 8;
 
 /// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
+    /// The node's shared services. `system_range` gives access to range 0 and to this node's copy
+    /// of it, and `follower` keeps that copy and the cluster `map` current.
     context: Arc<Context>,
 }
 

@@ -1,12 +1,16 @@
-//! Sends commands to all ranges of a keyspace, when it is created or replaced.
+//! Sends commands to all ranges (shards) of a keyspace, when it is created, or when another
+//! keyspace takes its name, as in a restore.
 //!
-//! *Suspend* makes a range reject all clients, and *resume* undoes that. *Advance* raises its
-//! revision to a *floor*. Each command carries an *order*, a revision of the system range
-//! (range 0), by which ranges ignore delayed commands.
-//!
-//! Range 0 stores the cluster's metadata, and `Records` is a copy of it. `SystemStore` is its
-//! client, which also sends commands to other ranges (shards). `unfilled` lists the ranges whose
-//! data a recovery has yet to restore.
+//! Terms:
+//! * *Suspend* makes a range reject all clients, and *resume* undoes that.
+//! * *Advance* raises its revision to a *floor*: a value derived from the wall time, above every
+//!   revision that clients may have seen under that name.
+//! * The *order* of a command is a fencing number, by which ranges ignore delayed commands. It is a
+//!   revision of range 0.
+//! * Range 0 stores the cluster's metadata, and `Records` is a copy of it. `SystemStore` is its
+//!   client, which also sends commands to other ranges.
+//! * `unfilled` lists the ranges that a disaster recovery has created empty, and has yet to
+//!   restore.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;
@@ -36,7 +40,7 @@ pub(super) struct Summary {
     pub(super) revision: u64,
     /// Whether all are empty. Only a suspension examines this.
     pub(super) is_empty: bool,
-    /// The number of prepared parts of cross-range transactions.
+    /// The number of *parts*: prepared but unfinished shares of transactions across ranges.
     parts: u64,
 }
 
@@ -133,7 +137,7 @@ impl Commands<'_> {
 }
 
 /// Checks that every range of a keyspace commits commands, without interrupting its clients, and
-/// that there is a floor above its revisions.
+/// that a floor above its revisions would not exceed the maximum revision.
 pub(super) async fn probe(
     store: &SystemStore,
     records: &Records,

@@ -55,11 +55,11 @@ enum KeyspaceStep {
     Create,
     /// Make sure that all of its ranges are bootstrapped.
     Bootstrap,
-    /// Open it for use: all of its ranges have a leader.
+    /// Let clients use it, now that all of its ranges have a leader.
     Open,
     /// Give it the name of another keyspace.
     Replace,
-    /// Close its ranges and free its name.
+    /// Destroy its replicas, and free its name once none of its ranges can form a quorum.
     Drop,
 }
 
@@ -87,9 +87,9 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
     steps
 }
 
-/// Returns the steps to begin, in order: first those that a caller waits for, then the late
-/// replicas of keyspaces already in use. The keyspaces start after `last`, so that none starves
-/// however many hang.
+/// Returns the steps to begin, in order: first those that a caller waits for, then the creation of
+/// the replicas that keyspaces already in use still lack. The keyspaces start after `last`, so that
+/// none starves however many hang.
 fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     let behind = (Bound::Excluded(last), Bound::Unbounded);
     let before = (Bound::Unbounded, Bound::Included(last));

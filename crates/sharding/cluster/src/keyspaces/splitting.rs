@@ -5,7 +5,9 @@
 //! also request a number of `ranges`, which the keyspace then reaches by splitting.
 //!
 //! `Records` is a copy of the cluster's metadata. A keyspace *was replaced* if another has taken
-//! its name, as in a restore. It then stays *suspended*: it rejects all clients.
+//! its name, as in a restore. It then stays *suspended*: it rejects all clients. A *native*
+//! keyspace offers Holdfast's own API, and an *etcd* keyspace that of etcd. The *cluster version*
+//! determines which features the nodes use.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;

@@ -1,8 +1,9 @@
 //! Balances leaders: each node transfers the leaderships that the [`LeaderRule`] assigns elsewhere.
 //!
-//! All nodes compute the same *targets*, the desired leader of each range. A target counts only
-//! after the nodes and the range's members have been stable for [`SETTLED`], so that all nodes have
-//! had time to reach the same result. A *pin* protects an operator's manual transfer.
+//! All nodes compute the same *targets*, the desired leader of each range (shard). A target counts
+//! only after the nodes and the range's members have been stable for [`SETTLED`], so that all nodes
+//! have had time to reach the same result. A leader that an operator has placed by hand is
+//! *pinned*, and moves only if its node is being drained or has a fault.
 //!
 //! An `Obstacle` is a reason why a node should rather not lead, such as a slow disk or an
 //! operator's preference. A node's *strain* is the set of its obstacles, by which the `Ranking`
@@ -72,7 +73,8 @@ impl Balancer {
         let misplaced = led.into_iter().filter_map(|h| Some((h, self.target(h, &ranking)?)));
         let misplaced: Vec<_> = misplaced.collect();
         if !misplaced.is_empty() {
-            // Some transfers wait for a replica to catch up, which does not start a round.
+            // Some transfers wait for a replica to catch up. That triggers no round by itself, so
+            // request further ones.
             self.context.rounds.request_more();
         }
         let count = transfers_per_round(misplaced.len());
@@ -141,7 +143,9 @@ fn transfers_per_round(misplaced: usize) -> usize {
 #[derive(Debug, Default)]
 struct Targets {
     rule: LeaderRule,
+    /// The nodes that the ranking puts first.
     healthy: BTreeSet<NodeId>,
+    /// All nodes, with their zones and weights.
     nodes: Vec<RingNode>,
     /// The time from which `rule`, `healthy` and `nodes` count as stable.
     settled_at: Duration,

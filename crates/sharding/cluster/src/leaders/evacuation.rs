@@ -4,7 +4,10 @@
 //! with the same fault does not.
 //!
 //! A fault is an `Obstacle`, such as a full disk. A node with any obstacle is *strained*. `Hosted`
-//! is a replica on this node, and a range is the shard that it replicates.
+//! is a replica on this node, and a range is the shard that it replicates. The `ranking` orders the
+//! reachable nodes by their faults. `better_voters` returns the voters that lack a fault of this
+//! node, each with that fault, the best first. *Balancing* is the routine transfer of leaderships
+//! that evens out the load.
 
 use std::sync::Arc;
 
@@ -67,6 +70,7 @@ impl Evacuation {
         });
 
         let (map, rule) = (map.load(), LeaderRule::of(&system_range.peek()));
+        // The node that balancing wants as the leader of each range.
         let targets = rule.leaders(&map, &eligible(&map, &ranking));
         let left = leaving.into_iter().map(|(hosted, mut better)| {
             // First the node to which balancing would move the range next.

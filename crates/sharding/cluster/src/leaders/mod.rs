@@ -7,9 +7,11 @@
 //!
 //! # Terms
 //!
-//! * A *range* is a shard with its own Raft group, and `Hosted` is its replica on this node.
+//! * A *range* is a shard with its own Raft group, and `Hosted` is its replica on this node. The
+//!   *cluster map* lists all ranges and their replicas.
 //! * An [`Obstacle`] is a reason why a node should rather not lead. It is either the operator's
-//!   wish, such as a drain, or a *fault*, such as a full disk or a poor connection.
+//!   wish, such as a drain (moving all replicas off it), or a *fault*, such as a full disk or a
+//!   poor connection.
 //! * A node's *strain* is the set of its obstacles, by which the [`Ranking`] orders the voters.
 //! * `fitness` tracks the disks and connections of all nodes, and produces that ranking.
 //! * A *pin* keeps the balancer from undoing a transfer that an operator requested.

@@ -1,12 +1,14 @@
 //! The operator's influence on leader placement: the preferences of the cluster, and pins.
 //!
 //! *Preferences* name a zone for leaders, and nodes to avoid. They are a record of the system range
-//! (range 0). A *pin* keeps the balancer from undoing a manual transfer. Only a leader transfers
-//! its range, so the pin is kept in the leader's memory. It expires with the leader's term, or with
-//! the next change of the preferences.
+//! (range 0). A *pin* keeps the *balancer*, which spreads leaders over the nodes, from undoing a
+//! manual transfer. Only a leader transfers its range, so the pin is kept in the leader's memory.
+//! It expires with the leader's term, or with the next change of the preferences.
 //!
 //! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
-//! that transfers leaderships. The *ranking* orders nodes by their faults and by the preferences.
+//! that transfers leaderships. `fitness` tracks the faults of all nodes' disks and connections, and
+//! its *ranking* orders the nodes by those and by the preferences. Range 0 stores the cluster's
+//! metadata.
 
 use std::collections::BTreeSet;
 

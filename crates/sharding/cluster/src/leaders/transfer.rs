@@ -2,11 +2,12 @@
 //! result.
 //!
 //! A node that does not lead responds with a *referral* to the node that it believes to lead. After
-//! the transfer, the new leader *pins* its leadership, so that the balancer does not undo it.
+//! the transfer, the new leader *pins* its leadership, so that the balancer, which spreads leaders
+//! over the nodes, does not undo it. A drain or a fault of the node overrides the pin.
 //!
 //! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
-//! that transfers leaderships. In its `context`, `own` is this node's identity, and `registry`
-//! lists its replicas.
+//! that transfers leaderships. In its `context`, `own` is this node's identity, `registry` lists
+//! its replicas, and `map` is its cached list of all ranges and their leaders.
 //!
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the request. A

@@ -3,7 +3,9 @@
 //! They serve the unit tests of the cluster's control loops. The *map* lists the cluster's nodes
 //! and shards. The *store id* identifies a data directory. `founding` is the plan of an unfinished
 //! bootstrap, and `recovery` the record of disaster recoveries. A *newcomer* is a node that has
-//! joined and has not been ready since. `Room` is a level of free disk space.
+//! joined and has not been ready since. `Room` is a level of free disk space. Here, a node's
+//! `membership` is its cluster ID and node ID. The *cluster version* selects the formats and
+//! features that the nodes use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,8 @@
 //! Range 0 stores the cluster's metadata, including the *cluster version*, which enables features
 //! and is raised at the end of an upgrade. Each node keeps a *copy* of range 0, which may lag.
 //! `RangeZero` and `Files` are fakes of that range and of the node's files, and `System` is the
-//! node's control plane. A `FoundRequest` is the request of a bootstrap.
+//! node's control plane. `started` creates one whose background loops do not run. A `FoundRequest`
+//! asks an empty node to join the bootstrap of a cluster.
 
 use std::sync::Arc;
 
@@ -30,11 +31,13 @@ fn unread(version: u32) -> (Arc<RangeZero>, Arc<System>) {
     *files.membership.lock() = Some((CLUSTER, NodeId(1)));
     let system = started(files, range.network.clone());
     let kv: Arc<dyn Kv> = range.clone();
+    // The node can now send requests to range 0, but nothing updates its copy.
     system.context.system_range.attach(&kv);
     (range, system)
 }
 
-/// Sets a quota, a limit and a replication factor, and changes the users.
+/// Sets a quota, a limit and a replication factor, and changes the users. The cluster version
+/// `OLDEST` allows none of these changes, and `NEWEST` allows all.
 async fn gated_changes(system: &System) -> Vec<Result<(), String>> {
     let plain = || AlterKeyspaceRequest { name: "app".into(), ..<_>::default() };
     let limits = Some(KeyspaceLimits { keys: Some(9), ..<_>::default() });

@@ -2,9 +2,13 @@
 //!
 //! `System` is a node's control plane, and its *loops* are its background tasks. *Seeds* are the
 //! addresses through which an empty node joins. The *map* lists the cluster's nodes and ranges
-//! (shards), and range 0 stores it.
-//! The fake `Network` has the seeds, at cluster version 3; the first has revision 9 of the map.
-//! `Files` logs each write, as in `map 9`. `Room` is a node's level of free disk space.
+//! (shards), and range 0 stores it. The fake `Network` has the seeds, at cluster version 3; the
+//! first has revision 9 of the map. `Files` logs each write, as in `map 9`. `NoReplicas` stands for
+//! a node's disk and its replicas, of which these tests need none.
+//!
+//! In a `System`, `driver` runs a loop, `own` has the node's ID and phase, and `context` is the
+//! state that the loops share. Its `follower` keeps the node's copy of the map current, and its
+//! `fitness` has the state of all nodes' disks and connections.
 
 mod fakes;
 mod final_version;
@@ -37,7 +41,7 @@ use crate::versions::{NEWEST, OLDEST, Versions};
 /// Time for many rounds of every loop.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Returns the system part of a node that has started with an empty map. None of its loops runs.
+/// Returns the control plane of a node that has started with an empty map. None of its loops runs.
 fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
     started_with(files, network, Arc::default())
 }
@@ -120,6 +124,9 @@ async fn a_node_that_cannot_flush_takes_leaderships_from_old_nodes_only_if_all_a
     let network = Arc::new(Network::default());
     let local = Arc::new(NoReplicas { do_flushes_fail: true });
     let system = started_with(Arc::default(), network.clone(), local);
+    // The peers run an old release, which cannot see that this node's flushes fail. So the node
+    // itself rejects (*repels*) leadership transfers. `Room` is a peer's free disk space:
+    // `Unspecified` is enough, `Scarce` is nearly full, and `None` is full.
     for (room, refuses) in [(Room::Unspecified, true), (Room::Scarce, true), (Room::None, false)] {
         *network.rooms.lock() = [(NodeId(1), Room::None), (NodeId(2), room)].into();
         assert_eq!(system.context.fitness.repels_leaderships(), refuses, "{room:?}");

@@ -5,7 +5,9 @@
 //! * `Advance` raises its revision to at least `floor`.
 //! * `DigestLeases` returns a page of its leases, here always empty.
 //!
-//! The first three return the range's state as `Outcome::Filled`.
+//! `Suspend`, `Resume` and `Advance` carry an `order`, a sequence number by which a range ignores
+//! delayed commands. They return `Outcome::Filled`, the status of a range that a restore fills with
+//! data. Its fields about the import and the history are dummies here.
 
 use std::collections::BTreeMap;
 

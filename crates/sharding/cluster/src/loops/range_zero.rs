@@ -42,9 +42,10 @@ pub(super) struct RangeZero {
     entries: Mutex<BTreeMap<Bytes, Entry>>,
     /// The changes of revision 1, 2 and so on.
     log: watch::Sender<Vec<RevisionEvents>>,
-    /// Work that runs after the next transaction was sent and before it is applied.
+    /// A test's concurrent action, which runs after the next transaction was sent and before it is
+    /// applied.
     pub(super) meanwhile: Mutex<Option<BoxFuture<'static, ()>>>,
-    /// Number of transactions and range commands that are applied before all others fail.
+    /// Number of writes, to this or any other range, that still succeed. Later ones fail.
     pub(super) writes_left: Mutex<usize>,
     /// Bytes of keys and values that were written, and that scans and gets have returned.
     pub(super) traffic_bytes: Mutex<usize>,
@@ -76,7 +77,8 @@ impl RangeZero {
         Arc::new(range)
     }
 
-    /// Starts node 1, which has seen all nodes reach version `common`, and has it follow range 0.
+    /// Starts node 1, and makes it follow range 0. The node knows that all nodes have reached
+    /// version `common`.
     pub(super) async fn follower(self: &Arc<Self>, common: u32) -> Arc<System> {
         let files = Arc::new(Files::default());
         *files.membership.lock() = Some((CLUSTER, NodeId(1)));

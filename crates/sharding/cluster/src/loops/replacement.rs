@@ -2,12 +2,13 @@
 //!
 //! In a *replacement*, as in a restore, one keyspace (`copy`) takes the name of another (`shop`).
 //! The leader of range 0, which stores the cluster's metadata, coordinates it. It *suspends* the
-//! ranges of both, so that they reject clients, raises the revisions of `copy`, resumes its ranges,
-//! and swaps the names.
+//! ranges of both, so that they reject clients, raises the revisions of `copy` above all that
+//! `shop` has used, resumes its ranges, and swaps the names. A *recovery* rebuilds ranges that have
+//! lost their majority.
 //!
 //! `RangeZero` is an in-memory range 0, and `others` simulates all other ranges. After
-//! `writes_left` transactions and range commands, all further ones fail. `deliver` waits until the
-//! node (a `System`) has received all changes.
+//! `writes_left` transactions and range commands, all further ones fail. `follower` starts a node
+//! (a `System`) that caches range 0, and `deliver` waits until it has received all changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ const USED: u64 = 700;
 struct World {
     range: Arc<RangeZero>,
     system: Arc<System>,
+    /// The reason why each replacement has not finished.
     problems: Arc<ReplacementProblems>,
 }
 

@@ -33,11 +33,13 @@ const OLD: u32 = NEWEST - 1;
 
 async fn cluster() -> (Arc<RangeZero>, Arc<System>) {
     let range = RangeZero::at(OLD);
+    // The newest version that node 2 reports when it is asked.
     range.network.newest.lock().insert(NodeId(2), OLD);
     let system = range.follower(OLD).await;
     (range, system)
 }
 
+/// Sends the join request of a node of the older release. `STORE` identifies its data directory.
 async fn admit_old_node(system: &System) -> JoinResponse {
     let node = Some(Node { peer_address: "10.0.0.2:7411".into(), ..Node::default() });
     system
@@ -65,6 +67,7 @@ async fn finalizing_fails_if_an_older_node_is_admitted_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn finalizing_asks_a_node_that_the_map_lacks() {
     let (range, system) = cluster().await;
+    // The node's cached metadata and list of nodes (its map), which will lack the new node.
     let lagging = (system.context.system_range.load(), system.context.map.load());
     assert_eq!(admit_old_node(&system).await.node_id, 2);
     assert!(

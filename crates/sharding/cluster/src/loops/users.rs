@@ -25,7 +25,7 @@ use crate::system::System;
 use crate::system_range::layout::{AUTH, Records};
 use crate::versions::{USER_RECORDS, USERS};
 
-/// Number of users that take three transactions to migrate.
+/// A number of users whose migration to separate records takes three transactions.
 const MANY: usize = 300;
 
 fn name(number: usize) -> String {
@@ -38,6 +38,7 @@ fn single_record(count: usize) -> AuthRecord {
         name: name(number),
         roles: vec!["staff".into()],
         password_hash: vec![b'h'; 60].into(),
+        // The user's tokens from before this revision are invalid.
         tokens_from: 1 + number as u64 % 3,
         keys: Vec::new(),
     };
@@ -64,7 +65,9 @@ fn edit(record: &mut AuthRecord, change: &Change) -> Result<(), ApiError> {
         password_hash: vec![b'p'; 60].into(),
         key: NewKey::draw(&SimEntropy::new(record.revision)),
         now_ms: 5,
+        // The caller's certificate makes it an administrator, whatever the record says.
         is_always_administrator: true,
+        // Concerns only keyspaces with their own CA.
         has_owners: true,
     };
     apply(record, change, &drawn)

@@ -4,8 +4,9 @@
 //! system range (range 0): the log index of a membership without that replica.
 //!
 //! A *range* is a shard with its own Raft group, and a `GroupId` is a range ID with a replica ID.
-//! The `registry` holds this node's replicas. A *verdict* is `Keep`, `Destroy`, or `Alarm` if the
-//! evidence contradicts a newer membership. A replica with the verdict `Destroy` is *condemned*.
+//! The `registry` holds this node's replicas, and `Records` is its cached copy of range 0. A
+//! *verdict* is `Keep`, `Destroy`, or `Alarm` if the evidence contradicts a newer membership. A
+//! replica with the verdict `Destroy` is *condemned*.
 //!
 //! Invariants:
 //! * A replica is destroyed only on evidence that was read from range 0 itself. This node's cached
@@ -69,7 +70,8 @@ impl ReplicaCleanup {
                 let _ = self.context.registry.destroy(*group).await;
             }
         }
-        // A number that changes with each recovery, and is `None` during one.
+        // `own` is this node's state. This number changes with each recovery from a lost majority,
+        // and is `None` during one. It is checked again before anything is destroyed.
         let Some(recoveries) = self.context.own.recoveries() else { return };
         // Selected by the records alone: a partly destroyed replica may be neither running nor
         // registered.

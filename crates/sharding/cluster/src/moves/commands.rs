@@ -3,7 +3,9 @@
 //! Any node can serve them. Each command is one *decision*: a transaction on the system range
 //! (range 0) that fails if another decision was made since the records were read. `Records` is a
 //! copy of the cluster's metadata in range 0, and a `ClusterView` is the form in which the
-//! `placement` crate plans on it. The *planner* is the loop that moves replicas automatically.
+//! `placement` crate plans on it. The *planner* is the loop that moves replicas automatically. A
+//! *range* is a shard. To *drain* a node is to move all replicas off it, and to *maintain* it is to
+//! announce an outage during which its replicas are not replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +64,8 @@ impl MoveCommands {
                 // These only delete a planned move or a replica's record.
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
-            // The new replica is *pinned*: the planner will not move it to spread keyspaces or
-            // requests.
+            // The new replica is *pinned*: the planner will not move it to balance keyspaces or
+            // request load across the nodes.
             Ok((pinning_transaction_for(records, &decision), response))
         })
         .await
@@ -93,7 +95,8 @@ impl MoveCommands {
     /// Permanently removes a drained node.
     ///
     /// # Errors
-    /// [`ApiError::FailedPrecondition`]: it is not drained, or still named by active records.
+    /// [`ApiError::FailedPrecondition`]: it is not drained, or a record of range 0 still refers to
+    /// it.
     pub(crate) async fn remove(
         &self,
         request: v1::RemoveNodeRequest,
@@ -146,7 +149,8 @@ impl MoveCommands {
         deadline: Deadline,
         plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
     ) -> Result<T, ApiError> {
-        // `false`: this node's copy suffices if it has the latest decision.
+        // `false`: this node's cached `Records` suffice if they include the latest decision, even
+        // if they lack other writes.
         let known = self.context.system_range.current_records(false, deadline).await?;
         // Moves need a cluster version at which every node supports them.
         if !known.allows_moves() {

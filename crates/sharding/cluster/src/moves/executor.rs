@@ -1,9 +1,10 @@
-//! The executor of moves: adds and removes the replicas of the ranges that this node leads.
+//! The executor of moves: adds and removes the replicas of the ranges (shards) that this node
+//! leads.
 //!
-//! The planner stores each move in the system range (range 0). [`holdfast_placement::step()`]
-//! compares it with the range's membership and chooses the next step, and this module executes that
-//! step on a [`LocalRange`]. The progress of a move is not stored: a step that fails is simply
-//! chosen again.
+//! A *move* is a planned change of a range's replicas. The planner stores it in the system range
+//! (range 0), which holds the cluster's metadata. [`holdfast_placement::step()`] compares it with
+//! the range's membership and chooses the next step, and this module executes that step on a
+//! [`LocalRange`]. The progress of a move is not stored: a step that fails is simply chosen again.
 //!
 //! A range's *records* (`RangeRecords`) are its planned move, and the node and state of each of its
 //! replicas. The steps `Rest` (nothing to do) and `Wait` (blocked for now) change nothing.
@@ -93,8 +94,10 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
     let refused = |error: holdfast_replica::Error| ApiError::FailedPrecondition(error.to_string());
     match next.clone() {
         MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => Ok(()),
+        // Ends a joint consensus, so that only the new voters remain.
         MoveStep::Finish(_) => replica.finish_joint(at).await.map_err(refused),
-        // A fence proposes the same voters again, which invalidates older plans.
+        // A *fence* proposes the same voters again. That gives the membership a new log position,
+        // so changes that were planned on the old one are refused.
         MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => {
             replica.change_voters(voters, at).await.map_err(refused)
         }
@@ -105,6 +108,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
             replica.remove_learner(learner, at).await.map_err(refused)
         }
         MoveStep::HandOver(to) => range.transfer_leadership(to).await,
+        // Creates empty replicas on their nodes, to be added as learners.
         MoveStep::Create(replicas) => range.create(replicas).await,
         // Records in range 0 that the replica was removed, so that its node destroys it.
         MoveStep::Condemn(replica) => range.condemn(replica, at.index).await,
@@ -131,7 +135,7 @@ pub(crate) struct MoveExecutor {
     had_tasks: bool,
     /// Whether all tasks that have finished since then left nothing to do.
     are_all_idle: bool,
-    /// The in-memory state of each range's move.
+    /// The state that each range's move keeps between its steps, in memory only.
     memories: BTreeMap<RangeId, Arc<MoveMemory>>,
     /// This node's copy of range 0 at the previous pass, and the same records grouped by range.
     known: Arc<layout::Records>,

@@ -35,8 +35,9 @@ const JOINT_MAX: Duration = Duration::from_secs(10);
 pub struct MoveFigures {
     /// Ranges led here that get or lose replicas.
     pub moving: u64,
-    /// Ranges led here whose move has to wait, except those that only lack a third node. The leader
-    /// of range 0 adds all ranges whose move cannot even begin.
+    /// Ranges led here whose move has to wait, except those that only lack a third node: a single
+    /// voter becomes three at once, never two. The leader of range 0 adds all ranges whose move
+    /// cannot even begin.
     pub waiting: u64,
     /// Age of the oldest joint membership of a range led here; 0 = there is none.
     pub joint_for: Duration,
@@ -121,9 +122,9 @@ impl MoveStatus {
     pub fn move_figures(&self) -> MoveFigures {
         let records = self.context.system_range.load();
         let hosted = self.context.registry.hosted();
-        // `moving` has the reasons of the ranges led here, and `planned` those of the planner,
-        // which are empty on other nodes. `logged` lists all replicas with a log here, running or
-        // not.
+        // `waits.moving()` says why the moves of the ranges led here wait, and `waits.planned()`
+        // why moves cannot begin, which only the leader of range 0 knows. `registry.logged()` lists
+        // all replicas with a log here, running or not.
         let waiting = self.waits.moving();
         let mut figures = MoveFigures {
             waiting: stuck(&records, &self.waits.planned()),

@@ -9,7 +9,8 @@
 //! * A *range* is a shard. A *move* adds and removes its replicas, in *steps* such as adding a
 //!   learner. The *executor* is the loop that runs these steps.
 //! * The range's *records* (`RangeRecords`) are its planned move and one record for each replica.
-//!   Variables called `copy` hold them as of this node's cached copy of range 0.
+//!   Range 0 is the shard that stores the cluster's metadata. Variables called `copy` hold them as
+//!   of this node's cached copy of range 0.
 //! * Its *progress* (`ReplicaProgress`) is its leader and its last applied log index.
 //! * A `Reason` says why the move cannot take its next step yet, such as a node without disk space.
 //!   Reasons and failed steps are *reported* to the operator in the status of moves.
@@ -57,7 +58,7 @@ const REASON_TTL: Duration = Duration::from_secs(3);
 
 /// Pause of a range that had nothing to do, if entries are written to it.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Its pause if nothing changes: until an idle node next runs its control loops.
+/// Its pause if nothing changes: until an idle node next runs its periodic background tasks.
 const PAUSE_MAX: Duration = IDLE_INTERVAL.saturating_sub(TICK);
 
 /// A transaction on range 0: the comparisons that must hold, and its writes.
@@ -72,7 +73,8 @@ pub(super) struct MoveMemory {
     problem: Mutex<Option<(String, Deadline)>>,
     /// Replicas to add whose nodes have confirmed that they exist.
     created: Mutex<BTreeSet<ReplicaId>>,
-    /// The recent commit indexes, by which new replicas count as caught up.
+    /// The recent commit indexes, against which a new replica's log is compared to see if it has
+    /// caught up.
     commits: Mutex<Commits>,
     /// The pause after a step that left nothing to do.
     pause: Mutex<Option<Pause>>,

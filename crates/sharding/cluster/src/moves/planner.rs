@@ -2,8 +2,9 @@
 //!
 //! It runs on the leader of the system range (range 0). Each round gathers the reports of all
 //! nodes, plans on them and on `Records`, a copy of the cluster's metadata in range 0, and writes
-//! the resulting *decisions*. The `placement` crate computes the plan. A *move* changes the nodes
-//! on which a range (shard) has its replicas.
+//! the resulting *decisions*, such as to begin or cancel a move. A *report* describes a node and
+//! its ranges. The `placement` crate computes the plan. A *move* changes the nodes on which a range
+//! (shard) has its replicas.
 //!
 //! Invariants:
 //! * A decision allocates ids or changes a node's state. It is planned from one copy of range 0 and
@@ -52,7 +53,8 @@ struct PlannerState {
     heard: NodeReports,
     /// The last known size of each range.
     sizes: Sizes,
-    /// Decides when the request rates in range 0 are outdated.
+    /// Decides when the request rates of the ranges, which range 0 records for balancing, must be
+    /// replaced with new measurements.
     drift: Drift,
     /// The input of the last plan, if nothing was left to do or to wait for.
     settled: Option<(Arc<Records>, NodeReports)>,
@@ -81,7 +83,8 @@ impl PlannerState {
     }
 }
 
-/// Returns the plan of `placement`, plus the decisions that clean up orphaned records of range 0.
+/// Returns the plan of `placement`, plus the decisions to delete *orphans*: the records of replicas
+/// whose range was dropped and whose node was removed.
 fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Plan> {
     let mut view = cluster_view(records, heard)?;
     sizes.complete(&mut view);
@@ -122,7 +125,8 @@ impl MovePlanner {
             .gather(&self.context.system_range.load(), &mut planner_state.heard)
             .await;
         self.record_traffic(planner_state).await;
-        // Load figures differ in each report, so an idle cluster would never count as settled.
+        // Load figures differ in each report, so the input of an idle cluster would never seem
+        // unchanged.
         planner_state.heard.forget_measurements();
         // Load the records again: reports can be slow, and a plan on outdated members is invalid.
         let records = self.context.system_range.load();

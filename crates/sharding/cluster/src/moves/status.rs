@@ -1,11 +1,12 @@
-//! Lists replica moves and the states of nodes, from this node's copy of the system range
-//! (range 0).
+//! Lists replica moves and the states of nodes, from this node's copy of the cluster's metadata,
+//! which range 0 stores.
 //!
 //! A *move* adds and removes replicas of one range (shard). The *published* replicas of a range are
-//! those that its leader has written to range 0.
+//! those that its leader has written to range 0. They make up the *cluster map*. A replica also has
+//! its own *record* there, which is marked as removed until its node has destroyed it.
 //!
 //! `Records` is that copy. `Waits` has the reasons why moves cannot proceed, and the recently
-//! cancelled moves.
+//! cancelled moves. `Context` gives access to the copy and to the local replicas (`hosted`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,6 +79,7 @@ fn moves(records: &Records) -> v1::MovesResponse {
     let standing = |(id, record): (&u64, &Versioned<NodeRecord>)| v1::NodeStanding {
         node_id: *id,
         state: state_name(convert::node_state(&record.value)).into(),
+        // In maintenance mode, the replicas of an unreachable node are not replaced.
         maintained_until_ms: record.value.maintained_until_ms,
         replicas: replicas_of(records, NodeId(*id)),
     };
@@ -106,7 +108,8 @@ fn replicas_of(records: &Records, node: NodeId) -> u32 {
     u32::try_from(held.len() + unwritten(records, node)).unwrap_or(u32::MAX)
 }
 
-/// Counts the replicas planned on a node that have no records yet, since their ranges have none.
+/// Counts the replicas that new keyspaces plan on a node, in ranges that have no record in range 0
+/// yet.
 pub(super) fn unwritten(records: &Records, node: NodeId) -> usize {
     let planned = records.keyspaces.values().flat_map(|record| &record.value.planned);
     let unwritten = planned.filter(|range| !records.ranges.contains_key(&RangeId(range.id)));

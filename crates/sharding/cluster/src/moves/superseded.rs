@@ -1,8 +1,9 @@
 //! Removes *superseded* nodes: those at whose peer address a new node has joined, usually because
 //! the machine lost its data directory.
 //!
-//! Such a node is removed on the same condition as a drained one: no record of the system range
-//! (range 0) refers to it any more. So a node stays a member while it may hold the last copy of a
+//! Such a node is removed on the same condition as a drained one, whose replicas were moved away:
+//! no record of the system range (range 0) refers to it any more. A *range* is a shard, and range 0
+//! stores the cluster's metadata. A node thus stays a member while it may hold the last copy of a
 //! range, or a vote that a range needs.
 
 use std::time::Duration;
@@ -17,10 +18,12 @@ use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::system_range::layout::Records;
 
 /// Returns a superseded node that can be removed now, with the record that marks it as removed.
-/// `records` is a copy of range 0, and `heard` has the reports and the reachability of the nodes.
+/// `records` is a copy of range 0, and `heard` is what this node currently knows of the others,
+/// including which are superseded.
 pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(NodeId, NodeRecord)> {
     heard.superseded.iter().find_map(|id| {
         let known = &records.nodes.get(&id.0)?.value;
+        // An operator has announced maintenance, during which the node must not be replaced.
         let is_maintained = heard.now < Duration::from_millis(known.maintained_until_ms);
         // `is_named`: a record of range 0 still refers to the node.
         if known.state() == node_record::State::Removed || is_maintained || is_named(records, *id) {

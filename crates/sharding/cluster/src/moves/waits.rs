@@ -4,8 +4,9 @@
 //! range 0, which stores the cluster's metadata. Each range's own leader executes its move.
 //!
 //! A `Reason` is one cause of a delay, such as `Queued`, `NoSuccessor` (no other replica could lead
-//! now) or `ThirdNodeIsMissing`. It `asks_for_a_node` if the remedy is to add one. The *steps* of a
-//! move are the leader's actions, such as adding a learner or changing the voters.
+//! now) or `ThirdNodeIsMissing` (a second replica becomes a voter only together with a third). It
+//! `asks_for_a_node` if the remedy is to add one. The *steps* of a move are the leader's actions,
+//! such as adding a learner or changing the voters.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +18,13 @@ use holdfast_wire::v1::RangeWait;
 use super::cancelled::Cancelled;
 use super::figures::Joint;
 
-/// The reasons that this node knows. The planner and the executor each replace their own.
+/// The reasons that this node knows. The planner and the task that executes moves each replace
+/// their own.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     /// Reasons of the planner; empty on other nodes.
     planned: Mutex<Planned>,
-    /// Reasons of the ranges led here whose move is planned.
+    /// Reasons why planned moves cannot proceed, for the ranges that this node leads.
     moving: Mutex<BTreeMap<RangeId, Reason>>,
     /// The errors of ranges led here whose steps keep failing.
     failing: Mutex<BTreeMap<RangeId, String>>,

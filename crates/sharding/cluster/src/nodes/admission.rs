@@ -6,7 +6,8 @@
 //!
 //! That member is the node's *seed*. Range 0 stores the cluster's metadata, and `Records` is a copy
 //! of it. The *cluster's record* has the next ids to allocate, and a commit fails if it has
-//! changed.
+//! changed. The *cluster version* determines which formats and features the nodes may use.
+//! `context.own` is this node's identity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,7 +110,7 @@ impl NodeAdmission {
                     let mut transaction = Transaction::new(&records);
                     transaction.cluster.next_node_id = id + 1;
                     transaction.put_node(&records, id, &record);
-                    // Record that the new node succeeds any member with the same peer address.
+                    // If a member has the same peer address, record that the new node replaces it.
                     succession::record(&mut transaction, &records, id, &record);
                     // Fail if the cluster version has changed. Releases up to cluster version 4
                     // raise it without rewriting the cluster's record, so the commit would not

@@ -1,14 +1,15 @@
 //! Counts the live data (current keys and values) of the replicas whose keyspaces have a quota.
 //!
 //! A replica updates its count as it applies entries, but the initial count has to read all keys.
-//! Replicas are read one after another, at the rate of consistency checks. Long values are not
-//! read.
+//! Replicas are read one after another, at the read rate that also limits the comparison of
+//! replicas (`checks`). Long values are not read.
 //!
 //! A count keeps the files that it reads from being deleted. So it runs without pauses while disk
 //! space is scarce, and is abandoned once the node rejects writes that add data anyway.
 //!
-//! `Hosted` is a replica on this node. `Room` is the level of free disk space: `Unspecified` means
-//! enough, and `None` a full disk.
+//! `Hosted` is a replica on this node of a *range* (shard). If the range may split, its halves are
+//! counted separately, so that both know their size afterwards. `Room` is the level of free disk
+//! space: `Unspecified` means enough, and `None` a full disk.
 //!
 //! `Trigger::Round` runs the loop's next step when the node's shared timer next wakes its control
 //! loops. `request_more` keeps that timer going on an idle node, for a retry.

@@ -3,7 +3,9 @@
 //! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
 //! Without marks, the range discards the history before its *compacted* revision.
 //!
-//! A range is a shard, and `Hosted` is its replica on this node.
+//! A range is a shard, and `Hosted` is its replica on this node. `Quotas` is the service that
+//! limits the space of keyspaces. A background task of the node, a *control loop*, calls this in
+//! each of its *rounds*.
 
 use std::time::Duration;
 
@@ -18,8 +20,8 @@ use super::Quotas;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Quotas {
-    /// Releases all kept marks of a range that this node leads, if a voter is short of disk space
-    /// and they keep versions from being removed.
+    /// Releases all marks of a range that this node leads, if a voter is short of disk space and
+    /// the marks keep old versions from being removed.
     pub(crate) async fn release_marks_without_room(&self, hosted: &Hosted) {
         let reader = hosted.replica.reader();
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {

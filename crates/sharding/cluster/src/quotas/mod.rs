@@ -3,12 +3,13 @@
 //!
 //! The size of a keyspace is that of the live data of its ranges, so a deletion frees quota at
 //! once. This node always knows the size of the ranges of which it has a voter. The leaders of the
-//! other ranges report their sizes whenever nodes compare their clocks, every few seconds. A
-//! replica that is not counted yet (`count.rs`) uses the size of its files. `sizes.rs` adds the
-//! sizes up.
+//! other ranges send their sizes with the messages by which nodes compare their clocks, every few
+//! seconds. Until a scan (`count.rs`) has measured a replica's live data, the size of its files is
+//! used. `sizes.rs` adds the sizes up.
 //!
-//! A range is one shard of a keyspace, and its *live data* is its current keys and values. To have
-//! *room* is to be below the quota, or to have free disk space.
+//! A range is one shard of a keyspace, and its *live data* is its current keys and values. In
+//! names, *room* means that a range may accept more data: its keyspace is below the quota, and most
+//! of its replicas have free disk space.
 //!
 //! `Sources` are the inputs of one measurement, and `Local` is the size of a replica on this node.
 //! A *round* is one pass of the control loop that measures the keyspaces.
@@ -89,6 +90,7 @@ impl Quotas {
     pub fn accepts_writes_again(&self, range: RangeId) -> bool {
         let map = self.context.map.load();
         let Some(keyspace) = map.keyspace_of_range(range) else { return false };
+        // The last measurement may decide this without a new one.
         if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
             return has_room;
         }
@@ -102,8 +104,8 @@ impl Quotas {
     /// Measures the keyspaces and calls `refuse`, which makes the ranges of those over their quota
     /// reject writes that add data.
     ///
-    /// While refusals begin or end, [`Quotas::usage`] reports every keyspace that was or is over
-    /// its quota, so that each refusal finds its reason there.
+    /// While `refuse` runs, [`Quotas::usage`] reports a keyspace as over its quota if it was so
+    /// before or is so now. The error of every rejected write can thus name the quota.
     fn with_usages(&self, refuse: impl FnOnce(&Usages)) {
         let _measuring = self.measuring.lock();
         let before = self.usages.load_full();

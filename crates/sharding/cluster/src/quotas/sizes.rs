@@ -1,9 +1,12 @@
 //! Adds up the size of a keyspace, counting every key once even during splits.
 //!
-//! The cluster map, this node's replicas and the reports of leaders learn of a split at different
-//! times. So sizes are kept by the *span* (arc of the hash ring) that was measured, not by range.
-//! The size of a span counts until both of its halves have a size, and they replace it together. A
-//! span that has no current measurement, as during an election, keeps its last size.
+//! A *keyspace* is a named set of keys, sharded into *ranges*. A split halves a range. The cluster
+//! map (the list of ranges), this node's replicas and the reports of leaders learn of a split at
+//! different times. So sizes are kept by the *span* (arc of the hash ring) that was measured, not
+//! by range. The size of a span counts until both of its halves have a size, and they replace it
+//! together. A span that has no current measurement, as during an election, keeps its last size.
+//! `LiveData` is the number and bytes of the newest versions of keys, which count towards the
+//! quota.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,8 @@ use holdfast_wire::peer::v1::RangeSize;
 pub(super) struct Local {
     span: Span,
     size: LiveData,
-    /// Whether it votes. Otherwise it may still lack most of the data, or be left over.
+    /// Whether it leads or is a sound voter. Otherwise it may still lack most of the data, or its
+    /// range may have continued without it.
     is_whole: bool,
 }
 
@@ -35,6 +39,7 @@ pub(super) struct Sizes(BTreeMap<Span, LiveData>);
 
 impl Local {
     pub(super) fn of(hosted: &Hosted) -> Option<Self> {
+        // `Hosted` is a running replica. `counted` returns `None` if it is empty.
         let (span, size) = hosted.counted()?;
         let is_whole =
             hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;
@@ -78,7 +83,7 @@ impl Sizes {
         let local = local.filter(|local| local.is_whole || reported.is_none());
         let sizes = reported.into_iter().chain(local.map(|local| (local.span, local.size)));
         if range.child.is_none() && sizes.clone().any(|(span, _)| span == range.span) {
-            // A recovery can undo a split whose halves were measured.
+            // A recovery from a lost majority can undo a split whose halves were measured.
             self.forget_within(range.span);
         }
         self.0.extend(sizes);

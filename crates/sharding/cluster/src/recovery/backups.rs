@@ -3,14 +3,15 @@
 //!
 //! A survivor's revision covers only the entries that it has applied. The rest of its log may have
 //! acknowledged writes, or the uncommitted ones of a deposed leader. Each backup is taken at a
-//! consistent *cut*, which leaves a *mark* entry in the log of each range. The mark distinguishes
-//! these cases: a log with the mark has every write of the backup, and a log without it has no
-//! acknowledged write that the backup lacks.
+//! consistent *cut*, which leaves a *mark* entry in the log of each range. So the mark decides
+//! which is newer. A log with the mark has every write of the backup, and the survivor is kept. A
+//! log without it has no acknowledged write that the backup lacks, and the backup is preferred.
 //!
 //! A recovery rebuilds the ranges (shards) that have lost their majority. It *forces* a range to
 //! continue from its survivor alone, or recreates it, for the caller to *fill* from a backup. Range
 //! 0 stores the cluster's metadata. `Surveys` has the nodes' reports on their replicas, and the
-//! offered backups. `Listed` is a keyspace with its ranges.
+//! offered backups. `Listed` is a keyspace with its ranges, and the `Inventory` lists all of those.
+//! `RangeRemains` are the remaining replicas of one range.
 //!
 //! Terms:
 //! * `Records` is a decoded copy of range 0. That range is *rolled back* if this recovery forces
@@ -18,7 +19,8 @@
 //! * A range's `Fate` is `Force` if it is to continue from its survivor, which is *lossless* if its
 //!   log certainly has every acknowledged write.
 //! * A keyspace's `Source` is where the recovery has learned of it, such as a record of range 0 or
-//!   a backup. Its *owner* is the tenant that it belongs to.
+//!   a backup. Its *owner* is the tenant (a group of etcd clients with their own CA) that it
+//!   belongs to. A *suspended* keyspace rejects all clients.
 //! * A *span* is an interval of key hashes. A `Sound` replica runs and is not known to be wrong,
 //!   and a `Retired` one is unusable.
 
@@ -89,8 +91,9 @@ pub(super) fn newer_users(records: &Records, surveys: &Surveys) -> Option<Export
 }
 
 /// Replaces the settings in the record of a keyspace, which is at `revision`, with those of a newer
-/// backup if range 0 was rebuilt. It also records the owner, since the users that imply the owner
-/// may be replaced.
+/// backup if range 0 was rebuilt. It also records the owner, which older versions only inferred
+/// from the tenant of the same name. Tenants are stored with the users, which the recovery may
+/// replace.
 pub(super) fn fill_settings(
     records: &Records,
     surveys: &Surveys,

@@ -1,15 +1,17 @@
 //! The coordinator of a recovery from a lost majority. It runs on the node that got the request.
 //!
-//! It works in rounds. Each round reads the system range (range 0) if that is available, *surveys*
-//! the replicas of all remaining nodes, and takes the step that `placement` chooses:
+//! It works in rounds. Each round reads the system range (range 0, the shard with the cluster's
+//! metadata) if that is available, *surveys* the replicas of all remaining nodes, and takes the
+//! step that the `placement` crate chooses:
 //!
 //! 1. *Fence* the nodes, so that they reject the lost nodes and pause the affected ranges.
 //! 2. *Force* each such range: make its newest replica, the *survivor*, the only member.
 //! 3. *Discard* the other replicas, and *recreate* the ranges that have no survivor.
-//! 4. *Mend* range 0 to match the result, and *release* the nodes.
+//! 4. *Mend* (update) range 0 to match the result, and *release* the nodes from the fence.
 //!
-//! The coordinator stores no progress, so the same request to any node continues an interrupted
-//! recovery.
+//! The *plan* lists the lost nodes, and what will happen to each affected range. A *decision* is a
+//! transaction that rewrites the cluster's own record in range 0. The coordinator stores no
+//! progress, so the same request to any node continues an interrupted recovery.
 //!
 //! Invariants:
 //! * No step is taken while the plan may lose more than the one that the operator confirmed.
@@ -51,14 +53,15 @@ use crate::system_range::store::{ACCESS_TIMEOUT, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::versions::STALE_LEASES;
 
-/// The time for which a lost node must have been unreachable from all nodes, unless `dead_after` is
-/// shorter.
+/// The time for which a lost node must have been unreachable from all nodes, unless the setting
+/// `dead_after`, after which a node's replicas are replaced, is shorter.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 /// Longest wait for one survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Attempts to get the survey of a node.
 const SURVEY_ATTEMPTS: usize = 3;
-/// Time limit of the first read of range 0. It is short, because a retry may know a newer map.
+/// Time limit of the first read of range 0. It is short, because a retry may know better which
+/// nodes have that range.
 const READ_MIN: Duration = Duration::from_secs(1);
 /// Pause before something that has failed or is not ready is tried again.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -32,16 +32,15 @@ use crate::system_range::layout::{Records, Versioned, system_keyspace};
 const SALVAGE: &str = "save what remains with `holdfast backup create STORE --salvage`, and \
                        restore that or your last backup into a new cluster";
 
-/// The source that knows a keyspace.
+/// The source from which a keyspace is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// A record of range 0, at this revision.
-    Record {
-        revision: u64,
-        is_creating: bool,
-    },
+    Record { revision: u64, is_creating: bool },
+    /// The cluster map of a remaining node.
     Map,
-    /// Only replicas, which do not know its quota, limits and replication factor.
+    /// Only the descriptors of its replicas, which do not know its quota, limits and replication
+    /// factor.
     Replicas,
     /// A backup, and perhaps replicas.
     Backup,
@@ -55,7 +54,7 @@ pub(super) struct Listed {
     pub(super) source: Source,
     /// Whether any range has split or begun to, so that its replicas can have different spans.
     pub(super) has_split: bool,
-    /// The ranges whose splits the recovery undoes, so that they take back their children's spans.
+    /// The ranges whose splits the recovery undoes: they take back their children's spans.
     pub(super) rejoined: BTreeSet<RangeId>,
     /// The children of splits that are removed: those of splits that can never be applied, and
     /// those of the rejoined ranges.
@@ -72,7 +71,7 @@ pub(super) struct Listed {
 pub(super) struct Inventory {
     /// The keyspaces to keep, by ID.
     pub(super) kept: BTreeMap<u64, Listed>,
-    /// Those that were being dropped, and incomplete ones that never had data.
+    /// Those that were being dropped, and unneeded ones of which some range has no survivor.
     pub(super) abandoned: BTreeMap<u64, Listed>,
     /// The remaining replicas of each range of the keyspaces to keep.
     pub(super) remains: BTreeMap<RangeId, RangeRemains>,
@@ -105,6 +104,7 @@ impl Inventory {
             let of_range = |id: &RangeId| (*id, remains.remove(id).unwrap_or_default());
             let mut ranges: BTreeMap<_, _> = listed.ranges.keys().map(of_range).collect();
             let is_incomplete = ranges.values().any(|range| range.fate() == Fate::NoSurvivor);
+            // `is_dispensable`: it was never in use, or has been dropped.
             if is_incomplete && listed.is_dispensable(surveys) {
                 inventory.abandoned.insert(id, listed);
             } else {
@@ -143,8 +143,8 @@ impl Inventory {
     /// new keyspace, so the first one that is created fixes the IDs of the others.
     fn add_backed_up(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
-        // The lost nodes may have used IDs that no remaining node knows, so skip `MARGIN` of them.
-        // A second margin is reserved for the children of unknown splits.
+        // The lost nodes may have used IDs that no remaining node knows, so leave a gap of `MARGIN`
+        // IDs. A second margin is reserved for the children of unknown splits.
         let mut next_id = surveys.highest_ids().range_id + 2 * MARGIN;
         for keyspace in surveys.later_keyspaces().filter(|one| Some(one.id) >= counter) {
             match self.kept.get_mut(&keyspace.id) {

@@ -1,13 +1,18 @@
-//! The last step of a recovery, *mending*: the writes that make the system range (range 0) agree
-//! with the remaining nodes and their replicas.
+//! The last step of a disaster recovery, *mending*: the writes that make the cluster's metadata
+//! agree with the remaining nodes and their replicas.
 //!
-//! A *survey* is a node's report on its replicas, and the *remains* of a range (shard) are its
-//! replicas in all surveys. A *forced* range was rebuilt from a single replica, and may have lost
-//! writes. That can include range 0 itself. `Records` is a copy of the cluster's metadata in range
-//! 0. A *span* is the arc of the hash ring that a range owns.
+//! Terms:
+//! * A *range* is a shard, and its *span* is the interval of key hashes that it owns. Range 0
+//!   stores the metadata, and `Records` is a copy of it. A *map* is a node's routing table.
+//! * A *survey* is a node's report on its replicas. The *remains* of a range are its replicas in
+//!   all surveys.
+//! * A *forced* range was rebuilt from a single replica, and may have lost writes. That can include
+//!   range 0 itself.
+//! * The *offered* backups are those that the operator has supplied to this recovery.
 //!
-//! The writes do not fit one transaction. The coordinator commits a prefix of them, and computes
-//! them again from a new read of range 0 and new surveys, until none is left.
+//! The writes do not fit one transaction. The node that runs the recovery commits a prefix of them,
+//! and computes them again from a new read of range 0 and new surveys, until none is left. They
+//! have these effects:
 //!
 //! * The count of recoveries (the *lineage*) rises above that of all maps and offered backups,
 //!   once, however often the recovery is repeated. The revisions of new keyspaces start at a
@@ -15,7 +20,8 @@
 //! * A forced range 0 gets the users and the settings of a backup, unless its own are newer.
 //! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
 //! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
-//! * Drops are completed. A creation is abandoned if a range is missing and none has data.
+//! * Unfinished drops of keyspaces are completed. An unfinished creation is abandoned if a range is
+//!   missing and none has data.
 //! * A keyspace that is taking another's name, as in a restore, may have lost all replicas of a
 //!   range. That replacement is canceled before the range is created again.
 //!
@@ -105,7 +111,8 @@ impl<'a> Mending<'a> {
         // or are incomplete and never had data.
         inventory.abandoned.values().for_each(|listed| mending.abandon(listed, &remains));
         for listed in inventory.kept.values() {
-            // Children first: if the writes do not fit together, spans overlap and leave no gap.
+            // Ranges that splits have created come first: if the writes do not fit one transaction,
+            // spans then overlap and leave no gap.
             let ranges = listed.ranges.iter().rev();
             for (range, remains) in
                 ranges.filter_map(|(id, r)| Some((r, inventory.remains.get(id)?)))

@@ -2,16 +2,15 @@
 //! sends.
 //!
 //! The *fence* is a durable record with the number of the coordinator's attempt. While it is
-//! stored, the node rejects the lost nodes and *holds* the listed ranges, which then exchange no
-//! Raft messages. To *force* a replica is to make it the only member of its range. The *release*
-//! removes the fence, but the lost nodes stay rejected.
+//! stored, the node rejects the *lost* nodes, which the operator has declared permanently gone, and
+//! *holds* the listed ranges, which then exchange no Raft messages. To *force* a replica is to make
+//! it the only member of its range. The *release* removes the fence, but the lost nodes stay
+//! rejected.
 //!
-//! A *survey* is this node's report on its replicas. Each run of a coordinator is a numbered
-//! *attempt*.
-//!
-//! The *coordinator* is the node that plans and directs the recovery. A *range* is a shard with its
-//! own Raft group. If none of its replicas remains, an *empty* one is created. To *discard* a
-//! replica is to destroy it.
+//! The *coordinator* is the node that plans and directs the recovery. Each of its runs is a
+//! numbered *attempt*. A *survey* is this node's report to it on the local replicas. A *range* is a
+//! shard with its own Raft group. If none of its replicas remains, an *empty* one is created. To
+//! *discard* a replica is to destroy it.
 //!
 //! Owns: the rules by which a fence is accepted and released.
 //! Must never know: how the plan is made.
@@ -68,8 +67,8 @@ impl Participant {
         let _ = self.shown.set(shown);
     }
 
-    /// Has `node` execute a step: this node itself, or the one at the peer address `address`,
-    /// which need not be in the map. The caller sets the timeout.
+    /// Has `node` execute a step: this node itself, or the one at the peer address `address`, which
+    /// need not be in the cluster's list of nodes. The caller sets the timeout.
     ///
     /// # Errors
     /// A text for operators. The step may have been executed, completely or in part.

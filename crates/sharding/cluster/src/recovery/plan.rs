@@ -1,8 +1,9 @@
 //! The plan of a recovery as operators see it, and its comparison with a confirmed one.
 //!
-//! The plan lists each range that has lost its majority, and its action. The range is *forced*
-//! (rebuilt from its newest remaining replica, the *survivor*), or recreated and possibly *filled*
-//! from a backup. The plan is computed from *surveys*, the nodes' reports on their replicas.
+//! The plan lists each range (shard) that has lost its majority, and its action. The range is
+//! *forced* (rebuilt from its newest remaining replica, the *survivor*), or recreated and possibly
+//! *filled* from a backup. The plan is computed from *surveys*, the nodes' reports on their
+//! replicas.
 //!
 //! Terms:
 //! * `Records` is a decoded copy of the cluster's metadata.
@@ -40,7 +41,8 @@ pub(super) fn plan(
         let backup = backups::compare(surveys, listed, range, remains);
         let (action, survivor, lossless) = match remains.fate() {
             Fate::NoSurvivor => (RecoveryAction::Recreate, None, false),
-            // It may have to be forced as well, but its survivor does not have the data.
+            // The range was recreated and awaits its data. It may have to be forced as well, but
+            // its survivor does not have that data.
             _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
             Fate::Force { survivor, .. } if backup == BackupComparison::Newer => {
                 (RecoveryAction::Recreate, Some(survivor), false)
@@ -133,7 +135,9 @@ pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> 
                 && !confirmed.ranges.iter().any(|old| includes(old, range))
         }
     };
-    // A span has the revision of the range that it was requested for, which a part may not reach.
+    // Whether the backup now counts as newer than a survivor that the confirmed plan did not give
+    // up. That can follow a split: the backup's revision for a span is that of the whole range,
+    // which one of its halves may not reach.
     let is_newly_outdated = |range: &v1::RangeRecovery| {
         range.backup() == BackupComparison::Newer
             && fates.get(&range.range_id) != Some(&Fate::NoSurvivor)

@@ -1,24 +1,24 @@
-//! Determines a recovery's ranges for keyspaces that have split, or were splitting when their nodes
-//! were lost.
+//! Determines which ranges (shards) a keyspace has after a disaster recovery, if they have split or
+//! were splitting when a majority of their nodes was lost.
 //!
-//! The system range (range 0), the cluster maps and the replicas can each be at another step of a
-//! split. This module collects what they know, and [`divide_ring`] decides on the spans (the
-//! ranges' arcs of the hash ring).
+//! The cluster's metadata (range 0, of which `Records` is a copy), the nodes' cached maps of it,
+//! and the replicas can each be at another step of a split. This module collects what they know,
+//! and [`divide_ring`] decides on the spans (the ranges' arcs of the hash ring).
 //!
 //! A split's *child* is the new range. It is empty until the parent's `Split` entry *seeds* it with
 //! data. To *force* a range is to make its newest replica, the *survivor*, the only member.
 //!
 //! Before anything is discarded, created or written to range 0, a survivor that is already the only
 //! member is forced again in three cases: its span or epoch differs from the result, it is
-//! replaying its log, or it has an empty child and this coordinator has not forced it. Otherwise a
-//! `Split` could seed a child that is about to be removed.
+//! replaying its log, or it has an empty child and the node that now coordinates the recovery has
+//! not forced it. Otherwise a `Split` could seed a child that is about to be removed.
 //!
 //! A range's *epoch* increases with each split. A child is *published* once range 0 or a map lists
 //! it. The *remains* of a range are its replicas on the remaining nodes. To *hold* a range is to
-//! pause it, so that it will be forced. A *survey* is a node's report of its replicas, and a
-//! range's `Holding` is the data that remains of it. `Listed` is a keyspace with its ranges. Its
-//! *leftovers* are the children that the recovery removes, and a *rejoined* range takes back the
-//! span of such a child.
+//! have the nodes drop its Raft messages, after which it is always forced. A *survey* is a node's
+//! report of its replicas, and a range's `Holding` says how much of its data remains: nothing,
+//! everything, or a survivor's. `Listed` is a keyspace with its ranges. Its *leftovers* are the
+//! children that the recovery removes, and a *rejoined* range takes back the span of such a child.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
@@ -127,6 +127,7 @@ impl<'a> Evidence<'a> {
         let mut ranges: Vec<_> = known.values().map(with_holding).collect();
         // Ignores children that were seeded by a deposed leader's `Split`, which never took effect.
         disregard_void_seeds(&mut ranges, remains);
+        // A *portion* is one span of the result. It gets a new ID if no known range takes it.
         let Some(portions) = divide_ring(ranges) else { return false };
         listed.ranges.clear();
         for portion in portions {

@@ -4,8 +4,9 @@
 //! A *fence* is the record that a node stores during a recovery. It lists the lost nodes, and the
 //! ranges that are *held* (paused) in order to be *forced*, that is, rebuilt from one replica.
 //!
-//! A recovery rebuilds the ranges (shards) that have lost their majority. Range 0 stores the
-//! cluster's metadata, from which each node derives its *cluster map* of nodes and ranges.
+//! A recovery rebuilds the ranges (shards) that have lost their majority, after the operator has
+//! declared some nodes permanently *lost*. Range 0 stores the cluster's metadata, from which each
+//! node derives its *cluster map* of nodes and ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +49,7 @@ impl Surveys {
     pub(super) fn add(&mut self, survey: NodeSurvey) {
         if let Some(fence) = &survey.fence {
             self.lost.extend(fence.lost_node_ids.iter().copied().map(NodeId));
+            // The field `plan` holds the encoded notes of the coordinator, which nodes only store.
             let notes = RecoveryNotes::decode(&*fence.plan).unwrap_or_default();
             let maps = self.notes.map.take().into_iter().chain(notes.map);
             self.notes.map = maps.max_by_key(|map| map.revision);
@@ -82,7 +84,8 @@ impl Surveys {
         self.fences().any(|fence| fence.held_range_ids.contains(&SYSTEM_RANGE.0))
     }
 
-    /// Returns the lost nodes that some remaining node already rejects.
+    /// Returns the nodes whose connections some remaining node already refuses, because this
+    /// recovery or an earlier one has declared them lost.
     fn refused(&self) -> BTreeSet<NodeId> {
         let refused = self.nodes.values().flat_map(|survey| &survey.refused_node_ids);
         refused.copied().map(NodeId).collect()

@@ -1,10 +1,10 @@
 //! Builds the [`ClusterView`] on which the planners of moves and splits decide, from one copy of
 //! the system range (range 0) and the reports of the nodes.
 //!
-//! A node is *silent* while this node cannot reach it, and its *silence* is for how long.
-//! `Records` is that copy of range 0, which stores the cluster's metadata. A *report* lists a
-//! node's disk space, connections and the ranges (shards) that it leads. A node is *stalled* while
-//! its write-ahead log is full. A range is `unfounded` until it has had its first leader.
+//! A node's *silence* is the time for which this node has been unable to reach it. `Records` is
+//! that copy of range 0, which stores the cluster's metadata. A *report* lists a node's disk space,
+//! connections and the ranges (shards) that it leads. A node is *stalled* while its write-ahead log
+//! is full. A range is `unfounded` until it has had its first leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,8 +18,8 @@ use super::succession::predecessors;
 use crate::system_range::convert;
 use crate::system_range::layout::{Records, has_published_leader};
 
-/// The free disk space that is assumed for a node that has not reported any: enough. The leader of
-/// a range asks the node again before it sends a snapshot.
+/// The free disk space, in bytes, that is assumed for a node that has not reported any. It is
+/// practically unlimited. The leader of a range asks the node again before it sends a snapshot.
 pub(crate) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
 
 /// The reports and the reachability of all nodes, as this node knows them.
@@ -137,8 +137,9 @@ impl Sizes {
     }
 }
 
-/// Returns the view of `records` and of what was `heard`; `None` before the cluster is
-/// bootstrapped. A decision on it is written only if `sys/cluster` is still as in `records`.
+/// Returns the view of `records` and of the nodes' reports (`heard`); `None` before the cluster is
+/// bootstrapped. A decision on it is written only if the record `sys/cluster`, which every decision
+/// rewrites, is still as in `records`.
 pub(crate) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
     let cluster = &records.cluster.as_ref()?.value;
     let predecessors = predecessors(records);

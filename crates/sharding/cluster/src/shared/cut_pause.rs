@@ -1,4 +1,5 @@
-//! Pauses leader balancing during a consistent cut.
+//! Pauses the *balancer*, which transfers Raft leaderships to spread them over the nodes, during a
+//! consistent cut.
 //!
 //! A cut captures the state of all ranges (shards) at one instant, for a backup or a snapshot scan.
 //! Its coordinator sends a few steps to the leader of each range. A leadership transfer between
@@ -12,7 +13,8 @@ use holdfast_runtime::Deadline;
 use tokio::sync::watch;
 
 /// Longest pause if the coordinator sends no further step. It is shorter than the backoff of a cut
-/// that keeps failing, which must not stop balancing and drains.
+/// that keeps failing, so that such a cut cannot keep leaders from being balanced or from leaving a
+/// node.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Longest wait of a cut for transfers. It leaves the cut most of the pause, and half of the time
 /// for which the other nodes hold back the commit decisions of transactions.

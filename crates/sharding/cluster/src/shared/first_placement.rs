@@ -2,8 +2,10 @@
 //!
 //! The *founder* of a range is the replica that initializes its Raft group, and its first leader.
 //!
-//! A range is a shard, and range 0 stores the cluster's metadata. A `Placement` lists the nodes of
-//! each range, the preferred leader first. `Ring` computes one by consistent hashing.
+//! A keyspace is a named collection of keys. It is divided into ranges (shards), each of which owns
+//! a *span* of key hashes. Range 0 stores the cluster's metadata. A `Placement` lists the nodes of
+//! each range, the preferred leader first. `Ring` computes one by consistent hashing. The *homes*
+//! of a new range are the nodes chosen for its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

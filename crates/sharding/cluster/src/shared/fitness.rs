@@ -4,9 +4,10 @@
 //! reason why a node should rather not lead, and its [`Strain`] is the set of its obstacles. A
 //! node's *delays* are the times of its disk syncs and of its round trips to the other nodes.
 //!
-//! A *range* is a shard, and `system_range` holds this node's copy of the cluster's metadata. In
-//! `deps`, the `registry` holds the local replicas and monitors their disk. The `transport` has
-//! what the other nodes report, including the *reach*: which nodes each of them cannot connect to.
+//! A *range* is a shard, and `system_range` holds this node's copy of the cluster's metadata (its
+//! `records`). In `deps`, the `registry` holds the local replicas and monitors their disk: `room()`
+//! returns only the level, and `space()` also has the disk's faults. The `transport` has what the
+//! other nodes report, including the *reach*: which nodes each of them cannot connect to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,9 @@ pub struct Fitness {
     system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
     // These are locked because the transport reads them from any thread.
+    /// The state of the connections between all nodes, to find poorly connected ones.
     pub(super) links: Mutex<Links>,
+    /// The delays that this node publishes, and those of all nodes.
     delays: Mutex<(OwnDelays, Delays)>,
 }
 

@@ -1,10 +1,11 @@
 //! Computes the desired leader of each range, from the order in which its voters are preferred.
 //!
-//! Every node computes the same result from the cluster map, so leader balancing needs no plan.
+//! Every node computes the same result from the *cluster map* (the list of nodes and ranges), so
+//! leader balancing needs no coordination.
 //!
 //! A `Placement` lists the nodes of each range (shard), the preferred leader first. The `Ranking`
-//! orders nodes by their faults and by the operator's preferences. `Records` is this node's copy of
-//! the cluster's metadata.
+//! orders nodes by their faults, such as a slow or full disk, and by the operator's preferences.
+//! `Records` is this node's copy of the cluster's metadata.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +72,8 @@ pub(crate) fn keyspaces(map: &ClusterMap) -> Keyspaces {
 /// Returns each range's nodes with voters, most preferred first.
 ///
 /// The initial replicas of a range have ascending ids in this order. Once its members have changed,
-/// the consistent-hashing ring decides, since the id of a new replica only says when it was added.
+/// the order comes from consistent hashing of the range's ID onto the nodes (`Ring`), since the id
+/// of a new replica only says when it was added.
 pub(crate) fn leader_preferences(map: &ClusterMap) -> Placement {
     let ring = LazyCell::new(|| Ring::new(&ring_nodes(map)));
     let of_range = |range: &RangeDescriptor| {

@@ -32,8 +32,9 @@ use crate::system_range::layout::Records;
 pub(crate) struct Reporter {
     deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
-    /// The samples of keys that the reports of this node quote.
+    /// Samples of the keys of each range, which show how evenly a split would divide it.
     pub(crate) samples: Samples,
+    /// The ages of the rewrites of foreign tables, which limit how long moves wait for them.
     rewrites: Rewrites,
     /// Whether the reports that were gathered last had a range that may be due for a split.
     has_candidates: AtomicBool,
@@ -81,7 +82,8 @@ impl Reporter {
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,
-            // These ranges must count their halves for the quota before they can split.
+            // Before these ranges can split, they must count the size of each half, so that the
+            // quota of their keyspace stays exact.
             counting_range_ids: self.counting_ranges(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
@@ -106,6 +108,7 @@ impl Reporter {
         let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
         // A split that is planned on other members than the current ones could never be applied.
         let is_published = || {
+            // The log index of the membership that the cluster's metadata shows.
             let copy =
                 self.deps.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
             copy == membership.position.map(|position| position.index.0)
@@ -117,10 +120,11 @@ impl Reporter {
                 epoch: config.epoch.0,
                 stored_bytes: hosted.stored_bytes(),
                 behind_node_ids: status.behind_node_ids.clone(),
-                // *Loose*: uses keys that a split could put into different ranges.
+                // A key or lock is *loose* if a split could separate it from its lease, and a
+                // transaction if a split could separate its keys.
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
-                // The shares of sampled keys and requests in one half: how even a split is.
+                // The shares of sampled keys and requests that the smaller half would get.
                 upper_keys_milli: self.samples.smaller_half_milli(hosted.group.range, config.epoch),
                 upper_requests_milli: load.parted_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,

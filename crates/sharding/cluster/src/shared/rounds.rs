@@ -11,9 +11,13 @@
 //! Client writes are not such a change, unless their keyspace has a quota, because a round over a
 //! thousand ranges delays the requests on its thread by several milliseconds.
 //!
-//! A *range* is a shard with its own Raft group. `Hosted` is its replica on this node, which a
-//! `GroupId` identifies. A node's `Strain` is the set of reasons why it should not lead, such as a
-//! full disk. Its `Phase` says whether it is starting, without a cluster, serving or stopping.
+//! Terms:
+//! * A *control loop* is a background task that brings the cluster closer to its desired state, for
+//!   example by moving replicas or balancing leaders.
+//! * A *range* is a shard with its own Raft group. `Hosted` is its replica on this node, which a
+//!   `GroupId` identifies. The *map* lists all nodes, keyspaces and ranges.
+//! * A node's `Strain` is the set of reasons why it should not lead, such as a full disk. Its
+//!   `Phase` says whether it is starting, without a cluster, serving or stopping.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

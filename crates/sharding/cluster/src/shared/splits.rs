@@ -1,6 +1,7 @@
 //! Cancels splits that can never happen, which are called *void*.
 //!
-//! The *parent* is the range that was to split, and the *child* the new range that was planned.
+//! The *parent* is the range (shard) that was to split, and the *child* the new range that was
+//! planned.
 //!
 //! These functions add writes to a transaction on the cluster's metadata, of which `Records` is a
 //! copy. A node destroys a replica whose record is marked as removed.
@@ -12,19 +13,21 @@ use holdfast_wire::v1;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::Transaction;
 
-/// Whether a keyspace has lost its name to another one, as in a restore. It stays suspended
-/// (rejects all clients), so it cannot split.
+/// Whether a keyspace (a named set of keys) has lost its name to another one, such as its restored
+/// copy. It then has that name in `original_name`, and stays suspended (rejects all clients), so it
+/// cannot split.
 pub(crate) fn was_replaced(record: &KeyspaceRecord) -> bool {
     let is_set_aside =
         |keyspace: &v1::Keyspace| keyspace.suspended && !keyspace.original_name.is_empty();
-    // One that is taking a name is suspended only until it has it.
+    // `replacement` is set while this keyspace is taking another one's name. Its suspension is then
+    // only temporary.
     record.replacement.is_none() && record.keyspace.as_ref().is_some_and(is_set_aside)
 }
 
 /// Adds the writes that void the split of `parent`, if it has a record: the record is deleted, and
 /// the replicas of the child are marked as removed.
 ///
-/// The caller must know that the split can never be applied, or that both halves are dropped.
+/// The caller must know that the split can never be applied, or that parent and child are dropped.
 pub(crate) fn void(records: &Records, parent: RangeId, transaction: &mut Transaction) {
     if let Some(record) = records.splits.get(&parent) {
         transaction.delete(layout::split_key(parent), record.revision);
@@ -39,8 +42,9 @@ pub(crate) fn condemn_child(records: &Records, parent: RangeId, transaction: &mu
         // A record that is gone belonged to a replica that is destroyed.
         let active = records.replicas.get(&id).filter(|known| !layout::is_removed(&known.value));
         if let Some(known) = active {
-            // No membership position is recorded as proof: as for a dropped keyspace, the removal
-            // holds whatever the range's members are.
+            // A removal normally records the log index of a Raft membership without the replica.
+            // This one needs none: as for a dropped keyspace, it holds whatever the range's members
+            // are.
             let state = replica_record::State::Removed.into();
             let removed = ReplicaRecord { state, ..known.value };
             transaction.put(layout::replica_key(id), known.revision, &removed);

@@ -2,6 +2,7 @@
 //! when a machine loses its data directory.
 //!
 //! The old node is then unlikely to return, so its replicas are repaired without the usual wait.
+//! The *admission* is the transaction that makes the new node a member.
 //!
 //! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it. *Placement*
 //! decides which nodes hold replicas.
@@ -46,7 +47,8 @@ pub(crate) fn next_deletion(records: &Records) -> Option<Transaction> {
 }
 
 /// Returns the nodes that no node can reach, and whose successor responds. `heard` has the nodes'
-/// reports, and lists the unreachable nodes in `silences`.
+/// status reports, and its `silences` lists the nodes that have not responded. Such a node is
+/// *heard by others* if a reachable node is still connected to it.
 pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<NodeId> {
     let responds = |id| heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
     let has_successor = |old: &NodeId| {

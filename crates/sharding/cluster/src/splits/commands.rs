@@ -1,8 +1,9 @@
-//! Records an operator's request to split one range in the system range (range 0).
+//! Records an operator's request to split a range (shard). The record goes into the system range
+//! (range 0), which stores the cluster's metadata.
 //!
-//! Any node can record it, and the planner of splits takes it from there. The request names the
-//! range's *epoch*, a number that increases with each split, so a retry cannot split the range
-//! twice.
+//! Any node can record it, and a background loop later *plans* the split by adding the new range to
+//! the record. The request names the range's *epoch*, a number that increases with each split, so a
+//! retry cannot split the range twice.
 //!
 //! The range that splits is the *parent*, and the new range its *child*. A range is *published*
 //! once range 0 lists it. A planned split is *void*, and is cancelled, if the parent's members
@@ -103,6 +104,7 @@ pub(super) fn record_request(
     let owner = owner.filter(|(record, _)| !record.value.creating && !record.value.dropping);
     let (record, keyspace) = owner.ok_or_else(unknown)?;
     let epoch = if epoch == 0 { range.epoch } else { epoch };
+    // The other causes are automatic: size, load, unused nodes, or a requested number of ranges.
     let cause = Cause::Manual.into();
     let requested = SplitRecord { epoch, cause, since_ms: now_ms, ..SplitRecord::default() };
     let mut transaction = Transaction::new(records);
@@ -116,6 +118,7 @@ pub(super) fn record_request(
             range.epoch
         )));
     }
+    // Another keyspace has taken this one's name, as in a restore, so it rejects all clients.
     if was_replaced(&record.value) {
         return Err(refused(format!(
             "keyspace {:?} has been replaced and is suspended",

@@ -7,8 +7,9 @@
 //! [`parent_step`] chooses the next step, and a step that fails is simply chosen again. What a
 //! leader remembers about a split is only a cache: the next leader asks the nodes again.
 //!
-//! A *range* is a shard. `Records` is this node's copy of the cluster's metadata, where the planner
-//! stores each planned split. `Hosted` is a replica on this node.
+//! A *range* is a shard. `Records` is this node's copy of the cluster's metadata, where the
+//! *planner*, which decides which ranges split, stores each planned split. `Hosted` is a replica on
+//! this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +79,10 @@ struct StepInput {
 
 /// Takes the steps of splits for the ranges that this node leads.
 pub(crate) struct SplitExecutor {
+    /// The node's shared services: its own state (`own`), its replicas (`registry`), and its copy
+    /// of the cluster's metadata (`system_range`).
     context: Arc<Context>,
+    /// Asks nodes to create the replicas of a child.
     creator: Arc<ReplicaCreator>,
     status: Arc<SplitStatus>,
 }

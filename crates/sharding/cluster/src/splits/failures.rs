@@ -1,9 +1,11 @@
 //! Tracks planned splits that did not happen, so that the planner backs off before it plans them
 //! again.
 //!
-//! A split has failed if its plan disappears while the range keeps its *epoch*, the number that
-//! each split increases. This state is derived from the node's copy of the system range (range 0),
-//! and is not stored. A node that has just started may therefore plan such a split early.
+//! A *split* divides a range (shard) in two. The *planner* writes a plan for it into the metadata,
+//! and the range's leader carries that out. A split has failed if its plan disappears while the
+//! range keeps its *epoch*, the number that each split increases. This state is derived from
+//! `Records`, the node's copy of the cluster's metadata, and is not stored. A node that has just
+//! started may therefore plan such a split early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use holdfast_runtime::Backoff;
 
 use crate::system_range::layout::Records;
 
-/// The pause after the first failure. Its usual cause is that the range's members changed first.
+/// The pause after the first failure. Its usual cause is that the range's Raft membership changed
+/// after the plan was made, which invalidates the plan.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The longest pause. Failures are forgotten this long after their pause has ended.
 const PAUSE_MAX: Duration = Duration::from_secs(600);

@@ -3,10 +3,15 @@
 //!
 //! It requests reports from the nodes only while a split is requested or planned, or after the
 //! reports that the planner of replica moves gathers anyway have shown a large or busy range. So it
-//! costs an idle cluster of small ranges nothing. If such a range turns out not to be due, the
-//! planner checks again a minute later, or when the cluster map changes.
+//! costs an idle cluster of small ranges nothing. If such a range turns out not to need a split,
+//! the planner checks again a minute later, or when the cluster map (the list of nodes and ranges)
+//! changes.
 //!
 //! Automatic splits happen in *rounds*: after one, a keyspace pauses for [`ROUND_PAUSE`].
+//!
+//! A split is *requested* by an operator, and *planned* once range 0 has the IDs for its new range.
+//! The range's leader then executes it. A split's record is *stale* if no leader will ever act on
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -94,7 +99,8 @@ impl SplitPlanner {
     }
 
     /// Whether this node leads range 0, as far as it knows, the cluster version allows splits, and
-    /// no disaster recovery is in progress. `recoveries()` is `None` during one.
+    /// no disaster recovery is in progress. `recoveries()` returns a counter of recoveries, or
+    /// `None` during one.
     fn is_planner(&self) -> bool {
         self.context.own.phase() == Phase::Serving
             && self.context.own.recoveries().is_some()

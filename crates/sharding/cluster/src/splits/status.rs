@@ -1,10 +1,12 @@
 //! The status of splits on this node: the list for operators, the reasons to wait, and statistics.
 //!
 //! A split is *requested* by an operator, *planned* once its new range (the child) has an ID, and
-//! *published* once the cluster map has both halves. It is *void* if it can never be applied.
+//! *published* once the cluster map has both halves. It is *void* if it can never be applied,
+//! because the range's members have changed first.
 //!
-//! The range that splits is the *parent*, and its *epoch* increases when it does. The *planner* of
-//! splits runs on the leader of range 0, which stores the cluster's metadata.
+//! A range is a shard, and `Hosted` is its replica on this node. The range that splits is the
+//! *parent*, and its *epoch* increases when it does. The *planner* of splits runs on the leader of
+//! range 0, which stores the cluster's metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +42,8 @@ pub struct SplitFigures {
 
 /// The splits in progress, and the reasons why others wait.
 pub struct SplitStatus {
+    /// The node's copies of range 0 (`system_range`) and of the cluster map, and its replicas
+    /// (`registry`).
     context: Arc<Context>,
     /// The reasons of the planner; empty on other nodes.
     waiting: Mutex<BTreeMap<RangeId, SplitWait>>,

@@ -1,11 +1,17 @@
 //! Builds the input of [`plan_splits`] from one copy of the system range (range 0), and from the
 //! node reports that were gathered after it.
 //!
-//! In `heard`, each node reports on its disk and on the ranges (shards) that it leads. A range's
-//! *span* is its arc of the hash ring, and its *epoch* increases with each split.
+//! `plan_splits` decides which ranges (shards) are divided in two, because of their size, their
+//! load or an operator's request.
 //!
-//! Range 0 stores the cluster's metadata (`Records`). Names that end in `_milli` are in
-//! thousandths. A *reactor* is a thread that runs replicas.
+//! Terms:
+//! * Range 0 stores the cluster's metadata (`Records`).
+//! * `heard` has each node's report on its disk and on the ranges that it leads.
+//! * A range's *span* is the interval of key hashes that it owns. Its *epoch* rises with each
+//!   split.
+//! * A keyspace is *unsettled* while it is created, rejects clients (`suspended`), or swaps names
+//!   with another. After `was_replaced`, it has lost its name, and stays suspended.
+//! * A *reactor* is a thread that runs replicas. Names that end in `_milli` are in thousandths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +85,8 @@ fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Ke
     keyspace.splits.may_split().then_some((settings.id, keyspace))
 }
 
-/// Converts the report about `range`. A node whose disk space is unknown counts as behind.
+/// Converts the report about `range`. The nodes that are `behind` have a voter that is disconnected
+/// or lags. A node whose disk space is unknown counts as one of them.
 fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Report {
     let is_unknown = |node: &NodeId| {
         heard.reports.get(node).is_none_or(|report| report.room_bytes == ROOM_UNKNOWN)
@@ -93,8 +100,8 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         stored_bytes: report.stored_bytes,
         behind: report.behind_node_ids.iter().copied().map(NodeId).chain(unknown).collect(),
         counting: range.replicas.iter().map(|replica| NodeId(replica.node_id)).find(is_counting),
-        // *Loose* keys are those that the split could separate from their lease, or from other keys
-        // of a transaction.
+        // The keys and locks that the split could separate from their lease, and whether it could
+        // separate keys that transactions have used together.
         loose_attachments: report.loose_attachments,
         has_loose_transactions: report.has_loose_transactions,
         // The share of one half of the split in a sample of keys, and in one of requests.

@@ -1,17 +1,20 @@
 //! The transactions on the system range (range 0) that plan, publish and cancel splits.
 //!
 //! A plan gives the *parent*, the range that splits, a *child* for the upper half of its span.
-//! Publishing puts both halves into the cluster map.
+//! Publishing puts both halves into the *cluster map*, the list of ranges by which nodes route
+//! requests. A *keyspace* is a named set of keys, which is divided into ranges.
 //!
 //! Each transaction is conditional on every record that it was derived from. So it is safe to build
 //! it from an old copy of range 0, on a node that no longer leads, and to send it repeatedly.
 //!
 //! Terms:
 //! * A *range* is a shard that owns a *span* of key hashes. Its *epoch* increases with each split.
-//! * `Records` is a copy of range 0. The *cluster's record* holds the next range and replica IDs.
+//! * Range 0 stores the cluster's metadata as *records*, and `Records` is a copy of it. The
+//!   *cluster's record* holds the next range and replica IDs.
 //! * `planned_on` is the log index of the parent's Raft membership for which the split is planned.
-//! * A split is *void* if it can never be applied. `condemn_child` marks the replicas of its child
-//!   as removed, and `void` also deletes its record.
+//! * A split is *void* if it can never be applied, as after a change of those members.
+//!   `condemn_child` marks the replicas of its child as removed, and `void` also deletes its
+//!   record.
 //! * `require` makes a transaction conditional on the revision of a record; 0 means that it is
 //!   absent.
 
@@ -85,7 +88,8 @@ fn plan_one(
     };
     one.put(layout::split_key(parent), revision_of(records.splits.get(&parent)), &record);
     one.require(layout::range_key(parent), known.revision);
-    // The parent must neither have differing replicas nor wait for data from a backup.
+    // These records exist if a consistency check has found that the parent's replicas differ, or if
+    // the parent has lost its data and waits for a restore.
     one.require(layout::divergence_key(parent), 0);
     one.require(layout::unfilled_key(parent), 0);
     Some(one)

@@ -3,8 +3,9 @@
 //! An absent field means what was true before the field existed: a node is active, a replica was
 //! there when its range began, and one that is marked as removed belonged to a dropped keyspace.
 //!
-//! A replica's `planned_on` and `removed_at` are log indexes of Raft memberships of its range: the
-//! one to which it may be added, and one that no longer has it.
+//! A replica's `planned_on` and `removed_at` are log indexes of Raft memberships of its range. The
+//! replica may be added only while the membership `planned_on` is current. `removed_at` is a
+//! membership without it, which proves that it has left.
 //!
 //! A *range* is a shard, and range 0 stores the cluster's metadata. `placement` is the crate that
 //! decides where replicas live. A *move* adds and removes replicas of one range, and `RangeRecords`
@@ -63,8 +64,8 @@ pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
     }
 }
 
-/// Returns the request rates of the ranges, summed over `parts`, with the number of reactor threads
-/// of each node.
+/// Returns the request rates of the ranges, summed over `parts`, with each node's number of
+/// reactors (the threads that run replicas).
 pub(crate) fn traffic(parts: &[&system::TrafficRecord]) -> Traffic {
     let mut traffic = Traffic::default();
     for part in parts {

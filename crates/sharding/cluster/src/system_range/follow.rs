@@ -1,7 +1,8 @@
 //! Keeps this node's copy of the system range (range 0) current: reads it once, then watches it.
 //!
-//! Range 0 stores the cluster's metadata. After each batch of changes, this module *publishes* to
-//! the rest of the node: the records, and the cluster map and the users that are derived from them.
+//! Range 0 stores the cluster's metadata. After each batch of changes, this module *publishes*
+//! three copies to the rest of the node: the decoded `Records`, the *cluster map* (the list of
+//! nodes, keyspaces and ranges), and the users. A *range* is a shard of a keyspace.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,8 +29,9 @@ use crate::own_node::OwnNode;
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of further changes applied before the map is published.
 const CHANGES_PER_MAP: usize = 4_096;
-/// Time per range for which changes of leaders are batched after a map was published. Building a
-/// map costs time for each range, so this keeps elections to a small share of a thread's time.
+/// After a map was published, changes of leaders are batched for this time multiplied by the number
+/// of ranges. Building a map costs time for each range, so this keeps elections to a small share of
+/// a thread's time.
 const BATCH_TIME_PER_RANGE: Duration = Duration::from_micros(200);
 /// Bound on that time, and so on the lag of the leaders in the map, which are only hints.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
@@ -111,7 +113,7 @@ impl Follower {
         range: RangeId,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        // A child has no record under its own ID until it is published.
+        // A child has no record under its own ID until its split has been reported to range 0.
         let newest = self.system_range.store()?.newest_revision(deadline).await?;
         let may_lack = |map: &ClusterMap| {
             map.revision < newest

@@ -27,12 +27,16 @@
 //! ```
 //! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
 //!
-//! The *head* has the authentication settings without the users and roles. A *published* copy is
-//! written by the range's leader. To *fill* a range is to restore its data from a backup, and a
-//! backup's *cut* is the consistent state that it copies.
+//! `sys/auth` either has all users and roles, or is a *head*: only the settings, with a separate
+//! key for each user, role and tenant. A *tenant* is an etcd keyspace with its own CA. The
+//! *published copy* of a range is its key hashes and members, as its leader last reported them. A
+//! *store id* identifies a node's data directory. To *fill* a range is to restore its data from a
+//! backup, and a backup's *cut* is the consistent state that it copies.
 //!
 //! A *range* is a shard, and *placement* decides which nodes hold its replicas. A *recovery*
-//! rebuilds ranges that have lost their majority. A *check* compares the replicas of a range.
+//! rebuilds ranges that have lost their majority. A *check* compares the data of a range's
+//! replicas, and records a *divergence* if they differ. The *evidence* of a removal is the log
+//! position of a membership without that replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //!
 //! The *cluster map* lists the nodes, keyspaces and shards. A `ControlLoop` is a background task:
 //! each time its `Trigger` fires, `persist` and then `step` run, and `step` returns the next
-//! trigger.
+//! trigger. `SystemDeps` has the node's files, its current map, and a thread pool for blocking
+//! calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::deps::SystemDeps;
 /// Shortest time between two writes of the copy on disk, and so its greatest lag.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a map as its file holds it: without the field that is only shown to clients.
+/// Returns a map as its file holds it: without the requested replication factor, which is only
+/// shown to clients.
 pub(crate) fn stored(map: &ClusterMap) -> MapResponse {
     let mut stored = MapResponse::from(map);
     for keyspace in &mut stored.keyspaces {

@@ -1,9 +1,10 @@
-//! The system range (range 0), which stores the cluster's metadata: its records, this node's copy
-//! of them, and reads and writes.
+//! The system range (range 0), the shard that stores the cluster's metadata: its records, this
+//! node's copy of them, and reads and writes.
 //!
 //! A *decision* is a transaction that allocates ids or changes the state of a node. Each one
 //! compares and rewrites the record `sys/cluster`, so of two concurrent decisions only one
-//! succeeds.
+//! succeeds. `Records` is the decoded content of range 0. The *cluster version* in it determines
+//! which features the nodes use.
 //!
 //! Range 0 is reached through the node's own gateway (request router), which in turn depends on
 //! this crate. [`SystemRange`] is the only holder of that back reference, and only `follow.rs`
@@ -141,7 +142,8 @@ impl SystemRange {
         transaction: Transaction,
         deadline: Deadline,
     ) -> Result<Option<u64>, ApiError> {
-        // A range 0 that a recovery has rebuilt may have lost IDs, until its counters are raised.
+        // A disaster recovery may rebuild range 0 from an old replica. Until it has raised the
+        // counters, a decision could allocate an ID a second time.
         if let Some(recovery) = self.own.unfinished_recovery() {
             return Err(ApiError::NotReady(recovery));
         }

@@ -1,8 +1,12 @@
-//! The owners of etcd keyspaces. An owner is a *tenant*, whose certificates give access only to its
-//! own keyspace.
+//! Records which tenant owns the data of each etcd keyspace.
 //!
-//! A keyspace without a recorded owner belongs to the tenant of its name, as in version 0.3.0. That
-//! is recorded as soon as the cluster version allows, and before the name or the tenant goes away.
+//! A *tenant* is a CA whose clients can access only the keyspace of the tenant's name. A name can
+//! be reused, so the keyspace also records its *owner*, a string that identifies one tenant
+//! (`Tenant::as_owner`). A later tenant of that name then does not get the data by accident.
+//!
+//! Version 0.3.0 recorded no owners. A keyspace without one has an *implied* owner, the tenant of
+//! its name. That owner is recorded as soon as the cluster version allows, and before the keyspace
+//! is renamed or the tenant is removed.
 //!
 //! `Records` is a decoded copy of the cluster's metadata, and `Versioned` is one record with the
 //! revision of its last write. A `Transaction` writes a record only if it still has that revision.

@@ -2,12 +2,13 @@
 //!
 //! A transaction is derived from one copy of range 0, and applies only if the records that it uses
 //! have not changed since. One that is committed as a *decision* also rewrites the cluster's own
-//! record, and so fails after any other decision.
+//! record. So of all decisions that are derived from the same copy, only the first applies.
 //!
 //! Range 0 stores the cluster's metadata as *records*, and `Records` is a decoded copy of all of
-//! them. The *cluster's own record* allocates the IDs of nodes, ranges (shards) and replicas. A
-//! `Decision` comes from the *planner* of replica moves: `Move` writes a planned move, `Withdraw`
-//! deletes one, and `Forget` deletes the record of a replica whose node was removed.
+//! them. The *cluster's own record* allocates the IDs of nodes, ranges (shards) and replicas. The
+//! type `Decision` is the change that the *planner* of replica moves wants:  `Move` writes a
+//! planned move, `Withdraw` deletes one, and `Forget` deletes the record of a replica whose node
+//! was removed. A *planned move* lists the replicas to add to a range and to remove from it.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, TxnStep};
@@ -71,7 +72,8 @@ impl Transaction {
     }
 
     /// Writes a planned move of replicas, and the records of `replicas`. With `pins`, the added
-    /// replicas are pinned: the planner does not move them to spread keyspaces or requests.
+    /// replicas are pinned: the planner does not move them to balance keyspaces or request load
+    /// over the nodes.
     fn put_move(
         &mut self,
         records: &Records,
@@ -124,6 +126,7 @@ pub(crate) fn transaction_for(records: &Records, decision: &Decision) -> Transac
 
 /// Returns the same for an operator's decision, whose new replicas are pinned.
 pub(crate) fn pinning_transaction_for(records: &Records, decision: &Decision) -> Transaction {
+    // Pins exist only from the cluster version that has such balancing.
     writes(records, decision, records.allows_spreading())
 }
 

@@ -12,12 +12,14 @@
 //!
 //! The migration copies users and roles to their own keys in several transactions. Its last step
 //! replaces the single record by the head. An interrupted migration therefore changes nothing that
-//! a reader sees, and any node can continue it. An import of users works in the same way, from a
-//! single record without users. A change of more records than one transaction holds is written as a
-//! single record, and migrated again.
+//! a reader sees, and any node can continue it. An import of users, as in a restore, works in the
+//! same way, from a single record without users. A change of more records than one transaction
+//! holds is written as a single record, and migrated again.
 //!
-//! The versions are cluster versions. A *tenant* is a CA whose clients can access one etcd
-//! keyspace. `Records` is a decoded copy of range 0.
+//! The *head* is the record `sys/auth` with `is_head` set, which has only the settings. The
+//! versions are cluster versions, which rise once all nodes are upgraded. A *tenant* is a CA whose
+//! clients can access one etcd keyspace. Range 0 stores the cluster's metadata, and `Records` is a
+//! decoded copy of it.
 //!
 //! Invariants:
 //! * Every write to these keys compares the revision of `sys/auth`, and every change of the users
@@ -116,8 +118,8 @@ impl Records {
         let users = std::mem::take(&mut next.users);
         let roles = std::mem::take(&mut next.roles);
         let tenants = std::mem::take(&mut next.tenants);
-        // Tokens from before the revision `tokens_from` are invalid. A change that invalidates all
-        // tokens raises this bound in the head instead of rewriting every user.
+        // Login tokens from before the revision `tokens_from` are invalid. A change that
+        // invalidates all tokens raises this bound in the head instead of rewriting every user.
         let tokens_from = users.iter().map(|user| user.tokens_from).min().unwrap_or_default();
         let users = users.iter().map(|user| (user.name.as_str(), user)).collect();
         let roles = roles.iter().map(|role| (role.name.as_str(), role)).collect();
@@ -140,7 +142,7 @@ fn set<T: Clone>(records: &mut Arc<BTreeMap<String, T>>, name: &str, record: Opt
     };
 }
 
-/// Returns the user that a record stands for under a head with this `tokens_from`.
+/// Returns `user` with its `tokens_from` raised to at least that of the head.
 fn bounded(user: &AuthUser, tokens_from: u64) -> AuthUser {
     AuthUser { tokens_from: user.tokens_from.max(tokens_from), ..user.clone() }
 }

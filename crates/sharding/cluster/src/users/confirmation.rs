@@ -1,7 +1,9 @@
 //! Periodically confirms with the system range (range 0) that this node's copy of the users is
 //! current.
 //!
-//! The loop runs only if the configuration limits how stale that copy may be.
+//! Range 0 stores the cluster's metadata, with the users in its `auth` record. `context.roles` is
+//! the copy with which this node authorizes requests. The loop runs only if the configuration
+//! limits how long that copy may be used without a confirmation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +34,7 @@ impl UserConfirmation {
 
     async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
         let requested_at = self.context.clock.monotonic();
+        // `current_users` reads range 0 linearizably, and `peek` returns the node's cached copy.
         let newest = revision_of(self.users.current_users(deadline).await?.auth.as_ref());
         if self.context.roles.are_known()
             && revision_of(self.context.system_range.peek().auth.as_ref()) >= newest
@@ -47,7 +50,7 @@ impl ControlLoop for UserConfirmation {
         Trigger::Now
     }
 
-    /// Confirms that this node knows the newest users, if they expire without that.
+    /// Makes one attempt, and returns when the next is due. Exits if there is no staleness limit.
     async fn step(&mut self) -> Trigger {
         let Some(staleness_max) = self.context.roles.staleness_max() else { return Trigger::Exit };
         let interval = staleness_max / CONFIRMATIONS;

@@ -4,9 +4,9 @@
 //! belonged to the tenant of the same name. Both steps become due after an upgrade.
 //!
 //! Range 0 is the shard with the cluster's metadata. A *tenant* is a group of etcd clients with a
-//! CA of its own, and an *owner* is a tenant's identity, which survives a change of that CA. This
-//! is a background loop, and `Trigger::Round` runs its next step in the node's next pass over such
-//! loops.
+//! CA of its own, and an *owner* is a tenant's identity, which survives a change of that CA. The
+//! node runs its background loops in periodic *rounds*, and `Trigger::Round` schedules a step for
+//! the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,7 @@ impl UserMigration {
     }
 
     async fn migrate(&self) -> Result<(), ApiError> {
+        // `records` is this node's copy of range 0, and its `auth` is the old single record.
         let (records, deadline) =
             (self.context.system_range.load(), Deadline::after(MIGRATION_MAX));
         // A single record without users may belong to an import that is in progress.
@@ -42,10 +43,12 @@ impl UserMigration {
         if has_users && self.users.allows_separate_users() {
             return self.users.separate_users(&records, deadline).await;
         }
+        // A transaction that stores the owners that are still only implied.
         let owners = records.writes_of_implied_owners();
         if !owners.is_empty() {
             // Run again soon: one transaction may not fit all owners.
             self.context.rounds.request_more();
+            // It applies only if the users are still as in `records`.
             self.users.write_with_users(&records, owners, deadline).await?;
         }
         Ok(())

@@ -1,13 +1,15 @@
 //! Reads, changes, imports and migrates the users of the cluster.
 //!
-//! The system range (range 0) stores the users. Every node watches it, and authorizes requests with
-//! its own copy, so no client request has to read range 0.
+//! The system range (range 0), the shard with the cluster's metadata, stores the users. Every node
+//! watches it, and authorizes requests with its own copy, so no client request has to read range 0.
 //!
 //! # Terms
 //!
-//! * Older cluster versions store all users in a *single record*.
-//! * Newer ones store *separate records* for users, roles and tenants. The key of the single record
-//!   then holds only the settings, and is called the *head*. `system_range/user_records.rs`
+//! * The *cluster version* determines which formats the nodes use. Older ones store all users in a
+//!   *single record*.
+//! * Newer ones store *separate records* for users, roles and tenants (etcd keyspaces with their
+//!   own CA). To *migrate* the users is to convert them to this format. The key of the single
+//!   record then holds only the settings, and is called the *head*. `system_range/user_records.rs`
 //!   describes both formats.
 //!
 //! # Example
@@ -69,8 +71,8 @@ impl Users {
 
     /// Waits, for a few seconds at most, until this node's users are as current as those of the
     /// nodes that it has contacted. Authentication may have been enabled while it was down, so its
-    /// own map might allow clients everything. It also cannot authenticate keys and tokens before
-    /// then.
+    /// cached *map* (the summary of range 0, with the flag `has_users`) might allow clients
+    /// everything. It also cannot authenticate API keys and tokens before then.
     ///
     /// `met` is the newest revision of a map that another node has reported.
     pub async fn know_users(&self, met: u64) {

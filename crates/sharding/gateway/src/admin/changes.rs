@@ -1,12 +1,12 @@
 //! Authorizes an administrative change of the cluster, a node, a range or a keyspace.
 //!
-//! Range 0 stores the cluster's metadata. An etcd keyspace can have its own users. A *tenant* is an
-//! etcd keyspace with its own CA, and is recorded as the keyspace's *owner*. A *suspended* keyspace
-//! rejects all clients, for example during a restore.
+//! A *range* is a shard of a keyspace, and range 0 stores the cluster's metadata. An etcd keyspace
+//! can have its own users. A *tenant* is an etcd keyspace with its own CA, and is recorded as the
+//! keyspace's *owner*. A *suspended* keyspace rejects all clients, for example during a restore.
 //!
 //! `authorizer.administer` requires an administrator of the cluster. `own_keyspace` checks that a
-//! name is valid and not that of the system keyspace. `require_backups` checks that all nodes have
-//! reached the cluster version with backups.
+//! name is valid and not that of the system keyspace. `require_backups` checks that the cluster is
+//! upgraded far enough to support backup and restore.
 
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 
@@ -47,8 +47,8 @@ pub(crate) enum Scope<'a> {
 
 impl AdminService {
     /// Checks that the node accepts a change of `scope` and that the caller may make it. `valid` is
-    /// the result of validating the request's other fields. It is returned only to a permitted
-    /// caller, except for a change of an existing keyspace.
+    /// the result of validating the request's other fields. Its error is reported after the
+    /// permission check, except for a change of an existing keyspace.
     pub(crate) async fn allow_change(
         &self,
         call: &Call,

@@ -1,4 +1,4 @@
-//! Counts the keys of a keyspace on demand, over all its ranges and from any node.
+//! Counts the keys of a keyspace on demand, over all its ranges (shards) and from any node.
 //!
 //! Each range is read in pages, called *parts* here, linearizably and at the revision of its first
 //! part. Nothing is kept between counts, so they add no cost to writes. The imported type [`Part`]
@@ -77,7 +77,7 @@ struct Cursor {
 }
 
 impl KeyCounter {
-    /// Streams the totals as they grow. Every part may take as long as `call` has left now.
+    /// Streams the totals as they grow. Each page may take as long as `call` has left now.
     pub(crate) fn count(
         self: &Arc<Self>,
         call: &Call,
@@ -115,6 +115,7 @@ impl KeyCounter {
     /// requires.
     fn allow(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
         self.authorizer.permit(who, Access::Observe)?;
+        // The client of a tenant is confined to its own keyspace, and *foreign* to all others.
         let is_seen = self.authorizer.sees(who, keyspace) && !who.is_foreign_to(keyspace);
         if is_seen { Ok(()) } else { Err(ApiError::PermissionDenied) }
     }

@@ -1,13 +1,14 @@
-//! Validates and authorizes the requests that coordinate backups, and passes them to `cluster`.
+//! Validates and authorizes the requests that coordinate backups, and passes them to the `cluster`
+//! crate, which executes them.
 //!
-//! A *cut* is a revision for each range, which together form a consistent state. A *mark* makes a
-//! range retain the data of that revision for a backup, and is kept under the name of a *holder*. A
-//! *schedule* describes recurring backups, and the process that takes them, its *runner*, *claims*
-//! it for a limited time.
+//! A *cut* is a revision for each range (shard), which together form a consistent state. A *mark*
+//! makes a range retain the data of that revision for a backup, and is kept under the name of its
+//! *holder*, a backup schedule. A *schedule* describes recurring backups, and the process that
+//! takes them, its *runner*, *claims* it for a limited time.
 //!
 //! Each request passes up to three checks: the node accepts requests (`admit`), the caller has the
-//! permission (`permit`, or `administer` for administrators), and all nodes have reached the
-//! cluster version with backups (`require_backups`).
+//! permission (`permit`, or `administer` for administrators), and all nodes have been upgraded to a
+//! version with backups (`require_backups`). A `Call` has the caller's identity and the deadline.
 
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::millis;
@@ -25,7 +26,8 @@ const KEYSPACES_MAX: usize = 1_024;
 const NAME_BYTES_MAX: usize = 64;
 /// Longest description of a runner, and longest name of a backup, bytes.
 const TEXT_BYTES_MAX: usize = 255;
-/// Longest text in a runner's status report (its store, a failure, or damage), bytes.
+/// Longest text in a runner's status report (the location of its backups, its last failure, or
+/// damage found in them), bytes.
 const REPORT_BYTES_MAX: usize = 1_024;
 /// Length of the ID of a runner, bytes.
 const RUNNER_ID_BYTES: usize = 16;

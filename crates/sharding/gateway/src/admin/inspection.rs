@@ -20,7 +20,7 @@ use crate::map_feed::MapUpdate;
 use crate::types::{ApiError, Call, Items, RequiredRole};
 
 impl AdminService {
-    /// Serves [`crate::api::Gateway::map`].
+    /// Returns this node's copy of the map, which may lag.
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity, self.topology.map.load())?;
         if map.cluster.0 == 0 {
@@ -31,7 +31,7 @@ impl AdminService {
         Ok(map)
     }
 
-    /// Serves [`crate::api::Gateway::current_map`].
+    /// Returns the map with every change that was acknowledged before the request.
     pub(crate) async fn current_map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         // A caller that may not see the map must not cause a read of range 0.
         self.map(call)?;
@@ -50,7 +50,7 @@ impl AdminService {
         Ok(Arc::new(part))
     }
 
-    /// Serves [`crate::api::Gateway::watch_map`].
+    /// Streams the map, and then each change: as a difference if `with_differences`, or else whole.
     pub(crate) fn watch_map(
         self: &Arc<Self>,
         call: &Call,
@@ -99,13 +99,13 @@ impl AdminService {
         until_error(maps.take_until(lost).chain(end)).boxed()
     }
 
-    /// Serves [`crate::api::Gateway::status`].
+    /// Returns the state of this node, its replicas and the peers that it reaches.
     pub(crate) fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
         self.authorizer.permit(&call.identity, Access::Observe)?;
         Ok(self.status_for(&call.identity, self.known_status()))
     }
 
-    /// Serves [`crate::api::Gateway::status_of`].
+    /// Fetches the status of `node` over the peer port; 0 stands for this node.
     pub(crate) async fn status_of(
         &self,
         call: &Call,
@@ -140,7 +140,7 @@ impl AdminService {
         status
     }
 
-    /// Serves [`crate::api::Gateway::known_status`].
+    /// Returns the unfiltered status of this node, without a permission check.
     pub(crate) fn known_status(&self) -> v1::StatusResponse {
         // The node's disk usage, and its counters since it started.
         let figures = self.observer.figures();

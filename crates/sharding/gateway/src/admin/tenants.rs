@@ -1,5 +1,10 @@
-//! Checks a *tenant*, an etcd keyspace with its own CA, against the cluster's version, nodes and
-//! keyspaces.
+//! Validates the requests that create or change a *tenant*: a hosted etcd cluster whose clients are
+//! certified by its own CA. Its data is in the *etcd keyspace* of the same name, a collection of
+//! keys that serves etcd's API.
+//!
+//! A tenant's *server names* are the host names under which its clients connect. The *cluster
+//! version* is raised at the end of an upgrade, and enables features. `topology` is this node's
+//! view of the nodes and keyspaces.
 
 use holdfast_model::KeyspaceKind;
 use holdfast_wire::v1::{PutTenant, Tenant};
@@ -31,6 +36,7 @@ impl AdminService {
                 "keyspace {:?} is not an etcd keyspace; choose another name for the tenant",
                 tenant.name
             ))),
+            // A dry run is accepted although the keyspace does not exist yet.
             Err(ApiError::UnknownKeyspace(_)) if put.validate_only => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,11 +1,13 @@
 //! Manages the users and roles of the cluster: login, changes, export and import.
 //!
-//! Range 0, the system range, stores them. The *rules of the cluster* are this node's copy.
+//! Range 0, the system range, stores them. The *rules of the cluster* are this node's copy of the
+//! users, the roles and the key that signs tokens. A `Call` has the caller's identity and deadline.
 //!
 //! The `authorizer` checks callers against those rules: `permit` checks one access, and
 //! `administer` requires an administrator of the cluster. A caller's *proof* is the kind of its
-//! credential, and it is *proven* while that credential is valid. A *tenant* is an etcd keyspace
-//! with its own CA. `NODE_USER` is the name under which nodes call each other.
+//! credential, such as a token or a certificate. The caller is *proven* while that credential is
+//! valid. A *tenant* is an etcd keyspace with its own CA. `NODE_USER` is the name under which nodes
+//! call each other.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -114,6 +116,8 @@ impl AdminService {
         async move {
             self.topology.local.admit()?;
             self.allow_admin_read(call, "list_users")?;
+            // The local rules may lag, so check the caller against the current users too. A refusal
+            // goes to the audit log.
             let record = self.cluster.users(call).await?;
             self.auditor.record_refusal(
                 call,
@@ -140,6 +144,7 @@ impl AdminService {
             && granted.backup
         {
             // An older node would drop the permission when it writes the role again.
+            // Fails unless the version of all nodes supports backups.
             self.topology.require_backups("the backup permission")?;
         }
         let password = match &change {

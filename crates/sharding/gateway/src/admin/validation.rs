@@ -1,9 +1,13 @@
 //! Validates the fields of administrative requests.
 //!
-//! A keyspace is sharded into *ranges*, each of which owns a *span* of key hashes. Its *owner* is
-//! the tenant whose CA gives access to it, and `disown` clears that. A *recovery* rebuilds the
-//! ranges that have lost their majority, and `without_survivor` says what to do with those that
-//! have no replica left.
+//! Terms:
+//! * A keyspace is sharded into *ranges*, each of which owns a *span* of key hashes.
+//! * Its `history` is the retention of old versions. `splits` says whether its ranges split never,
+//!   on request or automatically, and `range_bytes` is the size at which they do so automatically.
+//! * Its *owner* identifies the tenant (a group of clients with their own CA) whose data it holds.
+//!   `disown` clears that.
+//! * A *recovery* rebuilds the ranges that have lost their majority. `without_survivor` says what
+//!   to do with those that have no replica left.
 
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, Span, limits};
 use holdfast_wire::v1;

@@ -12,14 +12,17 @@ use crate::backup_messages::PageQuery;
 use crate::types::{ApiError, Call, RequiredRole};
 
 impl BackupService {
-    /// Serves [`crate::api::Gateway::etcd_auth_set`].
+    /// Returns all users and roles of `keyspace` to one of its administrators. Serves
+    /// [`crate::api::Gateway::etcd_auth_set`].
     pub(crate) async fn etcd_auth(
         &self,
         call: &Call,
         keyspace: &str,
     ) -> Result<v1::EtcdAuth, ApiError> {
+        // Checks that the caller may use the keyspace.
         self.admission.check_access(call, keyspace).await?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
+        // Checks the role at the leader if possible, since this node's users may be stale.
         self.admission.require_now(call, keyspace, RequiredRole::Administrator).await?;
         // The permission was checked by name. Fail if another keyspace has taken that name
         // meanwhile, since `range` would then not be the one that was checked.
@@ -32,6 +35,7 @@ impl BackupService {
         })?;
         // The caller is authorized by now, so read with the node's own identity.
         let system = Call { identity: Identity::system(), ..call.clone() };
+        // Reads from this node's replica if it has one, and otherwise from another node.
         let page = if self.topology.hosted(range).is_ok() {
             // Epoch 0 accepts the replica however often its range has split.
             let any = holdfast_model::RangeEpoch(0);

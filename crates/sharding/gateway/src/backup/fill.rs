@@ -1,11 +1,13 @@
-//! The commands with which a restore, a migration or a recovery *fills* a range with data.
+//! The commands that *fill* a range (shard) with data. They are used by a restore from a backup, a
+//! *migration* (a copy from etcd), and a *recovery* of a range that has lost its majority.
 //!
 //! 1. `Suspend` makes the range reject clients.
 //! 2. `Import` adds data. Its *cursor* records how far the import has got.
 //! 3. `Advance` raises the revision to a *floor*, above every revision that clients may have seen.
 //! 4. `Resume` admits clients again.
 //!
-//! An etcd keyspace is also *marked* as suspended in the cluster map, so that backups omit it.
+//! A keyspace that serves the etcd API is also *marked* as suspended in the cluster map (the list
+//! of nodes, keyspaces and ranges), so that backups omit it.
 
 use std::time::Duration;
 
@@ -131,7 +133,8 @@ impl BackupService {
     /// those always have one range, and are filled under their final name.
     ///
     /// Without the mark, backups of the cluster would include the partial copy of a migration. A
-    /// keyspace with data of its own must not get it, or its users would not prevent a drop.
+    /// keyspace with data of its own must not get it, because an administrator of the cluster could
+    /// then drop it without the permission of its own users.
     async fn mark_keyspace(
         &self,
         call: &Call,

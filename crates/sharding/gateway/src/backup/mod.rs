@@ -31,7 +31,8 @@ use crate::types::{ApiError, BackupPage, Call, ClusterAdmin};
 /// its response.
 pub(crate) const PAGES_MAX: usize = 16;
 
-/// Serves the requests of the service `Backup`, and the cluster's own commands for ranges.
+/// Serves the gRPC service `Backup`, and the commands that the cluster itself sends to ranges, for
+/// example to suspend them.
 pub(crate) struct BackupService {
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
@@ -45,8 +46,9 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
-    /// Serves [`crate::api::Gateway::backup_read`]. The replica decides which records the caller
-    /// may read, because an etcd keyspace can have its own users, which are stored in its replicas.
+    /// Returns a page of the key versions, leases or users of a range. The replica decides which
+    /// records the caller may read, because an etcd keyspace can have its own users, which are
+    /// stored in its replicas.
     pub(crate) async fn read(
         &self,
         call: &Call,
@@ -59,9 +61,9 @@ impl BackupService {
             return Err(system_range());
         }
         self.admission.check_access(call, &keyspace).await?;
-        // A read stores nothing, so it is enough that this node has reached the cluster version
-        // with backups. `require_backups` demands that of all nodes, which a node that restarts
-        // after a loss of nodes can no longer learn. Here it only produces the error.
+        // A read stores nothing, so only this node must have reached the cluster version (feature
+        // level) with backups. `require_backups` checks all nodes, which could fail forever after
+        // nodes were lost. So it is called only to produce the error.
         if self.topology.local.version() < BACKUPS_VERSION {
             self.topology.require_backups("reading a backup")?;
         }
@@ -70,12 +72,14 @@ impl BackupService {
         let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
         let page = self.router.read_page(call, &query).await?;
         backup_messages::check_sendable(&page)?;
-        // Reserve memory until the response is sent. `""`: it counts against no tenant's share.
+        // Reserve memory until the response is sent. The empty keyspace name charges it to no
+        // keyspace's share of that memory.
         let held = self.memory.hold_answer("", page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }
 
-    /// Returns the name of a keyspace. Range 0 is consulted if this node's map lacks it.
+    /// Returns the name of a keyspace. Range 0 is consulted if this node's cached list of keyspaces
+    /// lacks it.
     async fn keyspace(&self, call: &Call, id: KeyspaceId) -> Result<String, ApiError> {
         if let Some(name) = self.topology.keyspace_with_id(id) {
             return Ok(name);

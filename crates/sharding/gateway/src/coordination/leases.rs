@@ -5,7 +5,8 @@
 //! range. A request may have a *session*, with which the range recognizes a retry.
 //!
 //! A *range* is a shard, its *span* is its arc of the ring, and its *epoch* starts at 1 and
-//! increases with each split. To *draw* an ID is to choose one pseudo-randomly.
+//! increases with each split. To *draw* an ID is to choose one pseudo-randomly. A `Call` has the
+//! caller and the deadline of a request, and a `Locator` tells the router how to find the range.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -44,6 +45,8 @@ impl CoordinationService {
             // is rare.
             Err(error) => return Box::pin(self.earlier_grant(call, &request)).await?.ok_or(error),
         };
+        // The owner is recorded once all nodes support that, but not for the client of a tenant (an
+        // etcd keyspace with its own CA).
         let has_owner = self.topology.local.common_version() >= OWNERS_VERSION
             && call.identity.tenant().is_none();
         let owner = if has_owner { call.identity.name() } else { "" };
@@ -78,6 +81,7 @@ impl CoordinationService {
     ) -> Result<Option<ApiResponse<kv::LeaseOutcome>>, ApiError> {
         // Clients choose the range of the session by the empty key.
         let (keyspace, at) = (request.keyspace.as_str(), position(&request.key));
+        // The range may once have been the keyspace's only one: it still is, or it has split.
         let was_whole = self
             .topology
             .routes()

@@ -6,7 +6,9 @@
 //!
 //! A *range* is one shard. `read_in` reads it linearizably, and returns two responses if it has
 //! split meanwhile. `of_later_release` explains the error of an older node that does not know the
-//! query. `plain_header` is the header of a response that comes from no single range.
+//! query. `plain_header` is the header of a response that comes from no single range. A *part* is
+//! the result of one range, and its TTLs count from that range's replicated clock,
+//! `header.clock_ms`.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -32,7 +34,7 @@ const PART_LOCKS_MIN: usize = 16;
 const RANGES_AT_ONCE: usize = 16;
 
 impl CoordinationService {
-    /// Lists held locks; see [`crate::api::Lock::list`].
+    /// Lists up to `limit` held locks whose names have `prefix` and follow `after`.
     pub(crate) async fn lock_list(
         &self,
         call: &Call,
@@ -71,7 +73,7 @@ impl CoordinationService {
         Ok(ApiResponse { header: self.topology.plain_header(), value })
     }
 
-    /// Lists leases; see [`crate::api::Lease::remaining`].
+    /// Lists up to `limit` leases with IDs above `after`, and returns whether more may follow.
     pub(crate) async fn lease_list_of_all(
         &self,
         call: &Call,
@@ -86,7 +88,8 @@ impl CoordinationService {
 
         let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
         let (mut leases, mut more) = (Vec::new(), false);
-        // Ids are in the order of the ring, so the first ranges have the first leases.
+        // Ranges are ordered by the hashes that they own, and the upper bits of a lease's ID are
+        // such a hash. So the first ranges have the lowest IDs.
         for ranges in ranges.chunks(RANGES_AT_ONCE) {
             let reads =
                 ranges.iter().map(|range| self.router.read_in(call, keyspace, *range, &query));

@@ -1,13 +1,14 @@
 //! Acquires, renews, releases and reads locks. A lock is in the range (shard) that its name hashes
 //! to.
 //!
-//! The *owner* is a secret that identifies the client that holds a lock. It is stored with a
-//! *mark*, a hash of the user's name, and `shown` reveals it only to that user; see
-//! [`crate::lock_owners`].
-//!
-//! A *locator* is the address from which the router finds that range. A lock's *standing* says
-//! whether this owner holds it, waits for it, or neither. A `token` is a fencing token, which grows
-//! with every grant.
+//! Terms:
+//! * The *owner* is a secret with which the holder renews and releases a lock. It is stored with a
+//!   *mark*, a hash of the user's name. `shown` hides the secret from all other users; see
+//!   [`crate::lock_owners`].
+//! * A *locator* is the address from which the router finds the range: the keyspace, and the hash
+//!   (*position*) of the lock's name.
+//! * A lock's *standing* says whether this owner holds it, waits for it, or neither.
+//! * A `token` is a fencing token, which grows each time the lock is acquired.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -141,7 +142,7 @@ impl CoordinationService {
         }
     }
 
-    /// Returns the owner for a secret that no caller may see, because it is marked for no user.
+    /// Returns `secret` with the mark of a user that does not exist, so that it is shown to nobody.
     pub(crate) fn hidden_owner(&self, secret: Bytes) -> Bytes {
         self.stored_owner(secret, NOBODY)
     }

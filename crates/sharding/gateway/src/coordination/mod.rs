@@ -20,10 +20,15 @@ use crate::validation::Validator;
 pub(crate) struct CoordinationService {
     /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
+    /// Sends each operation to a replica of its range (shard), and retries it.
     pub router: Arc<Router>,
+    /// This node's view of the cluster: its nodes, keyspaces and ranges.
     pub topology: Arc<Topology>,
+    /// Checks the caller's permissions.
     pub authorizer: Arc<Authorizer>,
+    /// Checks requests against the size limits.
     pub validator: Arc<Validator>,
+    /// The memory budget that the node's large responses share.
     pub memory: Arc<ResponseMemory>,
     pub entropy: Arc<dyn Entropy>,
 }

@@ -1,8 +1,12 @@
-//! Opens, renews and closes *sessions*: the state with which a range recognizes a retried write.
+//! Opens, renews and closes *sessions*: a range's records of the results of a client's writes, by
+//! which it recognizes a retry.
 //!
 //! A *range* is a shard, which owns an interval of key hashes (*positions*). A `Locator` addresses
 //! it by its ID, or by positions that it must own. A *suspended* keyspace rejects clients, for
 //! example because a restore has replaced it.
+//!
+//! A `Call` is the caller's identity and deadline. `admission` checks that a keyspace (a named set
+//! of keys) or range exists and that the caller may use it. `authorizer` checks permissions.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;
@@ -13,7 +17,8 @@ use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, Call, Header, SessionFor, SessionOf, SessionSubject};
 
 impl CoordinationService {
-    /// Opens, keeps or closes a session, as `operation` says.
+    /// Opens, renews or closes a session, as `operation` says. Returns the time for which it may be
+    /// idle, in milliseconds.
     pub(crate) async fn session(
         &self,
         call: &Call,
@@ -23,8 +28,8 @@ impl CoordinationService {
         self.admission.check_access(call, &keyspace).await?;
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
         match self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await {
-            // Another keyspace has taken this name. `SessionExpired` makes the client look up the
-            // range of its key again.
+            // The range belongs to a suspended keyspace, whose name another one has taken.
+            // `SessionExpired` makes the client look up the range of its key again.
             Err(ApiError::UnknownRange(_)) if self.topology.is_of_suspended(range) => {
                 return Err(ApiError::SessionExpired);
             }
@@ -53,6 +58,7 @@ impl CoordinationService {
         }
         // The command does not contain the key or lease, so the range cannot check that it owns it.
         // `is_planned` makes the range reject the command if it has split since this lookup.
+        // `Together` addresses the one range that owns all positions from `low` to `high`.
         let at = subject.position();
         let locator =
             Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };

@@ -22,7 +22,9 @@ use crate::types::{ApiError, ApiResponse, Call, Password, RequiredRole};
 const DUMMY_REQUEST_MAX: Duration = Duration::from_millis(500);
 
 impl EtcdService {
-    /// Serves [`crate::api::Gateway::authenticate`].
+    /// Checks a user's password and returns a login token, for
+    /// [`crate::api::Gateway::authenticate`]. `call` has the connection's identity and the
+    /// deadline.
     pub(crate) async fn authenticate(
         &self,
         call: &Call,
@@ -40,6 +42,7 @@ impl EtcdService {
                 // existing keyspace without users queries its replica first, so a dummy query adds
                 // the same latency here.
                 Err(error) if error.is_about_caller() => {
+                    // The dummy query goes to the cluster's default etcd keyspace.
                     if let Ok(locator) = self.topology.etcd_range(ETCD_KEYSPACE) {
                         // Without a leader the query hangs, so half of the time is kept for the
                         // login.
@@ -77,7 +80,7 @@ impl EtcdService {
         }
     }
 
-    /// Issues a token for a user of the cluster to a client of etcd.
+    /// Checks the password of a cluster-wide user, and issues a token to the etcd client.
     async fn authenticate_in_cluster(
         &self,
         call: &Call,

@@ -1,6 +1,7 @@
 //! The requests that only *etcd keyspaces* have: reads with etcd's semantics, status and hashes.
 //!
-//! An etcd keyspace has exactly one range, so that one revision orders all its changes.
+//! A keyspace is a named collection of keys. An etcd keyspace serves etcd's API, and has exactly
+//! one range, so that one revision orders all its changes.
 //!
 //! A *range* is a shard, replicated by one Raft group. The `Topology` is this node's view of the
 //! cluster, and its `local` part has the node's own replicas. A *monotonic* read may use any
@@ -33,10 +34,13 @@ const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 pub(crate) struct EtcdService {
     /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
     pub jobs: Arc<TenantJobs>,
+    /// Checks that a caller may use a keyspace, and has a role there.
     pub admission: Arc<Admission>,
+    /// Sends a request to a replica that can serve it, and retries.
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
+    /// Checks requests against the size limits.
     pub validator: Arc<Validator>,
     pub disk: Arc<DiskReader>,
 }
@@ -52,6 +56,7 @@ impl EtcdService {
         let EtcdRead { keyspace, txn, read } = request;
         check_options(&read)?;
         self.authorizer.allow_etcd(call, &keyspace, &txn)?;
+        // `locator` is the address of the range, and `spec` the consistency that the read needs.
         let locator = self.topology.etcd_range(&keyspace)?;
         let spec = self.topology.spec(locator, &read, None);
         self.validator.validate(&call.identity, &kv::Command::single(txn.clone()))?;
@@ -62,7 +67,8 @@ impl EtcdService {
         }
     }
 
-    /// Serves [`crate::api::Gateway::keyspace_status`].
+    /// Returns the revision, alarms and usage of a keyspace, and whether it has a leader, as far as
+    /// this node knows.
     pub(crate) fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
         let map = self.topology.map.peek();
         let ranges = map.ranges_of(keyspace).unwrap_or_default();
@@ -86,7 +92,7 @@ impl EtcdService {
         }
     }
 
-    /// Serves [`crate::api::Gateway::keyspace_availability`].
+    /// Returns whether a keyspace of one range accepts writes, or why it does not.
     pub(crate) fn keyspace_availability(&self, keyspace: &str) -> holdfast_wire::v1::Availability {
         let only = match self.topology.map.peek().ranges_of(keyspace).as_deref() {
             Ok([range]) => Some(range.id),
@@ -95,7 +101,7 @@ impl EtcdService {
         only.map(|range| self.topology.local.availability(range)).unwrap_or_default()
     }
 
-    /// Serves [`crate::api::Gateway::history_hash`].
+    /// Returns the hash of all keys at `revision` in this node's replica, to compare replicas.
     pub(crate) async fn history_hash(
         &self,
         call: &Call,
@@ -118,7 +124,7 @@ impl EtcdService {
         Ok(ApiResponse { header: self.own_header(&replica), value })
     }
 
-    /// Serves [`crate::api::Gateway::defragment`].
+    /// Frees the disk space of compacted history in this node's replica, if it has one.
     pub(crate) async fn defragment(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         self.admission.require(call, keyspace, RequiredRole::Administrator).await?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;

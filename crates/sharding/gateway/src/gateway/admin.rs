@@ -1,5 +1,6 @@
 //! The methods of [`Gateway`] that inspect and change the cluster and its users.
 //!
+//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline.
 //! The *map* lists all nodes, keyspaces and ranges (shards), and is stored in range 0. A [`Change`]
 //! is any request that alters the cluster, and its [`Scope`] is its subject, which decides who may
 //! make it. `auditor.note…` and `audited` describe a request for the audit log. `recorded` writes
@@ -52,7 +53,7 @@ impl Gateway {
             Scope::Range(id) | Scope::Leader(id) => {
                 auditor.note_cluster(call, method, format_args!("range {id}"))
             }
-            // `Owner` clears the record of the tenant to which a keyspace belongs.
+            // `Owner` makes a keyspace forget which tenant (a client CA) its data belongs to.
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) | Scope::Owner(name) => {
                 auditor.note_keyspace(call, method, name)
             }
@@ -99,13 +100,14 @@ impl Gateway {
         self.services.admin.status_of(call, node).await
     }
 
-    /// Returns the unfiltered status of this node, for protocol adapters that build responses from
-    /// it.
+    /// Returns the status of this node without hiding the keyspaces that a caller may not see, for
+    /// the servers of client protocols that build their own responses from it.
     pub fn known_status(&self) -> v1::StatusResponse {
         self.services.admin.known_status()
     }
 
-    /// Returns the planned moves and the state of all nodes, as known to this node.
+    /// Returns the planned moves of replicas between nodes, and the state of all nodes, as known to
+    /// this node.
     pub fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
         self.services.admin.moves(call)
     }
@@ -138,7 +140,7 @@ impl Gateway {
         self.services.admin.state_hash(call, request).recorded(noted, done)
     }
 
-    /// Compares the replicas of a range: first the progress, last the result.
+    /// Compares the data of a range's replicas. Streams progress reports, and then the result.
     ///
     /// # Errors
     /// [`ApiError::NotLeader`]: another node leads the range.

@@ -1,13 +1,16 @@
-//! The methods of [`Gateway`] for backup and restore: reading a range in pages, and *filling* a
-//! range, which suspends it, imports data and resumes it.
+//! The backup and restore methods of [`Gateway`], which routes a node's requests to replicas.
 //!
-//! `auditor.note` describes a request for the audit log, as `Steps`. `recorded` writes the records
-//! when it completes, with a function that summarizes the response.
+//! A backup reads each *range* (shard) in pages. It addresses one by its *span*, the interval of
+//! key hashes (*positions*) that it owns. A restore *fills* a range in these steps:
+//! * *Suspend*: the range rejects all clients.
+//! * *Import*: it stores the data.
+//! * *Advance*: it raises its revision above all that clients may have seen.
+//! * *Resume*: it serves clients again.
 //!
-//! `Steps::Whole` is one audited step with a description of its target, and `Steps::Scoped` also
-//! has an interval of keys. `has_changed: true` records the outcome as OK, also for a read. To
-//! *advance* a suspended range (shard) is to raise its revision above all that clients may have
-//! seen.
+//! `auditor.note` prepares an audit record from `Steps`: `Whole` is one action with its audit
+//! class, name and target, and `Scoped` adds an interval of keys. `recorded` writes the record when
+//! the request completes, with the outcome that its last argument derives from the response. There,
+//! `has_changed: true` logs the outcome as OK, also for a read.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};

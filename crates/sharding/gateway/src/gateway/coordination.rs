@@ -3,10 +3,12 @@
 //! Most of them describe the request for the audit log (`note…`), pass it to
 //! [`crate::coordination`], and write the audit records when it completes (`recorded`).
 //!
-//! The `Gateway` is the node's request router. `done_at` gives a successful request the revision of
-//! its response in the audit record. `Steps::Whole` describes a request whose target is not a key,
-//! and its `Class` selects the audit level. A session belongs to one range (shard), and its
-//! `watermark` is the lowest sequence number that the client may still retry.
+//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline.
+//! `done_at` gives a successful request the revision of its response in the audit record, and
+//! `done_if` also records whether it changed anything. `Steps::Whole` describes a request whose
+//! target is not a key, and its `Class` (read, write, …) decides at which audit level it is
+//! recorded. A session belongs to one range (shard), and its `watermark` is the lowest sequence
+//! number that the client may still retry.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -42,7 +44,7 @@ impl types::Session for Gateway {
             .recorded(noted, done_at)
     }
 
-    /// Like `open`, but finds the range from a key or a lease.
+    /// Like `open`, but finds the range from the *position* (hash) of a key or a lease.
     fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
         let noted = self.shared.auditor.note(call, keyspace, || {

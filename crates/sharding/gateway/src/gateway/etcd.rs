@@ -1,13 +1,14 @@
-//! The methods of [`Gateway`] for *etcd keyspaces*, which have one range, follow etcd's semantics,
-//! and can have their own users.
+//! The etcd methods of [`Gateway`], which routes a node's requests to replicas. An *etcd keyspace*
+//! has one *range* (shard), follows etcd's semantics, and can have its own users.
 //!
-//! `auditor.note` describes a request for the audit log, and `recorded` writes the records when it
-//! completes. `measured` counts it in the keyspace's metrics.
+//! Most methods pass a request to a service, and add auditing and metrics:
+//! * `auditor.note` prepares the audit record from `Steps`: either the operations on keys, or one
+//!   action (`Whole`) with a name, a target, and a `Class` that selects its audit level.
+//! * `recorded` writes that record when the request completes. Its last argument (`done`,
+//!   `done_at`, `ran_read`, `logged_in`) derives the logged outcome from the response.
+//! * `measured` counts the request in the keyspace's metrics.
 //!
-//! `Steps` is that description: `Operations` lists operations on keys, and `Whole` is one action
-//! with its class, name and target. The last argument of `recorded` (`done`, `done_at`, `ran_read`,
-//! `logged_in`) derives the logged outcome from the response. The gateway routes a node's requests,
-//! a *range* is a shard, and a `Call` is the caller's identity with the deadline.
+//! A `Call` is the caller's identity and deadline, and a `Reply` is the future of a response.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -5,7 +5,8 @@
 //! `Steps`, the request's operations and keys. Its second argument (`done_at`, `ran`, `each_found`
 //! and so on) extracts the outcome for those records from the response.
 //!
-//! A *range* is a shard of a keyspace. A *session* is the state with which a range recognizes a
+//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline. A
+//! *range* is a shard of a keyspace. A *session* is the state with which a range recognizes a
 //! retried write.
 
 use std::collections::BTreeMap;
@@ -58,8 +59,9 @@ impl Gateway {
         let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
-        // A `DistantLease` may be in another range than its key. If the write fails with "lease not
-        // found" although the lease is live, `write_explained` replaces that error.
+        // A `DistantLease` hashes elsewhere than the key to attach, so the key's range may not have
+        // it. If the write fails with "lease not found" although the lease is live,
+        // `write_explained` returns an error with the real cause.
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write(call, request).boxed();
             return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);

@@ -1,4 +1,5 @@
-//! [`Gateway`], the entry point of the crate: it builds all services and offers them as one API.
+//! [`Gateway`], the part of a node that authorizes client requests and routes them to replicas. It
+//! builds all services and offers them as one API.
 //!
 //! Its users are the *adapters*, which each translate one client protocol. A method here describes
 //! its request for the audit log and passes it to a service. Outside of tests, no other module uses
@@ -86,6 +87,7 @@ pub(crate) struct Shared {
     timer: Arc<RequestTimer>,
     /// The request metrics of each keyspace.
     meter: Arc<Meter>,
+    /// Counts requests by key, to find the busiest keys.
     pub hot_keys: Arc<HotKeyCounter>,
     /// The memory budget for requests that are still being received.
     arrivals: Arrivals,
@@ -95,7 +97,7 @@ pub(crate) struct Shared {
     conflicts: Arc<ConflictQueue>,
     /// Prepared transactions whose outcome this node cannot learn.
     blocked: BlockedParts,
-    /// The event streams that equal watches share.
+    /// The event streams that watches with the same keyspace, keys and options share.
     sharing: Arc<Sharing>,
     /// One permit for each count of keys in progress.
     counts: Arc<Semaphore>,
@@ -107,11 +109,13 @@ pub(crate) struct Shared {
 
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
 pub(crate) struct Services {
+    /// Takes an operation to a replica that can serve it, and retries it until its deadline.
     pub router: Arc<Router>,
     /// Checks that a keyspace exists, and that the caller may use it.
     admission: Arc<Admission>,
     pub kv: Arc<KvService>,
     watches: Arc<WatchService>,
+    /// Serves leases, locks, and the sessions that deduplicate retried writes.
     pub coordination: CoordinationService,
     etcd: EtcdService,
     backup: BackupService,
@@ -121,7 +125,7 @@ pub(crate) struct Services {
 }
 
 impl Gateway {
-    /// A gateway of `parts`.
+    /// Builds a gateway from the dependencies that the node provides.
     pub fn new(parts: GatewayParts) -> Self {
         let shared = Shared::new(parts);
         let services = Services::new(&shared, shared.router());
@@ -129,7 +133,8 @@ impl Gateway {
     }
 
     /// Returns the same gateway for a server whose connections have a thread of their own. Reads
-    /// that arrive there together ask their replica once, which saves most switches of threads.
+    /// that arrive there together share one confirmation that their replica is up to date, which
+    /// saves most switches of threads.
     ///
     /// Each thread needs its own, because reads wait for the thread on which the first one arrived.
     #[must_use]

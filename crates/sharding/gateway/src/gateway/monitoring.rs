@@ -1,8 +1,8 @@
 //! The methods of [`Gateway`] that supply metrics and health probes, and check who may read them.
 //!
 //! A *tenant* is an etcd keyspace with its own CA, whose metrics are private. The cluster map
-//! records the tenant as the *owner* of its keyspace. A keyspace that has lost its tenant is an
-//! *orphan*.
+//! records the tenant as the *owner* of its keyspace. A keyspace is an *orphan* if the tenant that
+//! owns its data no longer exists.
 //!
 //! The *gateway* is the part of a node that routes requests to *ranges* (shards). In
 //! `shared.parts`, `local` is this node with its replicas, and `map` is its copy of the cluster
@@ -21,11 +21,12 @@ use crate::types::Call;
 
 impl Gateway {
     /// Returns a function that reports the last minute's load of the ranges with the given spans of
-    /// the hash ring: the number of sampled requests, and how evenly a split would divide them
-    /// ([`holdfast_model::smaller_half_milli`]).
+    /// the hash ring: the number of sampled requests, and how evenly a split would divide them (the
+    /// smaller half's share in thousandths; see [`holdfast_model::smaller_half_milli`]).
     pub fn range_requests(
         &self,
     ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
+        // `hot_keys` samples the keys of this node's requests.
         let counter = self.shared.hot_keys.clone();
         move |spans| counter.requests(spans)
     }
@@ -89,7 +90,7 @@ impl Gateway {
     }
 
     /// Whether `who` may see the metrics and problems of all keyspaces: it is a user of the
-    /// cluster, or there are neither tenants nor data of one.
+    /// cluster, or no tenant exists and no keyspace has an owner. A tenant's client never may.
     pub fn may_monitor_all(&self, who: &Identity) -> bool {
         let is_public = self.knows_tenants()
             && self.roles().tenants().is_empty()
@@ -120,7 +121,7 @@ impl Gateway {
 
     /// Whether this node has read the tenants, which are stored with the users.
     fn knows_tenants(&self) -> bool {
-        // A change is signaled only after its tenants are in place.
+        // `changes` counts the updates of that copy. It rises only after the tenants are stored.
         let has_read = self.roles().are_enabled() && *self.roles().changes().borrow() > 0;
         has_read || !self.shared.parts.map.peek().has_users
     }

@@ -4,10 +4,11 @@
 //! values existed at one moment; see [`super::snapshot`]. This needs no log entry and no lock.
 //!
 //! A transaction that meets repeated changes, or the limit on the size of results, falls back to
-//! two-phase commit. So only the state machine applies that limit.
+//! two-phase commit. So only the state machine, which runs that, reports the limit as an error.
 //!
-//! A *range* is a shard, and a [`Part`] is a range with its span of the hash ring. The *home* is
-//! the range of the first key. A *point* is the revision and time at which a range was read.
+//! A *range* is a shard, and a [`Part`] is a range with its *span*, the interval of key hashes
+//! (*positions*) that it owns. Of a key with a `{tag}`, only the tag is hashed. The *home* is the
+//! range of the first key. A *point* is the revision and time at which a range was read.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ struct Reads<'a> {
     keys: kv::KeySet,
     /// The position of the first key on the hash ring.
     home: u64,
-    /// Whether an interval without a hash tag (`{tag}`) is read in all ranges, or only in the home.
+    /// Whether a key interval is read in all ranges, or only in the home. It does not apply to an
+    /// interval within one `{tag}`, which one range has.
     reads_all_ranges: bool,
 }
 
@@ -69,6 +71,7 @@ impl KvService {
                 Err(error) => Err(error),
             };
             match result {
+                // A range has split, or has discarded the revision that was read. Try again.
                 Err(ApiError::Split { .. } | ApiError::Compacted { .. }) => {}
                 Err(error) if error.info().code() == ErrorCode::TooLarge => break,
                 result => return result,
@@ -110,6 +113,7 @@ impl KvService {
             };
             moment.entries.extend(found.into_iter().flatten().map(|one| (one.key.clone(), one)));
         }
+        // Round 2.
         Ok(self.confirm(call, keyspace, checks).await?.then_some(moment))
     }
 

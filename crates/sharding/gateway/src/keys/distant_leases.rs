@@ -1,8 +1,10 @@
 //! Explains why a key cannot be attached to a live lease: the two are too far apart on the ring.
 //!
 //! Keys and leases both have positions on the hash ring, which is divided among *ranges* (shards).
-//! A key can only use a lease of its own range. If ranges may split, both must also be in the same
-//! eighth of the ring. Keys with the same `{tag}` have the same position.
+//! A key can only use a lease of its own range. If ranges may split, the ring is also cut into
+//! eight equal arcs, and both must be in the same one, so that the first splits cannot separate
+//! them. If a key has a `{tag}` (a part in braces), only that is hashed. The upper bits of a
+//! lease's ID are its position.
 //!
 //! The key's range cannot distinguish a distant lease from an expired one. So this node looks the
 //! lease up after the write was rejected, and improves the error.
@@ -24,7 +26,7 @@ use crate::router::fan_out;
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, BatchWrite, Call, ItemWritten};
 
-/// Time limit of the lookup. Without a result, the refusal stays as it is.
+/// Time limit of the lookup. Without a result, the original error is returned.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 
 /// The leases of an operation that attaches a key to a lease at another position of the ring.

@@ -17,7 +17,8 @@ use crate::permissions::key_of;
 use crate::types::{ApiError, ApiResponse, Call, Header, Write};
 
 impl KvService {
-    /// Serves [`crate::api::Gateway::write_guarded`].
+    /// Executes a put, delete or increment only if `guard` holds. `call` has the caller and the
+    /// deadline, and `session` identifies the write for retries.
     pub(crate) async fn write_guarded(
         &self,
         call: &Call,
@@ -28,7 +29,8 @@ impl KvService {
         let key = key_of(&operation)?.clone();
         let returns_previous = matches!(&operation, kv::Operation::Put(put) if put.return_previous);
         let operation = transaction(guard.clone(), &key, operation).into();
-        // With a `range`, the write's condition fails if the key belongs to another range.
+        // `range` is the range in which the write's expected revision is valid. The condition fails
+        // unless the key is in that range, or in one that was split off from it.
         if let Some(range) = range {
             self.admission.check_access(call, &keyspace).await?;
             self.authorizer.allow_operation(call, &keyspace, &operation)?;

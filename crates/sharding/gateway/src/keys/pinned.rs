@@ -18,7 +18,8 @@ use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, Call, Write};
 
 impl KvService {
-    /// Serves [`crate::api::Gateway::write_in_range`].
+    /// Serves [`crate::api::Gateway::write_in_range`]: executes a write whose expected revision was
+    /// read in `range`. Its condition fails if the key's range does not continue that one.
     pub(crate) async fn write_in_range(
         &self,
         call: &Call,
@@ -28,7 +29,7 @@ impl KvService {
         let keyspace = keyspace.as_str();
         self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
-        // Rejects features that the cluster version lacks, and per-key TTLs in an etcd keyspace.
+        // Rejects features that not all nodes support yet, and per-key TTLs in an etcd keyspace.
         self.topology.fits_kind(keyspace, &operation)?;
         let key = key_of(&operation)?;
         if let Some(failed) = self.fails_outside(call, keyspace, key, range).await? {
@@ -58,7 +59,8 @@ impl KvService {
         self.validator.limits.key(key)?;
         let locator = Locator::Position { keyspace, position: position(key) };
         let continues = |now: RangeId| self.topology.continues(now, range);
-        // This node's map may lag, so only a read proves that the key is in another range.
+        // This node's routing table (`topology`) may lag, so only a read proves that the key is in
+        // another range.
         if self.topology.resolve(locator).is_ok_and(|target| continues(target.range)) {
             return Ok(None);
         }

@@ -6,6 +6,10 @@
 //! A key hashes to a *position*, which determines its range (shard). A `Locator` states which
 //! positions a read addresses, a `ReadSpec` has its options, and the router takes it to a replica.
 //! `held` is the reservation, which travels with the response.
+//!
+//! A `Call` has the caller's identity and the deadline, and `is_system` marks the cluster's own
+//! requests. `check_access` checks that the keyspace exists and that the caller may use it. A read
+//! with `is_admitted` has already passed the keyspace's rate limit.
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
@@ -41,8 +45,8 @@ impl KvService {
         let locator = Locator::Position { keyspace: &request.keyspace, position };
         let mut spec = self.topology.spec(locator, &request.read, at_revision(request.revision));
         let query = Query::Get(request.key);
-        // As on an etcd member, such a read returns nothing older than this node has returned
-        // before.
+        // A follower read may be stale. In an etcd keyspace, as on an etcd member, it must still
+        // return nothing older than this node has returned before.
         let is_monotonic =
             spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
         let mut reservation = None::<ResponseReservation>;
@@ -74,7 +78,7 @@ impl KvService {
                 });
             }
             drop(entry);
-            // In a box, because this is rare.
+            // The future is boxed to keep this one small, because this case is rare.
             reservation =
                 Some(Box::pin(self.memory.reserve_read(&request.keyspace, call.deadline)).await?);
             // The second read must not be rejected by the keyspace's rate limit.
@@ -121,6 +125,7 @@ impl KvService {
                     Some(reserved) => Some(reserved.keep(size_budget.used())),
                     None => size_budget.held(),
                 };
+                // The first result carries the reservation of the whole batch.
                 if let Some(first) = value.iter_mut().flatten().next() {
                     first.held = held;
                 }

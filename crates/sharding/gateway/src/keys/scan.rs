@@ -9,8 +9,10 @@
 //! and range 1 was read at revision 40, any node can continue after `m` at revision 40, until that
 //! history is compacted.
 //!
-//! `timer` records latencies and slow requests, and `meter` the metrics of each keyspace. A
-//! `Source` is what a merge needs to read from the ranges.
+//! `timer` records latencies and slow requests, and `meter` the metrics of each keyspace.
+//! `admission` checks that a keyspace or range exists and that the caller may use it, and
+//! `authorizer` checks the permissions for keys. A `Call` is the caller's identity and deadline,
+//! and a `Source` is the router and timer with which a merge reads.
 
 use std::sync::Arc;
 
@@ -36,7 +38,8 @@ use crate::validation::check_options;
 use crate::watch::fingerprint_of_prefix;
 
 impl KvService {
-    /// Serves [`crate::api::Gateway::scan`].
+    /// Returns the pages of a scan, for [`crate::api::Gateway::scan`]. Each page gets the full time
+    /// limit of the call.
     pub(crate) fn pages(self: &Arc<Self>, call: &Call, request: Scan) -> Items<ScanPage> {
         let service = self.clone();
         let call = call.clone();
@@ -119,7 +122,7 @@ struct Paging {
     merge: Merge,
     /// A hash of the request, which ties resume tokens to it.
     fingerprint: u64,
-    /// Whether tokens use the shorter encoding of version 2.
+    /// Whether tokens use their second, shorter format.
     has_compact_tokens: bool,
     /// Whether no page has been returned yet.
     is_first: bool,
@@ -139,13 +142,14 @@ impl Paging {
         if request.page_keys == 0 {
             request.page_keys = keys_max;
         }
+        // The client has restricted the scan to one range.
         if request.range.0 != 0 {
             let (keyspace, range) = (&request.keyspace, request.range);
             service.admission.find_range(call, keyspace, range, ApiError::Invalid).await?;
         }
         let (fingerprint, token) = token_of(service, &request, &interval)?;
-        // If the prefix contains a whole `{tag}`, all its keys hash to `at`, and one range has
-        // them.
+        // Only the `{tag}` of a key is hashed. If the prefix contains a whole one, all its keys
+        // hash to `at`, and one range has them.
         let (keyspace, at) = (&request.keyspace, position_of_prefix(&request.prefix));
         let ranges = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
         // With a delimiter, keys with a common prefix are listed as one entry, like a directory.

@@ -1,10 +1,11 @@
 //! Finds *read points* (a revision and a time for each range, or shard) that together show one
 //! moment.
 //!
-//! Round 1 reads every range and pins its point. Round 2 begins when round 1 is complete, and
-//! checks linearizably in every range whether the keys have changed since. If none has, the points
-//! show the moment between the rounds. A transaction that committed before that moment has either
-//! finished in a range, or holds a *claim* (a lock) there, for which round 2 waits.
+//! Round 1 reads every range and *pins* its point: all later pages are read there. Round 2 begins
+//! when round 1 is complete, and checks linearizably in every range whether the keys have changed
+//! since. If none has, the points show the moment between the rounds. A transaction that committed
+//! before that moment has either finished in a range, or holds a *claim* (a lock) there, for which
+//! round 2 waits.
 //!
 //! A scan whose keys keep changing uses a *cut* instead: consistent points that the cluster obtains
 //! by briefly holding back the commands of all ranges.
@@ -93,7 +94,8 @@ impl KvService {
         if merge.cursors.len() == 1 {
             return Ok(true);
         }
-        // Once this node has reached the cluster version, all nodes can serve the second round.
+        // The cluster version is raised only after all nodes were upgraded. So once this node has
+        // reached this one, all nodes can serve the second round.
         if self.topology.local.version() < TRANSACTIONS_VERSION {
             let what = "a snapshot scan of several ranges";
             self.topology.require_version(TRANSACTIONS_VERSION, what)?;

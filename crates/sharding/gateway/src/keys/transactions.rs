@@ -34,9 +34,10 @@ impl KvService {
         if self.topology.local.version() < TRANSACTIONS_VERSION {
             return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
         }
-        // The section of the hash ring that holds all keys. It is first tried as a single range.
+        // The `extent` is the arc of the ring that holds all keys. The transaction is first sent as
+        // if one range owned all of it.
         let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
-        // Routing to that section fails with a split error if it lies in several ranges.
+        // Routing to that arc fails with a split error if it lies in several ranges.
         let locator = extent.together(keyspace);
         let is_apart = || self.topology.resolve(locator).is_err_and(|error| error.is_split());
         match self.router.execute_operation(call, locator, session, txn.clone()).await {
@@ -56,11 +57,13 @@ impl KvService {
         home: u64,
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
-        // Refuses the forms that cannot be divided among ranges. No public API has them.
+        // Refuses nested transactions and compares of intervals, which cannot be divided among
+        // ranges. No public API has them.
         check_flat(txn)?;
         // A retry in a session must return the same results, and only two-phase commit stores them.
         if session.is_none() {
             // A direct request must not be forwarded, so this node has to lead the range of `home`.
+            // `term_of` fails if it does not.
             if call.direct {
                 let target =
                     self.topology.resolve(Locator::Position { keyspace, position: home })?;

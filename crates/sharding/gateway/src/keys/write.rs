@@ -3,8 +3,13 @@
 //! The last two send a command to each range that is involved, and are not atomic across ranges.
 //!
 //! Keys are hashed to a *position*, which determines their *range* (shard). A `Locator` addresses a
-//! range, and a `Part` is one range's share of a request. A *session* lets a range recognize a
-//! retried write. `fan_out` runs requests concurrently, and `sum_up` combines their responses.
+//! range, and a `Part` is one range's share of a request. A *session* is a client's ID and sequence
+//! numbers, by which a range recognizes a retried write. `fan_out` runs requests concurrently, and
+//! `sum_up` combines their responses.
+//!
+//! In `KvService`, `admission` checks that the caller may use the keyspace, `authorizer` checks its
+//! permissions for the keys, and `validator` checks sizes. `topology` is this node's view of the
+//! cluster, and `router` sends a command to its range.
 
 use std::time::Duration;
 
@@ -31,8 +36,8 @@ use crate::types::{
     ReadLevel, Write,
 };
 
-/// Maximum number of rounds of a batch, besides those in which a split has rejected only some
-/// items.
+/// Maximum number of rounds in which a batch sends its remaining writes, besides those in which a
+/// split has rejected only some items.
 const BATCH_ROUNDS_MAX: usize = 3;
 /// Maximum number of ranges that a batch writes concurrently if its writes may return entries, such
 /// as previous values. Each range may return enough to fill the whole response.
@@ -55,7 +60,8 @@ impl KvService {
         self.admission.check_access(call, &request.keyspace).await?;
         let Write { keyspace, operation, session } = request;
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
-        // Rejects operations that would leave gaps in the revisions of an etcd keyspace.
+        // Rejects features that the cluster is too old for, and per-key TTLs in a keyspace of the
+        // etcd API, where they would leave gaps in the revisions.
         self.topology.fits_kind(&keyspace, &operation)?;
         let locator = match &operation {
             // In a box, so that the state of a put stays small.

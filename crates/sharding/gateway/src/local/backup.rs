@@ -1,7 +1,8 @@
 //! Backup and restore on a replica of this node.
 //!
 //! A backup reads a range in *pages*. A restore *fills* a range: it suspends the range so that
-//! clients are rejected, imports the data, advances the revision, and resumes the range.
+//! clients are rejected, imports the data, *advances* (raises) the revision so that none is used
+//! twice, and resumes the range.
 //!
 //! A *range* is a shard, and `Executor` runs requests on this node's replicas. A *kept mark*
 //! retains a range's history from one revision on for a backup, even below the compacted revision.
@@ -46,8 +47,9 @@ impl Executor {
         await_epoch(replica, planned, deadline).await;
         let epoch = check_epoch(replica, planned)?;
         let access = self.authorizer.allow_page(replica, who, query)?;
-        // A caller without the backup permission reads only history, under the keyspace's rate
-        // limit.
+        // A caller without the backup permission gets `History`: only the versions that any client
+        // can still read, under the keyspace's rate limit (`budget`). `Everything` includes the
+        // versions that only kept marks retain.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
         let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
         // Backups get a smaller share of their rate while the node's writes are slow.
@@ -113,6 +115,7 @@ impl Executor {
                 return Err(ApiError::FailedPrecondition(text.into()));
             }
         }
+        // Proposes the command to Raft. Only lease renewals are batched with others instead.
         self.propose_or_renew(replica, who, command, deadline).await
     }
 

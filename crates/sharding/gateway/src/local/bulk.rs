@@ -1,9 +1,11 @@
-//! *Bulk transactions*: etcd transactions that exceed the default limit on deleted keys.
+//! *Bulk transactions*: etcd transactions that delete more than the default limit of 100,000 keys.
+//! An operator can raise that limit for a keyspace.
 //!
 //! Replicas apply them on a few dedicated *bulk threads*. Every transaction is first proposed with
 //! the default limit. If the state machine rejects it, which changes nothing, the leader proposes
 //! it again with the limit of the keyspace. So replicas take the limit from the log and not from
-//! their cluster maps, and only transactions that need a bulk thread wait for one.
+//! their cached cluster metadata, which may differ, and only transactions that need a bulk thread
+//! wait for one.
 //!
 //! A *range* is a shard, and `Executor` runs operations on this node's replicas. A range's
 //! `apply_version` is the version of the state machine's rules that all of its replicas follow.

@@ -1,8 +1,9 @@
 //! Makes reads wait for the *claims* on their keys.
 //!
-//! A claim is the lock that a transaction across ranges holds between its vote and its completion.
-//! The transaction may already have committed in another range, so a read of the newest state must
-//! wait for it. Follower reads and reads at a fixed *point* (a revision and a time) do not wait.
+//! A claim is the lock that a transaction across ranges holds on a key in two-phase commit, from
+//! its prepare until it is committed or aborted there. The transaction may already have committed
+//! in another range, so a read of the newest state must wait for it. Follower reads and reads at a
+//! fixed *point* (a revision and a time) do not wait.
 //!
 //! A *range* is a shard, and the `Executor` runs requests on this node's replicas. A `ReadSpec` has
 //! the options of a read, such as its consistency level. `Claims::reading` takes the keys and the
@@ -38,8 +39,8 @@ impl Executor {
             Query::GetMany(keys) => Claims::reading(keys, &[]),
             Query::Scan(scan) => Claims::reading(&[], &[(scan.start.clone(), scan.end.clone())]),
             Query::Unchanged(check) => Claims::reading(&check.keys.keys, &check.keys.intervals),
-            // The claims of a revocation, which also conflict with a transaction that only detaches
-            // a key from the lease.
+            // A read of a lease waits for the same claims as revoking it would. Those include the
+            // claim of a transaction that only detaches a key from the lease.
             Query::Lease { id, .. } => Claims::of(&LeaseRevoke { id: id.0 }.into()),
             _ => Claims::reading(&[], &[]),
         };

@@ -1,13 +1,13 @@
 //! Serves requests during the *cut-over* of a migration from etcd, when clients switch to the copy.
 //!
-//! The copy is a keyspace that is *suspended*, so it normally rejects all clients. But clients
-//! arrive before it is resumed, and some give up at the first error. So during the cut-over they
-//! can log in, and their reads and writes wait. While etcd is shutting down, they can also renew
-//! leases.
+//! The copy is the keyspace (named set of keys) into which etcd's data is imported. It is
+//! *suspended*, and normally rejects all clients, until the migration *resumes* it. But clients
+//! arrive before that, and some give up at the first error. So during the cut-over they can log in,
+//! and their reads and writes wait. While etcd is shutting down, they can also renew leases.
 //!
 //! An etcd keyspace has one *range* (Raft group), whose replicated clock is *range time*. The
 //! `Executor` runs operations on this node's replicas, and `Proposed` is the result of a command. A
-//! `Switch` describes a cut-over in progress.
+//! `Switch` exists during a cut-over, and has the time until which leases can be renewed.
 
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ impl Executor {
         command: &mut kv::Command,
         deadline: Deadline,
     ) -> Result<Option<Proposed>, ApiError> {
+        // The leases that the command renews; `None` for any other command.
         let leases = renewals_of(command);
         wait(replica, deadline, || leases.is_some() && renews(replica)).await;
         if let Some(leases) = leases.filter(|_| renews(replica)) {
@@ -52,7 +53,7 @@ impl Executor {
         if replica.reader().is_suspended() { Err(ApiError::Suspended) } else { Ok(None) }
     }
 
-    /// Confirms renewals without storing them: the resume gives every lease a full TTL.
+    /// Confirms renewals without storing them: resuming the keyspace gives every lease a full TTL.
     async fn confirm(
         &self,
         replica: &Replica,
@@ -87,6 +88,7 @@ pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
 pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl Fn() -> bool) {
     let until = Deadline::after(deadline.remaining() / 4 * 3);
     while switch(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
+        // `during` attributes the time to this stage in the log of slow requests.
         during(Stage::Admission, sleep(RECHECK_PAUSE)).await;
     }
 }
@@ -96,7 +98,8 @@ fn renews(replica: &Replica) -> bool {
     switch(replica).is_some_and(|switch| replica.range_time_ms() < switch.renews_until_ms)
 }
 
-/// Returns the cut-over in progress, which the migration records in the range's import cursor.
+/// Returns the cut-over in progress, which the migration records in the *import cursor*, the
+/// progress record that it stores in the range.
 fn switch(replica: &Replica) -> Option<Switch> {
     Switch::of(&replica.reader().import_cursor())
 }

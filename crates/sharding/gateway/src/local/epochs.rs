@@ -1,9 +1,9 @@
 //! Checks that a replica serves a request only at the epoch that it was planned for.
 //!
 //! A *range* is a shard. Its *epoch* increases when it splits, and a new *child* range takes its
-//! upper half. A request for an interval is *planned* for the ranges that the cluster map shows. At
-//! a later epoch, the response would lack the upper half. At an earlier one, it would include keys
-//! that the request also gets from the child.
+//! upper half. A request for an interval is *planned* for the ranges and epochs in the cluster map,
+//! this node's cached list of ranges. At a later epoch, the response would lack the upper half. At
+//! an earlier one, it would include keys that the request also gets from the child.
 
 use std::time::Duration;
 
@@ -55,8 +55,9 @@ pub(crate) fn compare_epochs(
     Ok(())
 }
 
-/// Returns the epoch to write into a command, or 0 for none. It is used while this node's cluster
-/// version (the feature level of the cluster) does not allow splits.
+/// Returns the epoch that a command carries into the Raft log, where replicas compare it with their
+/// own; 0 for no comparison. This function is only needed while this node's cluster version (the
+/// feature level of the cluster) does not allow splits.
 pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
     let config = replica.reader().range_config();
     let applied = config.map(|config| (config.epoch, config.apply_version));

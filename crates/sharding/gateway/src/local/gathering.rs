@@ -4,7 +4,8 @@
 //! another thread than the replica, the request and the response each cost a system call, and
 //! usually a context switch. An idle replica also starts a confirmation round at once for the first
 //! read, while the next ones are still being decoded. So a server whose connections have their own
-//! thread *gathers* its reads here, and requests one confirmation for all of them.
+//! thread *gathers* its reads here, and requests one confirmation for all of them. A *range* is a
+//! shard, and a read's *level* is its consistency, such as linearizable.
 //!
 //! Invariants:
 //! * The confirmation is requested after the last read has arrived. Later reads form a new batch.
@@ -39,7 +40,8 @@ const ALONE_MIN: Duration = Duration::from_millis(100);
 /// A replica's confirmation that a read may proceed, or its error.
 pub(super) type Confirmation = Result<ReadView, ReadError>;
 
-/// The result for a batch of reads, with its latency by stage.
+/// The result for a batch of reads, with the time spent in each kind of wait (*stage*), such as
+/// replication or apply.
 pub(super) type BatchResult = (Confirmation, StageTimes);
 
 /// Identifies the reads that can share a confirmation: those of one range at one level.

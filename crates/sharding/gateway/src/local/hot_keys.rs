@@ -1,10 +1,13 @@
 //! Counts a sample of requests by key at the replica that served them, to report *hot keys*.
 //!
 //! Every client operation on keys passes here once, whichever protocol and node it arrived through.
-//! Leases and locks are not keys, and count only towards the load by which ranges split. Sessions
-//! and the cluster's own work do not count.
+//! Leases and locks are not keys. They count only towards the load of their *range* (shard), which
+//! decides when it splits. The cluster's own work does not count, and neither do requests that
+//! manage *sessions*, the state with which a range deduplicates retries.
 //!
-//! A `Touch` is the kind of an access. `is_sampled` decides whether the next one is counted.
+//! A *command* is a write with one or more *items* (operations), and a *query* is a read. A `Touch`
+//! is the kind of an access, such as a read. `is_sampled` decides whether the next one is counted.
+//! A *position* is the hash by which a key, lock or lease is assigned to a range.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Detects that a replica of this node has had no leader for a while, which ends streams and waits.
+//! Detects that the range (shard) of a replica on this node has had no Raft leader for a while. The
+//! watches and other waiting requests that the replica serves then fail instead of hanging.
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@
 //!
 //! A *range* is a shard. The `Executor` runs operations on this node's replicas, and `Proposed` is
 //! the result of an executed command, with one outcome for each of its operations (*items*). A
-//! grant's `token` is its fencing token, the revision at which it was granted.
+//! grant's `token` is its fencing token, the revision at which it was granted. Expiry times refer
+//! to the range's replicated clock, `clock_ms`.
 
 use std::time::Duration;
 
@@ -43,8 +44,8 @@ pub(crate) fn step_of(deadline: Deadline) -> Deadline {
 }
 
 impl Executor {
-    /// Acquires a lock on a local replica, waiting for the grant. Sets `is_queued` if a queue entry
-    /// may remain after an error.
+    /// Acquires a lock on a local replica, waiting for the grant. `who` is the caller. Sets
+    /// `is_queued` if a queue entry may remain after an error.
     pub(crate) async fn acquire_here(
         &self,
         replica: &Replica,
@@ -65,8 +66,8 @@ impl Executor {
         let mut roles = self.authorizer.roles.changes();
         loop {
             let name = acquire.name.clone();
-            // The owner is a secret followed by a hash of the user's name. Only the secret is
-            // compared.
+            // The lock's owner ID is the client's secret followed by a hash of the user's name. A
+            // grant is matched to this waiter by the secret alone.
             let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
             let grant = replica.wait_for_grant(name, secret).map_err(|error| match error {
                 WatchError::TooMany { .. } => ApiError::Overloaded {
@@ -93,8 +94,8 @@ impl Executor {
             entry.kept = true;
             *is_queued = true;
             match ended? {
-                // This replica's data differs from the others', so the lock is requested again to
-                // find out whether it was really granted.
+                // A consistency check has found that this replica's data differs from the others',
+                // so the lock is requested again to find out whether it was really granted.
                 Ended::Granted(_) if replica.is_distrusted() => {}
                 Ended::Granted(grant) => {
                     let clock_ms = replica.reader().point().clock_ms;
@@ -129,7 +130,7 @@ fn is_waiting(proposed: &Proposed) -> bool {
     matches!(proposed.items.first(), Some(Ok(kv::Outcome::Lock(lock))) if waiting(lock))
 }
 
-/// Returns the response for a waiter that was granted the lock, with the applied clock at that
+/// Returns the response for a waiter that was granted the lock, with the range's clock at that
 /// time. The clock at which it joined the queue would add its wait to the remaining time.
 fn granted(
     proposed: Proposed,

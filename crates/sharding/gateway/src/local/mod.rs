@@ -55,14 +55,15 @@ pub(crate) struct Executor {
     rates: Arc<RateLimiter>,
     /// Throttles the reads of backups.
     pace: Arc<Pace>,
-    /// Queues the transactions that delete very many keys.
+    /// Queues the etcd transactions that exceed the default limit on deleted keys.
     bulk: Arc<BulkQueue>,
     clock: Arc<dyn Clock>,
+    /// Samples requests to find the most used keys.
     hot_keys: Arc<HotKeyCounter>,
     /// Receives the measurements for the metrics.
     observer: Arc<dyn Observer>,
-    /// The batches of reads that share one check that their replica is up to date; `None` if reads
-    /// are not batched.
+    /// Groups reads that arrive together, so that one check that their replica is up to date serves
+    /// all of them; `None` if reads are not batched.
     gatherings: Option<Arc<Gatherings<BatchResult>>>,
 }
 

@@ -1,7 +1,8 @@
 //! Throttles the pages that a node reads for backups, so that clients keep most of its disk.
 //!
-//! The size of a page is known only once it has been read. So a page is charged to a token bucket
-//! afterwards, and the next one waits until that debt is paid. Idle time earns no credit.
+//! A *page* is the batch of records that one backup request returns. Its size is known only once it
+//! has been read. So a page is charged to a token bucket afterwards, and the next one waits until
+//! that debt is paid. Idle time earns no credit.
 //!
 //! While the node's writes are slow, only a percentage of the rate applies. Pages then shrink too,
 //! because a *reactor* (a thread that runs replicas and connections) does nothing else while it

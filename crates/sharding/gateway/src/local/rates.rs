@@ -5,11 +5,12 @@
 //!
 //! A *command* is a write, and a *query* is a read, with its requirements in a `ReadSpec`. There,
 //! `is_admitted` means that the read continues a request that has already passed the limit, so it
-//! is charged but not rejected. A *range* is a shard of a keyspace.
+//! is charged but not rejected. A *range* is a shard of a keyspace. A *session* is the state with
+//! which a range deduplicates a client's retries.
 //!
 //! Invariants:
-//! * Deletions, releases, renewals and session operations are never rejected. They are charged, but
-//!   never more than what is left.
+//! * Deletions, releases of locks, renewals of locks and leases, and session operations are
+//!   *exempt*: never rejected. They are charged, but never more than what is left.
 //! * Keys and values in a response are always charged in full. An exempt operation that turns out
 //!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
@@ -36,8 +37,8 @@ use crate::rates::{Admitted, Budget, Exceeded, Rates};
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 
-/// An etcd range read with at most this `limit` is admitted like reads of single keys, not as a
-/// list.
+/// An etcd range read with at most this `limit` is admitted like reads of single keys. Larger ones
+/// are *lists*, which wait until the keyspace's earlier lists are charged.
 const FEW_KEYS_MAX: i64 = 8;
 
 /// Applies the rates of keyspaces to the operations that this node serves.
@@ -80,7 +81,7 @@ impl RateLimiter {
         })
     }
 
-    /// Rejects `command` if it can be delayed and its keyspace has used up its rate. Keep the
+    /// Rejects `command` if it adds or reads data and its keyspace has used up its rate. Keep the
     /// result while the command is in flight.
     ///
     /// # Errors

@@ -5,9 +5,10 @@
 //! runs at one *point*, a revision and a time. Cached keys are returned at once, and everything
 //! else is read on a thread that may block on the disk.
 //!
-//! A read may require an *epoch*, the split counter of its range. During the *cut-over* of a
-//! migration from etcd, which is the final switch of the clients, it waits for the *suspended*
-//! range (a shard that rejects clients) to be resumed. `check_served` fails while it is suspended.
+//! The `Executor` runs requests on this node's replicas. A `Query` says what to read, and a
+//! `ReadSpec` how fresh it must be. The spec may require an *epoch*, the split counter of the range
+//! (shard). A *suspended* range rejects clients, and `check_served` then fails. If it is about to
+//! take over the clients of an etcd (a *cut-over*), the read first waits for it to be resumed.
 //!
 //! A `budget` is the rate limit of a keyspace. A *list* is an etcd read that may return many keys,
 //! and a *walk* is any read that iterates over keys. A *tenant* is an etcd keyspace with its own
@@ -57,8 +58,10 @@ enum ReadAt {
 }
 
 impl Executor {
-    /// Serves `query` of `who` from `replica`. If `abort` completes while the read waits for the
-    /// leader or for entries, the read fails with that error.
+    /// Serves `query` of the caller `who` from `replica`. If `abort` completes while the read waits
+    /// for the leader or for entries, the read fails with that error. Under a limit on bytes, a
+    /// list first waits until earlier lists are charged. An etcd read that stops as too large is
+    /// charged too, unless its request was admitted earlier (`is_admitted`).
     pub(crate) async fn query(
         &self,
         replica: &Replica,

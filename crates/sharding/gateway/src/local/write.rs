@@ -5,7 +5,8 @@
 //!
 //! A *range* is a shard, and the `Executor` runs requests on this node's replicas. A *command* is
 //! one write request, with one *item* per operation. A *fill* is a command of a backup or restore.
-//! A key is *claimed* while a transaction across ranges has locked it.
+//! A range's *epoch* counts its splits. A key is *claimed* while a transaction across ranges has
+//! locked it.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ impl Executor {
             return Box::pin(self.fill(replica, who, command, deadline)).await;
         }
         // The state machine would reject it too, but every retry of every client would grow the
-        // log.
+        // log. During a migration from etcd, `while_suspended` instead waits for the range to
+        // resume, or confirms lease renewals.
         if replica.reader().is_suspended()
             && replica.is_leader()
             && !passes_suspension(command)
@@ -54,12 +56,12 @@ impl Executor {
         {
             return Ok(renewed);
         }
-        // Nodes before this version cannot check a command's epoch (split counter) when they apply
-        // it.
+        // Nodes before this version cannot check a command's epoch when they apply it.
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
             command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
         }
         let mut authorizations = 0;
+        // The keyspace's rate limit, if one applies to this caller.
         let budget = self.rates.budget(replica.options().range, who);
         loop {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
@@ -102,7 +104,8 @@ impl Executor {
             })
         };
         let range = replica.options().range;
-        // A bulk transaction deletes more keys than the default limit, and needs a permit.
+        // A *bulk* transaction may delete more than the default limit of 100,000 keys. It needs a
+        // permit for one of the few threads that apply such transactions.
         let acquire_permit = || Box::pin(self.bulk.acquire(range, deadline));
         let permit = if is_bulk(command) { Some(acquire_permit().await?) } else { None };
         let mut waited = Waited::default();

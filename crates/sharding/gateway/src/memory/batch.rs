@@ -1,9 +1,12 @@
 //! The size budget of one response with many keys.
 //!
-//! A batch reads several ranges, and each range reads on several threads. All of them charge one
-//! [`ResponseBudget`], so the memory of the request is bounded however its keys are spread. A
-//! response that is no longer small also reserves memory from the pool that all responses of the
-//! node share.
+//! A batch read covers several ranges (shards), and each range reads on several threads. All of
+//! them charge one [`ResponseBudget`], so the memory of the request is bounded however its keys are
+//! spread. A response that exceeds 1 MiB is no longer *small*, and also reserves memory from the
+//! pool that all responses of the node share.
+//!
+//! An *attempt* is one read for a part of the response. If it fails, its bytes are refunded, so
+//! that a retry can use them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

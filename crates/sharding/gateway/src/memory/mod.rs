@@ -1,16 +1,17 @@
 //! Bounds the memory that the large responses of a node use together.
 //!
 //! A response of more than 1 MiB holds a *reservation* until it has been sent. There are two pools,
-//! so that a client that is slow to receive a long list cannot keep all others from reading a long
-//! value.
+//! `assembled` and `reads`, so that a client that is slow to receive a long list cannot keep all
+//! others from reading a long value.
 //!
-//! * A response that takes several reads reserves its maximum size before it reads anything, and
-//!   later releases the rest. So it never waits for memory while it holds some, and requests queue
-//!   instead of being rejected. Beyond that, it may take spare memory, for which it never waits.
-//! * The size of any other read is known only afterwards. It then reserves from the second pool. If
-//!   that is exhausted, the result is dropped, and the request waits and reads again.
-//! * The response to a write cannot be produced again. It reserves from the second pool if it can,
-//!   so that reads wait for it, and is sent in any case.
+//! * A response that takes several reads reserves its maximum size from `assembled` before it reads
+//!   anything, and later releases the rest. So it never waits for memory while it holds some, and
+//!   requests queue instead of being rejected. Beyond that, it may take spare memory, for which it
+//!   never waits.
+//! * The size of any other read is known only afterwards. It then reserves from `reads`. If that is
+//!   exhausted, the result is dropped, and the request waits and reads again.
+//! * The response to a write cannot be produced again. It reserves from `reads` if it can, so that
+//!   reads wait for it, and is sent in any case.
 //!
 //! A response to another node reserves nothing, so no node waits for the memory of another. The
 //! connection between them is the bound: responses are produced only as fast as they are sent.
@@ -34,7 +35,8 @@ pub(crate) use batch::{ResponseBudget, too_large};
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
 /// The reservation of a response that is being read: in the node's pool, and for a *tenant* (an
-/// etcd keyspace with its own CA) also in its share of the pool.
+/// etcd keyspace with its own CA) also in its *share*, the part of the pool that one tenant may
+/// use.
 #[derive(Debug)]
 pub struct ResponseReservation(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
@@ -77,8 +79,8 @@ impl ResponseReservation {
 }
 
 /// The memory that the large responses of a node share. Each of its two pools is as large as the
-/// node's budget for incoming requests. A response that is not charged to a keyspace passes an
-/// empty name.
+/// node's budget for incoming requests. The methods take the name of a keyspace to find its
+/// tenant's share; an empty name uses no share.
 pub(crate) struct ResponseMemory {
     /// For responses that are assembled from several reads.
     assembled: Pool,
@@ -91,7 +93,8 @@ impl ResponseMemory {
         Self { assembled: Pool::new(bytes_max, tenants), reads: Pool::new(bytes_max, tenants) }
     }
 
-    /// Returns the budget for the response of a batch, which reserves from `reads` as it grows.
+    /// Returns the budget for the response to a batch read of many keys, which reserves from
+    /// `reads` as it grows.
     pub(crate) fn batch_budget(&self, keyspace: &str) -> ResponseBudget {
         ResponseBudget::within(self.reads.unshared(keyspace))
     }
@@ -105,7 +108,7 @@ impl ResponseMemory {
         self.assembled.take(keyspace, ANSWER_BYTES_MAX, deadline).await
     }
 
-    /// Waits to reserve exactly `bytes` from the same pool.
+    /// Waits to reserve exactly `bytes` from `assembled`.
     pub(crate) async fn hold_answer(
         &self,
         keyspace: &str,
@@ -115,7 +118,7 @@ impl ResponseMemory {
         Ok(self.assembled.take(keyspace, bytes, deadline).await?.keep(bytes))
     }
 
-    /// Reserves `bytes` without waiting, but only if half of the pool stays free.
+    /// Reserves `bytes` from `assembled` without waiting, but only if half of the pool stays free.
     pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         if self.assembled.all.available_permits().checked_sub(bytes)? < self.assembled.bytes_max / 2
         {

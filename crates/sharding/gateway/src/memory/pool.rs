@@ -1,4 +1,5 @@
-//! A pool of memory for one kind of large responses.
+//! A memory budget for one kind of large responses, such as those of reads. A response reserves its
+//! size until it has been sent.
 //!
 //! A *tenant*, which is an etcd keyspace with its own CA, gets a *share* of at most half the pool.
 
@@ -13,11 +14,13 @@ use super::ResponseReservation;
 use crate::errors::ApiError;
 use crate::keyed_semaphore::KeyedSemaphore;
 
-/// One permit for each byte. A response that exceeds the most it may reserve takes that maximum.
+/// Semaphores with one permit for each byte. A reservation is capped at the whole pool, or at half
+/// its share for a tenant, even if the response is larger.
 pub(super) struct Pool {
     pub all: Arc<Semaphore>,
     pub bytes_max: usize,
     tenants: Arc<Tenants>,
+    /// The share of each tenant. Its responses take permits both from there and from `all`.
     shares: KeyedSemaphore<String>,
 }
 
@@ -28,8 +31,8 @@ impl Pool {
         Self { all, bytes_max, tenants: tenants.clone(), shares: KeyedSemaphore::default() }
     }
 
-    /// Returns the semaphore from which a response may reserve incrementally. A tenant gets an
-    /// empty one, so its large responses use [`Self::take`].
+    /// Returns the semaphore from which a response may reserve as it grows. That bypasses the
+    /// shares, so a tenant gets an empty one, and its large responses use [`Self::take`].
     pub fn unshared(&self, keyspace: &str) -> Arc<Semaphore> {
         if self.tenants.has(keyspace) { Arc::new(Semaphore::new(0)) } else { self.all.clone() }
     }

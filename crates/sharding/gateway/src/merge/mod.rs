@@ -1,12 +1,14 @@
 //! Scans an interval of keys in several ranges, and merges the results in key order.
 //!
-//! Keys are spread over ranges by hash, so every range may hold keys of the interval.
+//! A *range* is a shard, and owns a *span* of the ring of key hashes. Keys are spread by hash, so
+//! every range may hold keys of the interval.
 //!
 //! Terms:
 //! * A *cursor* is the state of the scan in one range: buffered entries, and what is left to read.
 //! * A *chunk* is the result of one read from a range. A *page* is one response to the client.
-//! * A *point* is a revision and a time of a range. The first chunk *pins* it, unless a resume
-//!   token supplies it. Later chunks are read at that point, from any replica that has reached it.
+//! * A *point* identifies one state of a range, by its revision and the clock for its TTLs. The
+//!   first chunk *pins* it, unless a resume token supplies it. Later chunks are read at that point,
+//!   from any replica that has reached it.
 //! * A *folder* stands for all keys with a common prefix up to a delimiter; see [`folding`].
 //!
 //! Example: range 1 has buffered `a, d`, and range 2 has buffered `b`. The page gets `a` and `b`.
@@ -53,7 +55,8 @@ pub(crate) const CHUNK_BYTES_MIN: usize = 64 * 1024;
 /// Limit on that minimum times the number of ranges. With very many ranges, chunks are smaller.
 const CHUNKS_BYTES_MAX: usize = 256 * CHUNK_BYTES_MIN;
 /// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
-/// header, its staleness, and the heads of its two tokens.
+/// header, its staleness, and the fixed fields of its two tokens, which continue the scan and start
+/// a watch after it.
 const PAGE_HEAD_BYTES: usize = 224;
 /// Maximum size of a range in an encoded page in bytes: its point and its time, and its span in
 /// both tokens.
@@ -102,7 +105,8 @@ pub(crate) async fn read_interval(
     Ok((entries, false))
 }
 
-/// The error of a read whose keyspace has passed its name to another one.
+/// The error of a read during which another keyspace took over the name of its keyspace, as in a
+/// restore.
 pub(crate) fn replaced(keyspace: &str) -> ApiError {
     ApiError::NotHere(format!("keyspace {keyspace:?} was replaced while it was being read"))
 }
@@ -132,7 +136,7 @@ pub(crate) struct Cursor {
     long: Long,
 }
 
-/// The state of an entry that is longer than a chunk.
+/// The state of a *long* entry, one that is larger than a whole chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Long {
     /// No such entry is known.

@@ -1,4 +1,7 @@
 //! The state of a replica and its node that is read for each metrics scrape of an etcd keyspace.
+//!
+//! An *etcd keyspace* is a set of keys that etcd's clients see as one etcd cluster. It has one
+//! *range* (Raft group), whose replicas appear as its *members*.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +24,13 @@ pub struct MemberFigures {
     pub committed_index: u64,
     /// The last log index that it has applied.
     pub applied_index: u64,
+    /// The newest revision that it has applied.
     pub revision: Revision,
     /// The oldest readable revision.
     pub compacted: Revision,
     /// The data that counts towards a quota; `None` without a quota, and until it is counted.
     pub live: Option<LiveData>,
-    /// Its size in memory and on disk, with the history.
+    /// Its size in memory and on disk, including old versions of keys.
     pub stored_bytes: u64,
     /// The traffic with the other members.
     pub peers: BTreeMap<NodeId, LogTraffic>,

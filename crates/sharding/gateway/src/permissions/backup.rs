@@ -1,14 +1,17 @@
 //! Authorizes backups and restores, at the replica that reads a page or is *filled* with data.
 //!
-//! The cluster's users and roles decide, even in an etcd keyspace that has its own users. If the
-//! cluster has no users, that would allow anyone, so such a keyspace then requires its own
-//! administrator. Users that an unfinished import has added do not count, or they would lock out
-//! the client that is running the import.
+//! If the cluster has users, their roles decide, even in an etcd keyspace that has its own users.
+//! If it has none, anyone may back up and restore, except in such a keyspace, which then requires
+//! its own administrator. Users that an unfinished import has added to the keyspace do not count,
+//! or they would lock out the client that is running the import.
 //!
-//! A *page* is one batch of the records of a range (shard). A restore *suspends* a range, so that
-//! it rejects clients, fills it, *advances* its revision and resumes it. The *cursor* is the stored
-//! progress of that import. A *salvage* is a backup taken without a quorum. `rules_of_cluster` is
-//! `None` if the cluster's users and roles do not restrict the caller.
+//! Terms:
+//! * A *page* is one batch of the records of a range (shard).
+//! * A restore *suspends* a range, so that it rejects clients, *imports* the data, *advances*
+//!   (raises) its revision and *resumes* it. The *cursor* is the stored progress of the import.
+//! * A *salvage* is a backup taken without a quorum.
+//! * `rules_of_cluster` returns the cluster's users and roles, or `None` if they do not restrict
+//!   the caller.
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
@@ -71,8 +74,8 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         // An empty import stores nothing, and only returns the cursor of the import in progress.
         let asks_for_cursor = |item: &kv::Item| match &item.operation {
-            // With `after` set, it also cannot start an import, since a range without one has no
-            // cursor to match.
+            // `after` is the cursor that the range must have. If it is set, the request cannot
+            // start an import either, since a range without one has no cursor.
             Some(kv::Operation::Import(import)) => !import.after.is_empty() && import.is_blank(),
             _ => false,
         };

@@ -49,7 +49,8 @@ impl Authorizer {
             let owner = Identity::named(owner);
             let may_write =
                 |keys| rules.judge(&owner, Access::In { keyspace, verb: Verb::Write, keys });
-            // A user who may write nothing here, such as a deleted one, has no lease to lose.
+            // `Keys::None` tests for any write permission in the keyspace. An owner without one,
+            // such as a deleted user, cannot renew the lease anyway.
             if may_write(Keys::None).is_ok() {
                 keys.into_iter().try_for_each(|key| may_write(Keys::One(key)))?;
             }
@@ -58,8 +59,8 @@ impl Authorizer {
     }
 }
 
-/// Whether a lease belongs to another range. It needs no permission here, since this range rejects
-/// every use of it. Reading it would fail as if the range had split.
+/// Whether a lease belongs to another range. It needs no check here, since this range rejects every
+/// use of it, and reading its owner would fail.
 pub(super) fn is_foreign(reader: &kv::Reader, lease: LeaseId) -> bool {
     reader.range_config().is_some_and(|config| !config.span.contains(lease.position()))
 }

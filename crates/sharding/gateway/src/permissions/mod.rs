@@ -3,10 +3,11 @@
 //! A request is checked twice: on the node that received it (this file and `operations`), and again
 //! at the replica that serves it (`replica`).
 //!
-//! The *rules of the cluster* are its users and roles. An etcd keyspace can also have its own
-//! users, whom only its replicas know. A *tenant* is an etcd keyspace with its own CA, and is
-//! recorded as the keyspace's *owner*. The *system* identity is the cluster itself, which may do
-//! everything.
+//! The *rules of the cluster* are its users and roles. A *keyspace* is a named collection of keys,
+//! and an *etcd keyspace* serves etcd's API from one range (shard). It can also have its own users,
+//! whom only its replicas know. A *tenant* is an etcd keyspace with its own CA, and is recorded as
+//! the keyspace's *owner*. The *system* identity is the cluster itself, which may do everything. It
+//! alone may use the system keyspace, which holds the cluster's metadata.
 //!
 //! A caller's *proof* is the kind of its credential (certificate, API key or token), and the caller
 //! is *proven* while that credential is valid. The `topology` is this node's cluster map with its

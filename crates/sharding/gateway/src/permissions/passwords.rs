@@ -1,12 +1,11 @@
 //! Hashes passwords, and exchanges them for tokens.
 //!
-//! The users are either those of the cluster, which range 0 stores, or those of one etcd keyspace,
-//! in its `AuthStore`.
+//! There are two kinds of users. Those of the cluster are stored in range 0, the shard with the
+//! cluster's metadata. A keyspace that serves the etcd API can have its own, in its `AuthStore`.
 //!
-//! Range 0 is the shard with the cluster's metadata. The *rules* are the cluster's users and their
-//! permissions at one revision. `is_right` checks a password on the threads of `password_pool`. A
-//! `Caller` is the user's range, the claimed name and the remote address, by which logins are
-//! queued fairly.
+//! The *rules* are the cluster's users and their permissions at one revision. `is_right` checks a
+//! password on the threads of `password_pool`. Logins are queued fairly by their `Caller`: the
+//! range (shard) that stores the user, the claimed name and the remote address.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -61,7 +60,7 @@ impl Authorizer {
         let pool = &self.password_pool;
         let clock = &*self.clock;
         let entropy = &*self.entropy;
-        // Attributes the time from here on to a stage in the log of slow requests.
+        // If the request is logged as slow, the time from here on is shown as a wait for admission.
         let _wait = stages::wait(Stage::Admission);
         if !self.users.is_right(auth, caller, password, pool, entropy, deadline).await? {
             return Ok(None);

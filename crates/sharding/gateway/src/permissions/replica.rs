@@ -1,18 +1,22 @@
 //! Authorizes a request at the replica that serves it.
 //!
-//! Every operation that reaches a replica through the gateway, from any API, local or forwarded, is
-//! authorized in this file. The node that received the request has checked most of it already, but
-//! knows neither a keyspace's own users nor the keys of a lease.
+//! Every operation that reaches a replica through the gateway (the node's request router), from any
+//! API, local or forwarded, is authorized in this file. The node that received the request has
+//! checked most of it already, but knows neither a keyspace's own users nor the keys of a lease.
 //!
-//! In an etcd keyspace with its own users, the users in the replica's state decide. The exception
-//! is an *orphan*: a keyspace that belonged to a tenant (a customer with its own CA) and no longer
-//! does. There and in all other keyspaces, the cluster's users and roles decide, if it has any.
+//! A *keyspace* is a named set of keys. An *etcd keyspace* emulates one etcd cluster, and can have
+//! its own users. If it does, the users in the replica's state decide. The exception is an
+//! *orphan*: a keyspace that belonged to a tenant (a customer with its own CA) and no longer does.
+//! There and in all other keyspaces, the cluster's users and roles decide, if it has any.
 //!
 //! A command is authorized against the current state but applied to a later one. So it is stamped
 //! with its user, and with the revision of the keyspace's users that it was checked against. The
 //! state machine rejects it if that revision is outdated. The state machine also checks what only
 //! it can know: which keys are attached to a lease that is revoked. The result of a read is
 //! withheld if the users changed during the read.
+//!
+//! A *command* is a write for the Raft log, and a `Query` is a read. A *range* is a shard. The
+//! cluster's own requests (`is_system`) are always allowed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +55,7 @@ enum Caller<'a> {
     OfCluster { rules: Arc<Rules>, who: &'a Identity, keyspace: String },
 }
 
-/// The users under which a watch began.
+/// The set of users whose permissions allowed a watch when it began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AllowedBy {
     /// Those of the cluster, or none.
@@ -93,8 +97,8 @@ impl Authorizer {
                     if let Caller::OfCluster { rules, who, keyspace } = caller
                         && !caller.may_all(AuthAccess::Write)?
                     {
-                        // The lease's owner must also be allowed to write the keys that are
-                        // attached now. In a box, because few commands come this far.
+                        // The user who granted the lease must be allowed to write the keys that
+                        // this attaches. The future is boxed, because few commands come this far.
                         let allowed =
                             self.allow_attaching(reader, rules, who, keyspace, operation, deadline);
                         Box::pin(allowed).await?;
@@ -135,8 +139,8 @@ impl Authorizer {
             // Clients present their expired token even when they ask for another one.
             return Ok(());
         }
-        // Users from an unfinished import of the keyspace cannot log in yet, and must not lock out
-        // the client that runs the import.
+        // Users that an unfinished restore or migration from etcd has imported cannot log in yet,
+        // and must not lock out the client that runs the import.
         let caller = match matches!(query, Query::Role(_)) && reader.has_imported_users() {
             true if !who.is_system() => self.caller_of_cluster(range, who)?,
             _ => self.checked_caller(range, auth, who)?,

@@ -6,7 +6,7 @@
 //! A `Locator` is an address that resolves to a range (shard). A `Call` has the caller's identity
 //! and deadline. A *session* is the state with which a range deduplicates a client's writes.
 //! `note_refusal` records a split that an error reports, and `note_seen` the revision of a
-//! response.
+//! response, so that later reads here return nothing older. A range's `epoch` counts its splits.
 
 use std::time::Duration;
 
@@ -54,12 +54,15 @@ impl Router {
                         let request = self.forward_request(call, target.range, work, left);
                         let request = ForwardRequest { coordinate: true, ..request };
                         let sent = self.send_request(node, request, left);
+                        // `unsent` distinguishes a request that was never sent from one whose
+                        // outcome is unknown.
                         self.coordinated(sent.await.map_err(|error| unsent(error, call))?)
                     }
                 };
                 match served {
-                    // A range that a split has just created may lack the session. Reporting the
-                    // split makes the client refresh its map and retry.
+                    // `defers_expiry` is true for a range that a split has just created. It may
+                    // lack the session, which the client has opened in the range that split.
+                    // Reporting the split makes the client refresh its map and retry.
                     Err(ApiError::SessionExpired) if self.defers_expiry(target.range) => {
                         Ok(Err(ApiError::Split { epoch: target.epoch }))
                     }
@@ -109,6 +112,7 @@ impl Router {
         Ok(ApiResponse { header, value })
     }
 
+    /// Decodes the response of a coordinator on another node.
     fn coordinated(&self, response: ForwardResponse) -> CoordinatorResult {
         let proposed = messages::proposed(response)?;
         // The revision of the outcome may be that of another range.

@@ -1,6 +1,10 @@
 //! The receiving end of a read, command or lock wait that another node has forwarded.
 //!
 //! The request is served by a local replica or rejected. It is never forwarded a second time.
+//!
+//! A *command* is a write that goes through the Raft log of a *range* (shard). A *lock wait* is a
+//! command that acquires a lock, and waits in the lock's queue while another client holds it.
+//! `topology` finds the local replicas, and `executor` runs operations on them.
 
 use std::time::Duration;
 
@@ -27,7 +31,7 @@ impl Router {
     ) -> Result<ForwardResponse, ApiError> {
         // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
-        // A page of a backup is sent as a read, but has its own path.
+        // A backup's request for a page of data arrives as a read, but is served separately.
         if let Some(page) = page_of(&request) {
             return Box::pin(self.serve_page(&request, page)).await;
         }
@@ -45,8 +49,8 @@ impl Router {
             Some(Work::LockWait(bytes)) => {
                 // Keeps the request out of the log of slow requests.
                 stages::waits_by_design();
-                // A long wait must end if the caller's API key is deleted. So this node's users
-                // must be at least as recent as the sender's, which are at `users_revision`.
+                // A long wait must end if the caller's API key is deleted. So this node's copy of
+                // the users and API keys must have reached the sender's `users_revision`.
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
                 // The maximum deadline does not apply: a restarted wait would lose its queue

@@ -1,4 +1,5 @@
-//! Detects that a range has no leader, on a node that hosts no replica of it.
+//! Detects that a range (a shard with its own Raft group) has no leader, on a node that hosts no
+//! replica of it.
 //!
 //! The cluster map lists the last known leader, even if that has failed. The responses to forwarded
 //! requests are better evidence. But a request can fail although the range has a leader: its
@@ -85,6 +86,7 @@ impl Leaderless {
 impl Router {
     /// Whether this node reaches fewer than half of the cluster's nodes, including itself.
     pub(crate) fn is_cut_off(&self) -> bool {
+        // `routes` is the cluster map. `reaches` holds if a node responds, or did a moment ago.
         let (here, map) = (self.topology.local.node(), self.topology.routes());
         let reached = map.nodes.keys().filter(|to| **to == here || self.forward.reaches(**to));
         2 * reached.count() < map.nodes.len()

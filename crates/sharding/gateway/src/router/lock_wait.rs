@@ -96,7 +96,8 @@ impl Router {
                 }
                 Err(error) => error,
             };
-            // Another replica may be able to serve it, unless this node has lost the leader.
+            // `is_elsewhere`: the replica did nothing, and another one may serve the request. Give
+            // up if the range has been without a leader for too long.
             if error.is_elsewhere() {
                 self.still_led(locator, &mut leadership)?;
             }

@@ -8,6 +8,9 @@
 //! * `Unchanged` asks whether keys are unchanged since a point, to validate a read of several
 //!   ranges (shards).
 //! * `Role`, called `Rank` in the protocol, asks whether the caller has a role in the keyspace.
+//! * `Size` asks for the size of the current data, one page at a time from a given key.
+//! * `level`: whether the read is linearizable, relies on the leader's lease, or may use a
+//!   follower.
 //! * `admitted`: the request has already passed the rate limit, so this read is not rejected by it.
 //! * `one_of_many`: the read is part of a request to several ranges.
 //! * `epoch` is the range's split counter.
@@ -122,7 +125,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
             let address = address.parse().ok();
             Query::Authenticate { name, password, address }
         }
-        // A backup page is not a query: `serve_page` has already handled it.
+        // A page of a backup travels as a read too, but is served before this is called.
         None | Some(PeerQuery::Backup(_)) => {
             return Err(ApiError::Malformed("a forwarded read has no query".into()));
         }

@@ -1,9 +1,9 @@
 //! Routing and retries: takes each request to a replica that can serve it.
 //!
 //! A key hashes to a *position* on the ring, and this node's copy of the cluster map gives the
-//! range that owns the position. The request then runs on a local replica, or is forwarded to
-//! another node through the peer port. That node serves or rejects it, and never forwards it again.
-//! Only the first node retries, and only operations that certainly changed nothing.
+//! range (shard) that owns the position. The request then runs on a local replica, or is forwarded
+//! to another node through the peer port. That node serves or rejects it, and never forwards it
+//! again. Only the first node retries, and only operations that certainly changed nothing.
 //!
 //! Terms:
 //! * A `Call` holds the caller's identity and the deadline. A *direct* one must be served here.
@@ -90,10 +90,13 @@ const CUT_OFF_MAX: Duration = Duration::from_millis(500);
 /// share their state.
 #[derive(Clone)]
 pub(crate) struct Router {
+    /// This node's view of the cluster, which resolves a `Locator`.
     topology: Arc<Topology>,
     validator: Arc<Validator>,
     authorizer: Arc<Authorizer>,
+    /// Runs operations on this node's replicas.
     executor: Executor,
+    /// Sends operations to other nodes.
     forward: Arc<dyn ForwardSender>,
     entropy: Arc<dyn Entropy>,
     /// The newest revisions that clients have seen through this node, for monotonic reads.
@@ -102,6 +105,8 @@ pub(crate) struct Router {
     leaderless: Arc<Leaderless>,
     /// The ranges for which forwarding has failed recently.
     failures: Arc<Failures>,
+    /// Refreshes the map when a range rejects all clients, since another keyspace may have taken
+    /// over the name of its keyspace.
     refresher: Arc<MapRefresher>,
     /// One permit for each wait for a lock that is forwarded to another node.
     forwarded_waits: Arc<Semaphore>,
@@ -139,7 +144,8 @@ impl Router {
         }
     }
 
-    /// Returns a clone of the router that batches the reads of one thread.
+    /// Returns a clone of the router for use on one thread. Reads that arrive there together share
+    /// one request to their replica.
     pub(crate) fn for_one_thread(&self) -> Self {
         Self { executor: self.executor.for_one_thread(), ..self.clone() }
     }

@@ -6,12 +6,17 @@
 //!
 //! Terms in the outcomes:
 //! * A *range* is a shard, and its *span* is the interval of key hashes that it owns.
-//! * `parts` are the prepared transactions of two-phase commit, and `decisions` the stored commits.
-//!   A part is *overdue* if a key that it has read is past its TTL.
-//! * `across` has the details of a transaction in several ranges.
-//! * `results_lost` marks a retry whose results history no longer has.
-//! * A *lease digest* has a hash of the lease's keys (`attached`). A *stale* lease cannot be
-//!   renewed.
+//! * `parts` are the prepared transactions of two-phase commit, and `decisions` the stored commit
+//!   decisions. A part is *overdue* if the TTL of a key has passed since the part read it.
+//! * `branch` is the result of a transaction's compares; none means that it was aborted.
+//! * `across` has the revisions at which a transaction took effect in each of its ranges.
+//! * `results_lost` is set for a retry of a transaction that was already applied, if the old
+//!   versions that it read have been compacted since.
+//! * A *session* is the record with which a range deduplicates a client's retries.
+//! * A *lease digest* has a hash of the lease's keys (`attached`), to compare two copies of it. A
+//!   *stale* lease was brought back by a restore or a recovery, and cannot be renewed.
+//! * During a restore, a range is `suspended` (rejects clients), and its `cursor` is the position
+//!   of the last imported record.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

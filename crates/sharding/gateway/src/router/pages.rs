@@ -2,7 +2,8 @@
 //!
 //! A normal backup may read any voter. A *salvage*, which is a backup taken without a quorum, reads
 //! the replica on the node that its request specifies. A range's *epoch* counts its splits, and a
-//! replica serves a page only at the `planned` one, unless that is 0.
+//! replica serves a page only if its range is at the `planned` epoch, the one for which the request
+//! was routed. 0 accepts any.
 //!
 //! A *range* is a shard, and a *page* is one batch of its records. `topology.resolve` finds the
 //! range of a query. `note_refusal` records the split that an error may report, so that the next
@@ -83,6 +84,7 @@ impl Router {
         let anyone = Target::anywhere(range);
         let destination = match prefers_remote.then(|| self.any_host(&anyone)) {
             Some(Ok(node)) => Destination::Remote(node),
+            // This node if it hosts a voter, or else another host.
             _ => self.route_read(call, &anyone, None, false)?,
         };
         let page = match destination {
@@ -103,7 +105,8 @@ impl Router {
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         let read = ForwardRead {
-            // The replica decides whether it needs its leader.
+            // The weakest read level: the replica itself decides whether it must contact its
+            // leader.
             level: convert::level(ReadLevel::Follower).into(),
             query: Some(PeerQuery::Backup(query.message.encode_to_vec().into())),
             epoch: planned.0,

@@ -2,13 +2,16 @@
 //!
 //! A *session* is the state with which a range recognizes a retried write. In a split, the *parent*
 //! keeps the lower half, and the new *child* inherits its sessions. Some clients open sessions by
-//! range ID, and learn of a split only from their own copy of the map. Such a client may open a
-//! session at a parent that has already split, or at a child that has inherited it. Earlier SDKs
-//! cannot retry every request under a new session ID, so both cases must work.
+//! range ID, and learn of a split only from their own copy of the *map*, the list of all ranges.
+//! Such a client may open a session at a parent that has already split, or at a child that has
+//! inherited it. Earlier SDKs cannot retry every request under a new session ID, so both cases must
+//! work.
 //!
 //! A range's *epoch* is 1 at first, and increases with each split. A client *takes over* an
 //! inherited session by opening it again at the child. `Proposed` is the result of a command, with
-//! one outcome for each operation (*item*). The `routes` are this node's view of recent splits.
+//! one outcome for each operation (*item*). The `routes` are this node's view of recent splits. A
+//! child is *new* until the map has listed it for 2 s. A session's `watermark` is the lowest
+//! sequence number that its client may still retry.
 //!
 //! Invariants:
 //! * A child gets a session only if it is open at the child's parent.
@@ -38,7 +41,8 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(50);
 
 impl Router {
     /// Opens a session in `range`, or takes over the one that it has inherited. A takeover requires
-    /// that the session has been unused for `SessionOpen::QUIET`.
+    /// that the session has been unused for `SessionOpen::QUIET`, the longest pause of an SDK
+    /// between two attempts.
     pub(crate) async fn open_session(
         &self,
         call: &Call,
@@ -129,8 +133,8 @@ impl Router {
     }
 
     /// Marks the items of a batch as retryable if they failed with `SessionExpired` after a split.
-    /// SDKs before 0.1.0 would blame the items, and their `holdfast load` would skip them. Later
-    /// SDKs go by the error code, which stays the same.
+    /// SDKs before 0.1.0 would treat the items as invalid, and their `holdfast load` would skip
+    /// them. Later SDKs go by the error code, which stays the same.
     pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {
         let routes = &self.topology.map.routes;
         // `expects_retries`: clients may still retry writes from before they learned of a split.
@@ -146,6 +150,7 @@ impl Router {
 
 /// Whether nothing was executed because the session is not open in the range.
 pub(super) fn lacks_session(Proposed { items, .. }: &Proposed) -> bool {
+    // An item whose key a split has given to another range.
     let is_foreign = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_split);
     items.iter().all(|item| is_expired(item) || is_foreign(item)) && items.iter().any(is_expired)
 }

@@ -1,20 +1,21 @@
 //! Handles requests whose range has split: learns of the split, and continues in both halves.
 //!
-//! A split increases the *epoch* of a range. Replicas report their epoch in responses, often before
-//! the cluster map has the split. A *part* is a range with the *span* of the hash ring for which
-//! the request was planned. If the range rejects the request because it has split, the part is
-//! replaced by its halves.
+//! A *range* is a shard, and each split increases its *epoch*. Replicas report their epoch in
+//! responses, often before the cluster map (the published list of ranges) has the split. A *part*
+//! is a range with the *span* of the hash ring for which the request was planned. If the range
+//! rejects the request because it has split, the part is replaced by its halves.
 //!
 //! The *routes* are this node's copy of the cluster map, plus the splits that it has learned early.
 //! A `Locator` addresses a request, and resolves to a `Target`: a range with its known epoch. The
-//! `Subject` of a part decides in which halves it continues. The *borders* of a span are its two
-//! ends, and `range_across` finds a range that extends across one in the routes. `again` backs off
-//! before a retry, or returns the error if there must be none.
+//! `Subject` of a part is what the request is about: the whole span, one key hash, or a range that
+//! the client has named. That decides in which halves it continues. The *borders* of a span are its
+//! two ends, and `range_across` finds a range that extends across one in the routes. `again` backs
+//! off before a retry, or returns the error if there must be none.
 //!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
-//! * A scan's or watch's resume token has a position for each span. That position is never applied
-//!   to a wider span, unless the range confirms that it has not split.
+//! * A scan's or watch's resume token records the progress in each span (`seen`). That progress is
+//!   never applied to a wider span, unless the range confirms that it has not split.
 
 use futures_util::future::join_all;
 use holdfast_env::defect;
@@ -89,9 +90,9 @@ impl Router {
         }
     }
 
-    /// Returns the parts of a scan or watch: those of the range `named` unless that is 0, or else
-    /// of the ring `position`, or else of all ranges. With a token, a named range stands for the
-    /// spans in the token.
+    /// Returns the parts of a scan or watch: those of the range `named`. If that is 0, they are
+    /// those of the range that owns the key hash `position`, or without a hash, those of all
+    /// ranges. With a token, a named range stands for the spans in the token.
     pub(crate) async fn plan(
         &self,
         call: &Call,

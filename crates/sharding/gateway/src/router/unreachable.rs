@@ -7,6 +7,9 @@
 //! the requirements of a read. At the level `Follower`, a replica serves it without the leader once
 //! it has reached the *point* (revision and time) in `spec.min`. `ReplicationState::Current` means
 //! that the replica votes, hears from its leader and keeps up.
+//!
+//! `topology` is this node's view of the cluster, and `topology.voter` returns its own replica of a
+//! range if that votes. `forward` has the connections to other nodes.
 
 use std::time::Duration;
 

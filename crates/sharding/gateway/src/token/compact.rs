@@ -1,9 +1,10 @@
 //! The compact encoding of spans in a resume token of version 2, which takes a few bytes for each.
 //!
-//! A resume token lets a client continue a scan or watch. It holds a revision and a clock for each
-//! *span*, the arc of the hash ring that a range owns. Every span results from halving the ring, so
-//! its *depth*, the number of halvings, gives its width. Spans are in ring order, and most begin
-//! where the previous one ends. Numbers are varints: 7 bits per byte, the lowest first. A
+//! A resume token lets a client continue a scan or watch. It holds a `Point` for each *span*, the
+//! arc of the hash ring that a range (shard) owns. A point is the revision that the client has
+//! reached there, and the time of the range's replicated clock. Every span results from halving the
+//! ring, so its *depth*, the number of halvings, gives its width. Spans are in ring order, and most
+//! begin where the previous one ends. Numbers are varints: 7 bits per byte, the lowest first. A
 //! difference is relative to the previous span, or to 0, modulo 2^64 and in zigzag encoding.
 //!
 //! ```text
@@ -33,7 +34,7 @@ pub(super) fn encode(seen: &[SpanPosition]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Does the same for the span that follows `previous`.
+/// Appends the encoding of the span that follows `previous`; `None` as for `encode`.
 pub(super) fn put(
     bytes: &mut Vec<u8>,
     previous: Option<&SpanPosition>,

@@ -1,9 +1,10 @@
 //! Resume tokens: the opaque bytes with which a client continues a scan or a watch on any node.
 //!
 //! Terms:
-//! * A *span* is the arc of the hash ring that a range owns.
-//! * A *point* is a revision of a range, with the range's clock. A scan reads each span at a fixed
-//!   point. A watch has delivered everything up to it.
+//! * A *range* is a shard, and its *span* is the arc of the hash ring that it owns.
+//! * A *point* is a revision of a range, with the time of the range's replicated clock, by which
+//!   keys expire. A scan reads each span at a fixed point. A watch has delivered everything up to
+//!   it.
 //! * A *fingerprint* is a hash of the request's keyspace, interval and direction.
 //!
 //! Example: a scan of one range returns a page that ends with the key `m`, read at revision 40. Its
@@ -12,8 +13,8 @@
 //! stores spans and not range IDs.
 //!
 //! A token is rejected in a request with another fingerprint, since the result would have gaps.
-//! From cluster version 6 it is also bound to the cluster, because keyspace IDs and revisions start
-//! over in a new one.
+//! From *cluster version* 6 (the feature level of all nodes) it is also bound to the cluster,
+//! because keyspace IDs and revisions start over in a new one.
 //!
 //! Layout, little-endian:
 //! ```text

@@ -17,7 +17,7 @@ use super::{
 
 /// The position of a watch, and its encoding.
 pub(crate) struct RunningToken {
-    /// Each span with its last delivered revision.
+    /// Each span with its last delivered revision (`point.revision`).
     seen: Vec<SpanPosition>,
     /// The token without its checksum.
     body: Vec<u8>,
@@ -26,7 +26,8 @@ pub(crate) struct RunningToken {
 }
 
 impl RunningToken {
-    /// The token for `seen`, which is in ring order; see [`Token::encode_as`].
+    /// Creates the token for `seen`, which is in ring order. Its body is a fixed header of
+    /// `HEAD_BYTES`, followed by the spans.
     pub fn new(fingerprint: u64, seen: Vec<SpanPosition>, is_compact: bool) -> Self {
         let token = Token { kind: Kind::Watch, fingerprint, last_key: None, seen };
         let body = token.encode_as(is_compact)[..HEAD_BYTES].to_vec();

@@ -2,7 +2,11 @@
 //!
 //! A key's range follows from its *position*, the hash of the key or of its hash tag (`{tag}`). So
 //! a prefix with a whole tag needs one range, and any other prefix needs all of them. A [`Part`] is
-//! a range with its span of the hash ring.
+//! a range (shard) with its span of the hash ring. Its `Subject` says whether the request needs the
+//! whole span or one position, and so which halves it continues in after a split.
+//!
+//! `Topology` is this node's view of the cluster, and `routes()` returns its newest map of the
+//! ranges.
 
 use holdfast_model::{ClusterMap, hashed_part, position};
 

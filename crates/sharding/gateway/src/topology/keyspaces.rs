@@ -5,7 +5,8 @@
 //!
 //! A *range* is one shard. A `Locator` is the address by which a request finds its range. A `Part`
 //! is a range with the span of key hashes that the request was planned for. A *resume token* lets a
-//! client continue a scan or watch. `routes` is the map plus the splits that it does not show yet.
+//! client continue a scan or watch. The *cluster version* is raised at the end of an upgrade, and
+//! enables features. `routes` is the map plus the splits that it does not show yet.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -128,7 +129,8 @@ impl Topology {
         Ok((self.issued(of(id)), token.transpose()?))
     }
 
-    /// Returns the fingerprint that tokens have for the request with this `fingerprint`.
+    /// Returns the fingerprint to put into new tokens for a request. If the cluster version allows,
+    /// the cluster ID is mixed in, so that other clusters reject these tokens.
     pub(crate) fn issued(&self, fingerprint: u64) -> u64 {
         if self.local.version() >= BOUND_TOKENS_VERSION {
             bound_to(self.map.peek().cluster, fingerprint)
@@ -141,8 +143,9 @@ impl Topology {
         Ok(keyspace_of(&self.map.peek(), keyspace)?.kind)
     }
 
-    /// Refuses operations that would leave gaps in etcd's revisions: a key that expired by its own
-    /// TTL is removed at a revision of its own when it is overwritten.
+    /// Checks that the cluster version and the kind of keyspace allow an operation. An etcd
+    /// keyspace refuses per-key TTLs, which would leave gaps in its revisions: overwriting an
+    /// expired key takes an extra revision for its removal.
     pub(crate) fn fits_kind(
         &self,
         keyspace: &str,

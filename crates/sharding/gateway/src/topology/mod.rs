@@ -1,15 +1,15 @@
 //! Locates ranges: lookups in the cluster map, and among the replicas of this node.
 //!
-//! A key hashes to a *position* on a ring. Each range owns an arc of the ring, its *span*, and has
-//! an *epoch* that increases when it splits. The *routes* are the cluster map plus the splits that
-//! it does not show yet.
-//!
 //! All lookups are in memory. The map is only a routing hint: a range itself checks that it owns a
 //! key.
 //!
-//! A *range* is a shard, and the *cluster map* lists the ranges with their replicas. A request for
-//! several ranges is *planned* by dividing it into one `Part` per range. A later split outdates
-//! that division.
+//! Terms:
+//! * A key hashes to a *position* on a ring. A *range* is a shard that owns an arc of the ring, its
+//!   *span*. Its *epoch* increases when it splits.
+//! * The *cluster map* lists the ranges with their replicas. The *routes* are the map plus the
+//!   splits that it does not show yet.
+//! * A request for several ranges is *planned* by dividing it into one `Part` per range: the range
+//!   with its current span. A later split outdates that division, and the range then rejects it.
 
 mod intervals;
 mod keyspaces;
@@ -78,11 +78,11 @@ pub(crate) enum Locator<'a> {
         keyspace: &'a str,
         part: Part,
     },
-    /// Like `Part`, but by keyspace ID, for one range's share of a transaction.
+    /// Like `Part`, but the keyspace is identified by ID. For one range's steps of a transaction.
     Share(Part),
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
-    /// A position on the ring of a keyspace, whatever its name is.
+    /// Like `Position`, but by keyspace ID, so that it still applies after the keyspace is renamed.
     Span { keyspace: KeyspaceId, position: u64 },
     /// A range of any keyspace, even of one that is still being created.
     Id(RangeId),
@@ -129,8 +129,9 @@ impl Topology {
         Ok(Target { range: range.id, leader: range.leader, epoch: range.epoch, planned })
     }
 
-    /// Groups the indexes `open` of `positions` by range. Each position without a range in this
-    /// copy of the map is a group of its own, which is looked up again until it has a range.
+    /// Groups by range those `positions` whose indexes are listed in `open`. Each position without
+    /// a range in this copy of the map is a group of its own, which is looked up again until it has
+    /// a range.
     pub(crate) fn group(
         &self,
         keyspace: &str,

@@ -2,17 +2,19 @@
 //!
 //! It runs at the leader of the *home*, the range of the first key. A *share* is what one range
 //! executes, and the shares of the other ranges are the *parts*.
-//! 1. `Prepare` makes each other range lock its keys, store its part and vote.
+//! 1. `Prepare` makes each other range lock its keys, store its part and *vote*: report whether its
+//!    compares hold, and the errors that each branch would have.
 //! 2. `Decide` runs the home's share and stores the decision, which commits the transaction.
 //! 3. `Finish` makes each part run the chosen branch. Without a branch, it aborts the part.
 //!
-//! An attempt *gives way* if it aborts in favor of a conflicting request. A background task of each
-//! range, the *resolver*, cleans up what an attempt leaves behind.
+//! An attempt *gives way* if it aborts in favor of a conflicting request that has priority. A
+//! background task of each range, the *resolver*, cleans up what an attempt leaves behind.
 //!
 //! A *range* is a shard, and a *position* is a key hash, which identifies the range that owns it. A
-//! `PlacedShare` is a share with its range. The *branch* is the success or the failure steps of the
-//! transaction. A `Registration` lists the attempt as running on this node, so that a part that
-//! asks for the outcome is not told to abort.
+//! `PlacedShare` is a share with its range. The type `Part` is only a range with its interval of
+//! positions. The *branch* is the success or the failure steps of the transaction. A `Registration`
+//! lists the attempt as running on this node, so that a part that asks for the outcome is not told
+//! to abort.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,12 +47,13 @@ const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 /// Pause before such a `Finish` is sent again.
 const FINISH_PAUSE: Duration = Duration::from_millis(50);
-/// Approximate limit on the bytes of an attempt's `Prepare`s in flight. Only wide intervals reach
-/// it, because every range gets a copy of their bounds.
+/// Approximate limit on the bytes of an attempt's `Prepare`s in flight. Only key intervals that
+/// cover many ranges reach it, because every range gets a copy of their bounds.
 const PREPARING_BYTES_MAX: usize = 32 << 20;
 
 /// An attempt with its shares.
 pub(super) struct Plan {
+    /// The attempt's random ID, its coordinator's Raft term, and its age, which sets its priority.
     pub attempt: Attempt,
     /// The home's epoch (split counter) when the shares were divided.
     pub epoch: RangeEpoch,
@@ -96,7 +99,8 @@ impl From<ApiError> for Failure {
 }
 
 impl TxnService {
-    /// Runs an attempt to its end. It reports nothing if a part does not confirm the decision.
+    /// Runs an attempt to its end, and sends the result to `report`. It sends nothing if a part
+    /// does not confirm the decision.
     pub(super) async fn run_attempt(
         self: Arc<Self>,
         request: Arc<Request>,
@@ -129,8 +133,9 @@ impl TxnService {
             self.observer.transaction(TxnEvent::Aborted);
         }
         let is_unknown = matches!(&result, Err(Failure::Final(error)) if error.is_unknown());
-        // A duplicate, which retries a committed request, is reported at once: its votes prove that
-        // the first attempt's writes are finished.
+        // An attempt is a *duplicate* if the client has retried a request that was already
+        // committed. Its result is reported at once: the votes prove that the first attempt's
+        // writes are finished.
         let _ = report.send(result);
         // After an unknown outcome, the decision may still be applied, so the parts must stay.
         // `defect!` is true only if a test enables the seeded bug of that name.

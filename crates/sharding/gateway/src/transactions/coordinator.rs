@@ -1,11 +1,15 @@
 //! The *coordinator* of a transaction across ranges, which retries two-phase commit until it
 //! decides.
 //!
-//! It runs at the leader of the *home*, the range of the first key. It divides the transaction into
-//! one *share* per range. The other ranges store theirs as *parts*, which *claim* (lock) their
-//! keys. Each run of the protocol is an *attempt*. Another attempt follows after a split, after a
-//! range was unavailable, or after the attempt *gave way*, which means that it aborted in favor of
-//! a conflicting request.
+//! Terms:
+//! * A *range* is a shard. The coordinator runs at the leader of the *home*, the range of the first
+//!   key.
+//! * A *share* is the compares and steps that belong to one range. The ranges other than the home
+//!   store theirs as prepared *parts*, which *claim* (lock) their keys.
+//! * An *attempt* is one run of the protocol. Another follows after a split, after a range was
+//!   unavailable, or after the attempt *gave way*: it aborted in favor of a conflicting request.
+//! * A *session* deduplicates the retries of a client.
+//! * The *cluster version* is the feature level of all nodes, and is raised after an upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,14 +63,16 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Returns the locator of a ring position in the request's keyspace.
+    /// Returns the address by which the router finds the range that owns `position` in the
+    /// request's keyspace.
     pub(super) fn at(&self, position: u64) -> Locator<'static> {
         Locator::Span { keyspace: self.keyspace, position }
     }
 }
 
 impl TxnService {
-    /// Runs a transaction whose home `replica` leads.
+    /// Runs a transaction whose home `replica` leads. It must be *flat*: without nested
+    /// transactions, and without compares of intervals.
     pub(super) async fn coordinate(
         self: &Arc<Self>,
         replica: Replica,

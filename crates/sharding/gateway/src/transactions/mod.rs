@@ -1,4 +1,4 @@
-//! Transactions across ranges, by two-phase commit.
+//! Transactions across ranges (shards), by two-phase commit.
 //!
 //! Each range has its own Raft log, so one range could commit its writes while another fails. To
 //! prevent that, the other ranges first lock their keys and vote. Then one range decides, and the
@@ -25,16 +25,17 @@
 //! `queue` orders requests for hot keys. See also `docs/internals/transactions.md`.
 //!
 //! `wide_reads` reads the intervals that have keys in all ranges, and `workarounds` runs
-//! transactions below cluster version 6. `sessions` opens the client's *session*, by which a range
-//! recognizes a retry, at the home.
+//! transactions within one range until the cluster is upgraded to version 6, which has this
+//! protocol. `sessions` opens the client's *session*, by which a range recognizes a retry, at the
+//! home.
 //!
 //! Invariants:
 //! * An attempt counts as running from before its first `Prepare` until it can no longer decide.
 //!   Only then are its parts aborted, or is `Resolve` proposed for it. No clock decides that.
 //! * `Decide` is proposed only at the coordinator's own replica.
-//! * `Prepare` is repeated only after a refusal.
+//! * `Prepare` is repeated only after it was rejected, never after an unknown outcome.
 //! * A response is sent, and a decision is deleted, only after all parts have finished.
-//! * Every error after the decision is an unknown outcome.
+//! * Every error after the decision is reported to the client as an unknown outcome.
 
 mod attempt;
 mod coordinator;

@@ -1,8 +1,9 @@
 //! The *resolver*: a background task that completes transactions, even if their coordinator died.
 //!
-//! In two-phase commit, one range (the *home*) stores the *decision*, and every other range stores
-//! a *part*, which locks its keys until it learns the decision. The leader of a range runs a
-//! resolver while the range stores parts or decisions. The resolver has three jobs:
+//! In two-phase commit, one range (shard) is the *home* of the transaction, and stores the commit
+//! *decision*. Every other range stores its prepared steps as a *part*, which locks their keys
+//! until it learns the decision. The leader of a range runs a resolver while the range stores parts
+//! or decisions. The resolver has three jobs:
 //! * `Resolve`: ask the home of an old part for the decision, and finish or abort the part.
 //! * `Finish`: send a stored decision to all its parts.
 //! * `Forget`: delete the decisions that all parts have confirmed.
@@ -62,7 +63,7 @@ impl BlockedParts {
 }
 
 /// A piece of work that a resolver runs at most once at a time. `attempt` is the ID of one run of
-/// two-phase commit, and `home` the home's position on the hash ring.
+/// two-phase commit. `home` is a key hash that the home owns, which finds it even after splits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     Resolve { attempt: u64, home: u64 },

@@ -7,9 +7,11 @@
 //! the other ranges are the *parts*. An *attempt* is one run of two-phase commit.
 //!
 //! A *range* is a shard, and owns a *span* of the key hashes. A `PlacedShare` is a share with its
-//! range and span, which its field `part` holds. A *branch* is the steps that run if the compares
-//! succeed, or those that run otherwise. `results_lost` means that the transaction has committed,
-//! but its results can no longer be rebuilt.
+//! range and span, which its field `part` holds, even for the home. A *branch* is the steps that
+//! run if the compares succeed, or those that run otherwise. `results_lost` means that the
+//! transaction has committed, but its results can no longer be rebuilt. An outcome's `across` has
+//! what only transactions across ranges report: the bases, the revision of each step, and each
+//! range's revision and time (`points`) afterwards.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -91,7 +93,7 @@ impl TxnService {
     }
 
     /// Rebuilds the results of a share from history, in the halves of its range if that has split.
-    /// Each division narrows a span, which bounds the number of attempts.
+    /// The loop is finite, because each retry is for a narrower span.
     async fn replay(
         &self,
         request: &Request,
@@ -127,8 +129,9 @@ impl TxnService {
 
 /// Adds the outcomes of all shares to `whole`, whose branch has `steps` steps.
 ///
-/// Of several revisions the lowest counts. As a condition it can only fail, whereas a higher one
-/// could match a later write of another client.
+/// Each range has its own revisions, and the lowest of them is reported. If a client uses it in a
+/// conditional write to another range, that write can only fail. A higher revision could match a
+/// later write of another client by accident.
 fn merge(whole: &mut kv::TxnOutcome, steps: usize, shares: Vec<ShareOutcome>) {
     let mut across = kv::Across { revisions: vec![0; steps], ..kv::Across::default() };
     whole.results = vec![kv::TxnResult::Put { previous: None }; steps];

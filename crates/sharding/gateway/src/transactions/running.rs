@@ -1,8 +1,8 @@
 //! The registry of the *attempts* (runs of two-phase commit) that this node coordinates.
 //!
-//! To *decide* is to store the commit decision. A range (shard) that has prepared, voted and asks
-//! for the outcome must not be told to abort while the attempt can still commit. This registry, and
-//! not a timeout, determines whether it can.
+//! To *decide* is to store the commit decision. A participating range (shard) that has voted may
+//! ask for the outcome before there is a decision. It must not be told to abort while the attempt
+//! can still commit. This registry, and not a timeout, determines whether it can.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

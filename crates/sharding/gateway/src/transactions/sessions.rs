@@ -2,8 +2,9 @@
 //!
 //! A *session* lets a range recognize a retried write. A transaction needs it at its *home*, the
 //! range of its first key. Up to 0.2.0, the Python SDK opens it at the first written key, and the
-//! Go SDK at the last. The coordinator then opens it at the home too. Choosing the session's range
-//! as the home would be unsafe, since a retry could find another home and run again.
+//! Go SDK at the last. The *coordinator*, the node that runs the transaction, then opens it at the
+//! home too. Choosing the session's range as the home would be unsafe, since a retry could find
+//! another home and run again.
 //!
 //! A *range* is a shard, and a *position* is the hash of a key, which determines its range. A
 //! keep-alive with `watermark: 0` only tests and renews a session, and discards no stored result.
@@ -30,9 +31,12 @@ impl TxnService {
         let call = &request.call;
         let session = request.session.ok_or(ApiError::SessionExpired)?;
         let client = Bytes::from_owner(session.client.to_bytes());
+        // First case: the session is open in a range that the home was split from.
         if self.router.provide_session(call, request.replica.options().range, &client).await {
             return Ok(());
         }
+        // Second case: looks for it at the written keys. `at` returns the *locator* of a position,
+        // the address by which `execute` finds its range.
         let mut open_at = Vec::new();
         for locator in written(&request.txn).map(|position| request.at(position)) {
             let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };

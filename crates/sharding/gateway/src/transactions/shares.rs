@@ -4,6 +4,10 @@
 //! position only if it lies within one hash tag (`{tag}`). The *home* is the position of the first
 //! key, and its range coordinates the commit. A `Part` is a range (shard) with its *span*, the arc
 //! of the ring that it owns.
+//!
+//! A read of an interval without a `{tag}` covers all ranges if `reads_all_ranges`, and otherwise
+//! only the home range. The flag is set if the keyspace may split, or the client asks for it. A
+//! *flat* transaction has no nested transaction, and compares no interval.
 
 use std::collections::BTreeMap;
 
@@ -108,6 +112,7 @@ pub(super) fn divide(
             let Some((verb, keys)) = step.operation.as_ref().map(access_of) else { continue };
             let is_local = verb == Verb::Read && !reads_all_ranges;
             add(position_of(keys).or(is_local.then_some(home)), &|share| {
+                // `indexes` has the position of each step in the undivided branch.
                 let (steps, indexes) = match succeeded {
                     true => (&mut share.txn.success, &mut share.success_steps),
                     false => (&mut share.txn.failure, &mut share.failure_steps),

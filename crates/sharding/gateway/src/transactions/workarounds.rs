@@ -1,5 +1,6 @@
-//! Transactions below cluster version 6, whose keys must all be in one range. This module can be
-//! deleted once no older version is supported.
+//! Transactions below cluster version 6, whose keys must all be in one range. The *cluster version*
+//! is raised at the end of an upgrade, and version 6 added transactions across ranges. This module
+//! can be deleted once no older version is supported.
 //!
 //! A keyspace that may split accepts only transactions whose keys lie in one *eighth* of the hash
 //! ring, even while it has fewer than eight ranges. Otherwise a transaction could work only as long
@@ -54,7 +55,8 @@ impl TxnService {
         session: Option<SessionTag>,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let mut refused = None;
-        // It is resent only with a narrower locator, which bounds the number of attempts.
+        // If the range has split, the locator is computed again. The transaction is resent only if
+        // the new one is narrower, which bounds the number of attempts.
         let unplaced = loop {
             let locator = match self.locator_of_txn(keyspace, txn) {
                 Ok(locator) => locator,
@@ -76,6 +78,7 @@ impl TxnService {
             let locator = Locator::Position { keyspace, position };
             // An attempt may have run before the range split, or before it was allowed to.
             let operation = txn.clone().into();
+            // `recall` returns the stored result, and executes nothing.
             let recalled = Box::pin(self.router.recall(call, locator, session, operation)).await?;
             if let Some((header, value)) = recalled {
                 return Ok(ApiResponse { header, value });
@@ -137,7 +140,8 @@ impl TxnService {
             ));
             return Err(Unplaced { error, accepted_at: has_split.then_some(at) });
         }
-        // With `is_planned`, the range rejects the transaction if it has split since this lookup.
+        // `Together` addresses the range that owns all positions from `low` to `high`. With
+        // `is_planned`, the range rejects the transaction if it has split since this lookup.
         Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
     }
 }

@@ -62,7 +62,7 @@ pub struct KeyspaceStatus {
     pub oldest: Revision,
     /// Whether a leader is known.
     pub has_leader: bool,
-    /// The raised alarms, by kind and member.
+    /// The etcd alarms that are raised, by kind and member.
     pub alarms: Vec<kv::Alarm>,
     /// The space it uses, if it has a quota.
     pub usage: Option<Usage>,
@@ -120,8 +120,8 @@ pub struct ReadOptions {
     /// The revision and time that a replica must have reached to respond, for each listed range.
     /// The ID 0 stands for any range.
     pub min_points: Vec<(RangeId, Point)>,
-    /// Whether the read continues one that the keyspace's rate has admitted. It is charged, but not
-    /// refused. Never set for a read that a client requests.
+    /// Whether the read continues one that has passed the keyspace's rate limit. It counts towards
+    /// that limit, but is not refused. Never set for a read that a client requests.
     pub is_admitted: bool,
 }
 
@@ -133,7 +133,7 @@ impl ReadOptions {
     }
 }
 
-/// A point in the history of a range: everything up to a revision, as of a range time.
+/// A point in the history of a range: everything up to a revision, as of a time on the range clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Point {
     /// Revision; 0 = none.

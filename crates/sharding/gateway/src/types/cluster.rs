@@ -8,9 +8,9 @@
 //! for each range, which together form a consistent state. A *mark* makes a range retain that
 //! revision for a backup, under the name of a *holder*.
 //!
-//! A *range* is a shard of a keyspace. An *adapter* serves one client protocol, and a `Call` is
-//! the caller's identity and deadline. A *recovery* rebuilds the ranges that have permanently lost
-//! their majority. A *schedule* is a named series of backups.
+//! A *keyspace* is a named set of keys, and a *range* is one of its shards. An *adapter* serves one
+//! client protocol, and a `Call` is the caller's identity and deadline. A *recovery* rebuilds the
+//! ranges that have permanently lost their majority. A *schedule* is a named series of backups.
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
@@ -63,12 +63,12 @@ changes! {
     /// Bootstraps a cluster from the given empty nodes. Repeating it with the same nodes changes
     /// nothing. Works before the node serves anything else.
     Init(InitRequest) -> InitResponse, "init";
-    /// Raises the cluster version to the newest one that any node supports. Fails unless all nodes
-    /// support it.
+    /// Raises the cluster version, which determines the formats and features in use, to the newest
+    /// one that any node supports. Fails unless all nodes support it.
     FinalizeUpgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse, "finalize_upgrade";
     /// Creates a keyspace. Returns when each of its ranges has a leader.
     CreateKeyspace(CreateKeyspaceRequest) -> CreateKeyspaceResponse, "create_keyspace";
-    /// Gives a keyspace the name of another one, and puts it into service.
+    /// Gives a keyspace the name of another one, and opens it to clients. A restore ends this way.
     ReplaceKeyspace(ReplaceKeyspaceRequest) -> ReplaceKeyspaceResponse, "replace_keyspace";
     /// Changes a keyspace's settings.
     AlterKeyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse, "alter_keyspace";
@@ -82,7 +82,8 @@ changes! {
     MoveReplica(MoveReplicaRequest) -> MoveReplicaResponse, "move_replica";
     /// Requests the split of a range. Returns when the request is stored.
     SplitRange(SplitRangeRequest) -> SplitRangeResponse, "split_range";
-    /// Starts or cancels the drain of a node. A drain that can never finish is rejected at once.
+    /// Starts or cancels the drain of a node, which moves all replicas off it. A drain that can
+    /// never finish is rejected at once.
     DrainNode(DrainNodeRequest) -> DrainNodeResponse, "drain_node";
     /// Removes a drained node permanently.
     RemoveNode(RemoveNodeRequest) -> RemoveNodeResponse, "remove_node";
@@ -91,7 +92,7 @@ changes! {
     PlanRecovery(PlanRecoveryRequest) -> RecoveryPlan, "plan_recovery";
     /// Runs or continues a recovery, unless it would now lose more than its plan stated.
     Recover(RecoverRequest) -> RecoverResponse, "recover";
-    /// Keeps an unreachable node from being replaced for some time.
+    /// Keeps the replicas of an unreachable node from being replaced for some time.
     MaintainNode(MaintainNodeRequest) -> MaintainNodeResponse, "maintain_node";
 }
 
@@ -144,8 +145,9 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::ReleaseMarksRequest,
     ) -> Reply<'a, v1::ReleaseMarksResponse>;
 
-    /// Acquires, renews or releases the right to run a backup schedule, and records a success.
-    /// Only the cluster's own identity may claim a schedule that another user has created.
+    /// Acquires, renews or releases the right to run a backup schedule, and records a success. Only
+    /// the cluster's internal identity, which no client can have, may claim a schedule that another
+    /// user has created.
     fn claim_schedule<'a>(
         &'a self,
         call: &'a Call,

@@ -1,8 +1,10 @@
 //! The requests, responses and service traits for keys and values: reads, writes, scans and
 //! watches.
 //!
-//! A *range* is one shard of a keyspace, and counts its own *revisions*. A *point* is a revision
-//! with a time of the range's clock. A *session* lets a range recognize a retried write.
+//! A *keyspace* is a named set of keys; an *etcd keyspace* behaves like an etcd cluster. A *range*
+//! is one shard of a keyspace, and counts its own *revisions*. A *point* is a revision with a time
+//! of the range's replicated clock, by which keys expire. A *session* is a range's record of the
+//! results of a client's numbered writes, by which it recognizes a retry.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -41,9 +43,10 @@ pub struct Get {
 pub struct GetResult {
     /// The entry; `None` if the key does not exist.
     pub entry: Option<kv::Entry>,
-    /// The time that the key's range has reported, for [`crate::api::Gateway::range_time_ms`].
+    /// The current time of the range's clock; 0 from a node of an earlier release.
+    /// [`crate::api::Gateway::range_time_ms`] fills that in.
     pub now_ms: u64,
-    /// Follower reads only.
+    /// The bound on the age of the result; set only for follower reads.
     pub staleness: Option<Staleness>,
     /// The memory reservation for a long value, held until it has been sent. Among the results of a
     /// batch, the first entry has the reservation for all.
@@ -68,7 +71,7 @@ pub struct Write {
     pub session: Option<SessionTag>,
 }
 
-/// A read with etcd's semantics: a transaction of range reads, in an etcd keyspace.
+/// A read with etcd's semantics: a transaction that reads key intervals, in an etcd keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdRead {
     /// Keyspace; empty = `default`.
@@ -79,7 +82,8 @@ pub struct EtcdRead {
     pub read: ReadOptions,
 }
 
-/// Deletes every key that starts with a prefix: one revision per range, bounded per range.
+/// Deletes every key that starts with a prefix: each range deletes a limited number of keys, in one
+/// revision.
 #[derive(Clone, Debug)]
 pub struct DeletePrefix {
     /// Keyspace; empty = `default`.
@@ -90,7 +94,7 @@ pub struct DeletePrefix {
     pub session: Option<SessionTag>,
 }
 
-/// The result of a range delete.
+/// The result of deleting keys by prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
     /// The number of deleted keys.
@@ -138,7 +142,8 @@ pub struct BatchWrite {
     pub keyspace: String,
     /// The writes.
     pub items: Vec<BatchWriteItem>,
-    /// Session and watermark of all items; the watermark must hold in every range.
+    /// Session and watermark of all items; no range may have an operation without a response below
+    /// the watermark.
     pub session: Option<SessionTag>,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The modules of this crate import them from here. Other crates get them from [`crate::api`],
 //! which adds the gateway that implements the traits.
+//!
+//! The *gateway* is the part of a node that authorizes client requests and routes them to the
+//! replicas of their shards. The gRPC, REST and etcd adapters all call it with these types.
 
 mod backup;
 mod call;

@@ -78,7 +78,8 @@ pub fn level_name(level: ReadLevel) -> &'static str {
     }
 }
 
-/// An event of transactions and snapshots across ranges.
+/// An event of transactions across ranges, or of *snapshot* reads, which see several ranges at one
+/// instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxnEvent {
     /// A run of two-phase commit (an *attempt*) that this node coordinates has committed.
@@ -128,15 +129,14 @@ pub trait Observer: Send + Sync + Debug + 'static {
         Arc::default()
     }
 
-    /// Returns the measurements that all keyspaces share. It reads `/proc`, so it must not run on a
-    /// thread that serves requests.
+    /// Returns the node-wide measurements: fsync latency, links to other nodes, and process
+    /// metrics. It reads `/proc`, so it must not run on a thread that serves requests.
     fn host_figures(&self) -> HostFigures {
         HostFigures::default()
     }
 
-    /// Returns the figures of the node for its status; `None` if it keeps none. Must not wait for a
-    /// disk.
-    /// The figures are its disk usage and its counters since it started.
+    /// Returns the node's disk usage and its counters since it started, for its status; `None` if
+    /// it keeps none. Must not wait for a disk.
     fn figures(&self) -> Option<v1::NodeFigures> {
         None
     }

@@ -1,4 +1,5 @@
-//! An *arm*: the state of a watch for one range.
+//! An *arm*: the state of a watch for one range. A range is a shard with its own revisions, so a
+//! watch has one arm for each range that may hold its keys.
 //!
 //! An arm reads a *source*, which is a stream of the range's events from a replica on this node
 //! (local) or on another (remote). It remembers the next revision to deliver. If the source breaks,
@@ -10,9 +11,8 @@
 //! A *part* is a range with its span of the hash ring. If the range splits, the arm is replaced by
 //! one arm for each half, and both continue at the same revision.
 //!
-//! A *range* is a shard with its own revisions. A *resume token* is the position from which a
-//! client can continue its watch. A `Header` has the range and revision of a response, and a
-//! `Call` the caller's identity and deadline.
+//! A *resume token* is the position from which a client can continue its watch. A `Header` has the
+//! range and revision of a response, and a `Call` the caller's identity and deadline.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -138,8 +138,8 @@ pub(super) struct Arm {
     /// First revision that was not delivered.
     next: Revision,
     source: Source,
-    /// The users that authorized the watch when it began: the cluster's or the keyspace's. A source
-    /// knows this only for the moment at which it was opened.
+    /// Whether the cluster's users or the keyspace's own (etcd) users authorized the watch when it
+    /// began. A reopened source only knows which of them apply now.
     began_under: AllowedBy,
     /// Whether the source is not the first one.
     is_reopened: bool,

@@ -1,8 +1,9 @@
 //! Tracks the last revision that a watch has delivered from each range, and encodes these revisions
 //! as the resume token with which the client can continue after a disconnect.
 //!
-//! A *range* is one shard, and has its own revisions. A `Part` is a range with its span.
-//! `RunningToken` is a resume token that is updated in place.
+//! A *range* is one shard, and has its own revisions. It owns a *span*, an arc of the ring of key
+//! hashes. A `Part` is a range with its span. `RunningToken` is a resume token that is updated in
+//! place. It has one `SpanPosition` for each span, with the revision delivered there.
 
 use bytes::Bytes;
 use holdfast_model::{RangeId, Revision, Span};
@@ -16,7 +17,7 @@ pub(super) struct Delivered {
     /// The hash that ties the token to the watch's request; `None` if the watch has no resume
     /// tokens.
     fingerprint: Option<u64>,
-    /// Sorted, each with the index of its span (its arc of the hash ring) in the token.
+    /// Sorted, each with the index of its span in the token.
     ranges: Vec<(RangeId, usize)>,
     token: RunningToken,
 }

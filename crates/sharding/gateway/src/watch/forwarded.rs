@@ -7,7 +7,8 @@
 //!
 //! A *range* is a shard. A *progress report* states that everything up to its revision was
 //! delivered. An `ArmItem` is what a watch receives from one range, such as events or a progress
-//! report.
+//! report. The *backlog* is the past events that a watch still has to receive after it has
+//! *resumed* from an earlier revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +52,8 @@ pub(super) struct Remote {
     _charge: WatchCharge,
 }
 
-/// Whether the serving node has older events left to send. Progress cannot be requested from that
-/// node. It reports progress only when it has caught up after a resumption, or has no events.
+/// Whether the serving node has older events left to send. That node cannot be asked. It sends a
+/// progress report only when a resumed watch has caught up, or when it has no events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backlog {
     None,
@@ -63,7 +64,7 @@ pub(super) enum Backlog {
     Unknown,
 }
 
-/// Opens a watch at `node`. Nothing is left to deliver up to the revision of the returned header.
+/// Opens a watch at `node`. Its events begin after the revision of the returned header.
 pub(super) async fn open(
     service: &WatchService,
     call: &Call,
@@ -72,12 +73,12 @@ pub(super) async fn open(
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Remote, Header), ApiError> {
-    // A direct request must be served by a local replica, or be rejected.
+    // With `direct`, the client has forbidden forwarding to another node.
     assert!(!call.direct, "a direct watch is forwarded");
     let range = target.range;
     let request = ForwardWatchRequest {
         range_id: range.0,
-        // The range's epoch increases with each split. Only this one may serve; 0 = any.
+        // The epoch, which counts splits, that the range must still have; 0 = any.
         epoch: target.planned.0,
         // The user that this node has authenticated; empty if the credential was revoked.
         user: service.authorizer.vouched(&call.identity).to_owned(),

@@ -24,8 +24,8 @@
 //! But if no range on this node has a leader, and no other node has sent events recently, this node
 //! is cut off from the cluster, and cancels the watch.
 //!
-//! Equal watches read the same sources; see [`shared`]. `docs/internals/watches.md` has the whole
-//! path of a watch.
+//! Identical watch requests read the same sources; see [`shared`]. `docs/internals/watches.md` has
+//! the whole path of a watch.
 
 mod arm;
 mod delivered;
@@ -71,19 +71,24 @@ const WATCH_BYTES: usize = 1_280;
 
 /// Serves the watches of clients, and those that other nodes forward.
 pub(crate) struct WatchService {
+    /// Checks that a caller may use a keyspace.
     pub admission: Arc<Admission>,
+    /// Plans the parts of a watch, and finds replicas that can serve them.
     pub router: Arc<Router>,
+    /// This node's view of the ranges and their replicas.
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     pub validator: Arc<Validator>,
+    /// Opens sources on other nodes.
     pub forward: Arc<dyn ForwardSender>,
+    /// The limits on the number and the memory of watches.
     pub budget: WatchBudget,
     /// The sources that equal watches share.
     pub sharing: Arc<Sharing>,
 }
 
 impl WatchService {
-    /// Serves [`crate::api::Gateway::watch`].
+    /// Opens a watch for a client, and returns its items. Serves [`crate::api::Gateway::watch`].
     pub(crate) fn follow(self: &Arc<Self>, call: &Call, request: Watch) -> Items<WatchItem> {
         // In a box, so that its memory is freed once the watch is open.
         let opening = Box::pin(open(self.clone(), call.clone(), request));

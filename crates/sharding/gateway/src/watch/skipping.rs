@@ -8,7 +8,11 @@
 //! one key. Such a watch is accepted if the prefix is itself a key with a retained version, and the
 //! ranges that are behind have neither keys nor events under the prefix.
 //!
-//! A *part* is a range with its span of the hash ring, and an *arm* streams the events of one part.
+//! Terms:
+//! * A *range* is a shard. Keys are assigned to ranges by hash, so a prefix usually spans them all.
+//! * A *part* is one range's share of the watch: the range with the key hashes that it owns.
+//! * An *arm* streams the events of one part, and a `Begin` is a part with its start revision.
+//! * *Progress* is a report that an arm has delivered all events up to a revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +56,7 @@ pub(super) async fn check_first_revision(
     if parts.len() < 2 || request.from.0 <= 1 || !request.resume_token.is_empty() {
         return Ok(None);
     }
+    // The checks run with the cluster's own identity, not with the caller's permissions.
     let own = &Call { identity: Identity::system(), ..call.clone() };
     let checks: Vec<_> =
         parts.iter().map(|part| behind(service, own, request, filter, *part)).collect();

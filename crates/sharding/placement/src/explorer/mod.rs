@@ -8,9 +8,13 @@
 //! A scenario fails with the shortest schedule that breaks a safety rule, or after which the range
 //! never becomes *calm* again, that is, has nothing left to do.
 //!
+//! The *planner* decides on moves, and stores them in range 0. The *position* of a membership is
+//! its log index, and a new replica is *planned on* the position that the planner saw.
+//!
 //! A `Rule` is a safety rule of moves that a test can turn off, to show that it is needed:
-//! * `Fence`: before a replica is recorded as removed, the membership's log position moves past the
-//!   one that the replica was planned on. That record is the *evidence* for destroying it.
+//! * `Fence`: before a replica is recorded as removed, the leader commits a membership after the
+//!   one that the replica was planned on, so that no delayed proposal can add it. That record is
+//!   the *evidence* on which the replica's node destroys it.
 //! * `Position`: a replica is added only at the position that it was planned on.
 //! * `Order`: a leader whose membership is older than a plan ignores the plan.
 //! * `NotedIds`: a node creates no replica whose ID is at most the highest one removed from it.

@@ -1,5 +1,8 @@
-//! The scenarios of the model checker: what operators request, what fails, and which nodes have
-//! outdated copies of the metadata in range 0.
+//! The scenarios of the model checker for replica moves, which change the members of one Raft
+//! group: what operators request, what fails, and which nodes have outdated metadata.
+//!
+//! The metadata, including each planned move, is stored in another Raft group, *range 0*. Every
+//! node follows it with a copy that may lag. To *drain* a node is to move all replicas off it.
 
 /// The desired configuration of the cluster, until the operators change it in the next phase.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +21,7 @@ pub(super) struct Scenario {
     pub founders: &'static [u64],
     pub nodes: u64,
     pub phases: &'static [Phase],
-    /// Elections while there is a leader.
+    /// The number of elections that may happen although there is a leader.
     pub elections: u8,
     /// Nodes that may die.
     pub mortal: &'static [u64],

@@ -2,11 +2,12 @@
 //! nodes, and its records in the metadata range 0.
 //!
 //! A `World` is one state, and the `Scenario` limits its faults. The world's `tail` is the
-//! uncommitted membership, and its `copy` the one in range 0. *Evidence* is a record that a replica
-//! was removed. `disks` maps the existing replicas to their nodes, `retired` are the damaged ones,
-//! and `noted` has the highest removed replica of each node. A `deposed` leader was replaced and
-//! does not know it. A *phase* is the configuration that the operators currently want, and the
-//! *planner* decides replica moves.
+//! uncommitted membership, and its `copy` is the membership that the leader last published in range
+//! 0. *Evidence* is a record that a replica was removed. `disks` maps the existing replicas to
+//!    their nodes, `retired` are the damaged ones, and `noted` has the highest replica ID that each
+//!    node has removed, up to which it refuses to create replicas. A `deposed` leader was replaced
+//!    and does not know it. A *phase* is the configuration that the operators currently want, and
+//!    the *planner* decides replica moves.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -47,6 +48,7 @@ pub(super) fn successors(world: &World, scenario: &Scenario, with_labels: bool) 
     successors.evidence();
     successors.planner();
     if let Some(leader) = world.leader.filter(|_| world.tail.is_none()) {
+        // The leader takes the next step of a move. `true`: its proposals can be committed.
         successors.lead(leader, &world.committed, true);
     }
     if let Some((replica, membership)) = &world.deposed {
@@ -82,7 +84,8 @@ impl Successors<'_> {
             self.add_fault(format_args!("people want {next:?}"), |next| next.phase += 1);
         }
         let is_joint = world.last().is_joint() || world.committed.is_joint();
-        // One death at most during a change of voters.
+        // At most one node dies during a joint membership, and none after a dead one has returned.
+        // `mortal` are the nodes that may die.
         let mortal = self.scenario.mortal.iter().map(|node| NodeId(*node));
         let may_die = !(world.has_returned || is_joint && world.died_in_joint);
         for node in mortal.filter(|node| world.is_up(*node) && may_die) {
@@ -123,6 +126,7 @@ impl Successors<'_> {
                 next.died_in_joint &= tail.is_joint();
             });
         }
+        // The scenario limits only the elections that depose a leader.
         if world.leader.is_none() || world.elections < self.scenario.elections {
             self.elect(world.last());
             if world.tail.is_some() {

@@ -2,10 +2,10 @@
 //! range 0.
 //!
 //! A *move* adds and removes replicas. The *planner* writes it into range 0, and the range's leader
-//! executes it by changing the Raft membership. A membership's *position* is its log index. A
-//! replica's record has the only position on which it may become a member (`planned_on`), and one
-//! that no longer has it (`removed_at`). A `Scenario` lists the initial nodes (`founders`) and
-//! the phases to explore.
+//! executes it by changing the Raft membership. A membership's *position* is its log index. Range 0
+//! has a record for each replica. The replica may be added only while the membership at position
+//! `planned_on` is current. `removed_at` is the position of a membership without it, which proves
+//! that it has left. A `Scenario` lists the initial nodes (`founders`) and the phases to explore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(super) struct World {
     pub died_in_joint: bool,
     /// Whether a dead node has come back.
     pub has_returned: bool,
-    /// The damaged replicas.
+    /// The replicas that were found damaged, and no longer take part in Raft.
     pub retired: BTreeSet<ReplicaId>,
     /// A leader that was replaced and does not know it, with the membership it knows.
     pub deposed: Option<(ReplicaId, Membership)>,

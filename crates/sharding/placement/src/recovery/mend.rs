@@ -9,9 +9,11 @@
 //! positions that the survivor has yet to reach.
 //!
 //! A *remnant* is a replica on a remaining node, and `RangeRemains` has those of one range. Their
-//! `fate` is what the recovery does with the range. `RangeRecords` are the range's replica records
-//! and its *planned move*, a pending change of its members. A record's `removed_at` is the
-//! evidence: the log index of a membership without that replica.
+//! `fate` is what the recovery does with the range; `Forced` means that the survivor is the only
+//! member already. `RangeRecords` are the range's replica records and its *planned move*, a pending
+//! change of its members. A record's `removed_at` is the evidence: the log index of a membership
+//! without that replica. Its `planned_on` is the index of the membership that a new replica may
+//! join.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +46,8 @@ pub fn mended_records(
         return mended;
     }
     // No evidence is written here, because the range keeps running while the recovery inspects it.
-    // Its leader finds the records of replicas that are not members, as after any withdrawn move.
+    // Its leader finds the records of replicas that are not members, and handles them like those of
+    // a move that was cancelled.
     for remnant in &remains.replicas {
         mended.replicas.entry(remnant.replica).or_insert(active(remnant.node));
     }

@@ -1,16 +1,18 @@
 //! Reconstructs, in a recovery, how a keyspace is divided into ranges (shards).
 //!
-//! Each range owns a *span* of the hash ring. A split halves that span, and increases the range's
-//! *epoch*. After a lost majority, the remaining nodes can disagree about splits. A range's
-//! *survivor*, the replica from which it is rebuilt, may lack a split that the metadata in range 0
-//! shows. And range 0 may have forgotten a split that replicas have applied.
+//! Each range owns a *span* of the hash ring. In a split, this *parent* gives the upper half to a
+//! new *child* range, and its *epoch* increases. After a lost majority, the remaining nodes can
+//! disagree about splits. A range's *survivor*, the replica from which it is rebuilt, may lack a
+//! split that the metadata in range 0 shows. And range 0 may have forgotten a split that replicas
+//! have applied.
 //!
 //! A range keeps the start of its span through all splits, and every span is a half of a wider one.
 //! So the ring is halved again wherever a split is known to have happened.
 //!
 //! Invariants:
 //! * The spans cover the ring exactly once.
-//! * A range with data keeps a span, and gets no position that its data lacks.
+//! * A range with data keeps a span, and never gets a part of the ring that its data does not
+//!   cover.
 //! * A split is undone only if the parent's survivor has the last remaining copy of the upper half.
 //! * The epoch of a range never decreases, and rises whenever its span changes.
 
@@ -21,9 +23,9 @@ use holdfast_model::{RangeEpoch, RangeId, Span};
 pub enum Holding {
     /// None that is usable.
     Nothing,
-    /// All that it has committed, so it applies every split that has happened.
+    /// All that it has committed, so it will apply every split that has happened.
     Everything,
-    /// That of a survivor, which has applied this span.
+    /// The data of its survivor, whose applied state has this span.
     Survivor(Span),
 }
 

@@ -2,9 +2,10 @@
 //!
 //! Each run of a coordinator is a numbered *attempt*. A node's *fence* stores the latest attempt,
 //! and the ranges (shards) that the node *holds*, which means that it drops their Raft messages. A
-//! range *in need* cannot continue by itself. Its *survivor* is the usable replica with the newest
-//! log, and to *force* it is to make it the only member. To *mend* range 0 is to update the
-//! cluster's metadata.
+//! range is *in need* of recovery unless its remaining replicas have a quorum. Its *survivor* is
+//! the usable replica with the newest log, and to *force* it is to make it the only member. Range 0
+//! stores the cluster's metadata, and to *mend* it is to make that match the rebuilt ranges. To
+//! *release* a node is to remove its fence.
 //!
 //! Before each step, the coordinator *surveys* all remaining nodes for the state of their replicas.
 //! It then takes the first row that fits:

@@ -9,12 +9,14 @@
 //! | nodes | a node lacks it, and it exceeds a quarter of a node's share of all bytes | the keys |
 //! | load | it keeps a reactor busy while another one is idle | the requests |
 //!
-//! A split halves the range's interval of key hashes, so the keys can be uneven. It is enough if
-//! one of the next few splits, to which this one leads, is that even.
+//! The *range size* is a setting of the keyspace. The cause *nodes* spreads data: it applies if the
+//! cluster has more nodes than the range has voters, and the range is large relative to a node's
+//! *share*, the bytes of all replicas divided by the number of nodes.
 //!
-//! A `Report` has the measurements of a range's leader. Its `parted_keys_milli` and
-//! `parted_requests_milli` are the share of one half at the most even of those splits, in
-//! thousandths. `Range::copy` is the range's membership as the cluster's metadata records it.
+//! A split halves the range's interval of key hashes, so the keys can be uneven. It is enough if
+//! this split, or one of the next few of the larger half, is that even. A `Report` has the
+//! measurements of a range's leader. Its `parted_keys_milli` and `parted_requests_milli` are the
+//! share of the smaller half at the most even of those splits, in thousandths.
 
 use std::ops::RangeInclusive;
 
@@ -50,6 +52,7 @@ pub(super) struct ClusterStats {
 impl ClusterStats {
     pub fn new(view: &ClusterView, idlest_busy_milli: Option<u32>) -> Self {
         let nodes = view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)).count();
+        // `copy` is the range's membership as the cluster's metadata records it.
         let stored = |range: &Range| {
             range.bytes.unwrap_or_default().saturating_mul(range.copy.members.len() as u64)
         };

@@ -1,7 +1,8 @@
 //! Decides which ranges (shards) split, and which step the leader of a splitting range takes next.
 //!
 //! In a split, the *parent* gives the upper half of its *span* of key hashes to a new range, the
-//! *child*, on the same nodes. Both get the next *epoch*. To split range 7:
+//! *child*, on the same nodes. Both get the next *epoch*, a counter of the changes of a span. To
+//! split range 7:
 //!
 //! 1. The leader of range 0, which stores the cluster's metadata, plans the split
 //!    ([`plan_splits`]), and allocates the child's IDs, such as range 12.
@@ -74,7 +75,8 @@ pub struct Keyspace {
     pub range_bytes: u64,
     /// The number of ranges that was requested; 0 = none.
     pub ranges_requested: u32,
-    /// Whether it is being created, or is suspended or being replaced.
+    /// Whether it is being created, rejects clients (is suspended), or takes part in a replacement,
+    /// in which one keyspace takes the name of another.
     pub is_unsettled: bool,
     /// Whether it had a round of automatic splits within [`ROUND_PAUSE`].
     pub is_resting: bool,
@@ -89,7 +91,7 @@ pub struct Candidate {
     pub span: Span,
     /// Whether an operator has requested its split.
     pub is_requested: bool,
-    /// Whether a recovery has created it again, and its data is not restored yet.
+    /// Whether a disaster recovery has created it again, empty, and its data is not restored yet.
     pub is_unfilled: bool,
     /// Whether a check has found that its replicas differ.
     pub is_divergent: bool,
@@ -119,12 +121,13 @@ pub struct Report {
     pub behind: Vec<NodeId>,
     /// The number of keys and locks that the split could put into another range than their leases.
     pub loose_attachments: u64,
-    /// A node whose replica has yet to count the halves for the quota of the keyspace.
+    /// A node whose replica has yet to count the size of each half, which keeps the quota of the
+    /// keyspace exact after the split.
     pub counting: Option<NodeId>,
     /// Whether transactions have used keys that the split could separate.
     pub has_loose_transactions: bool,
-    /// The share of a sample of keys that the smaller half would get. Of this split and the next
-    /// few of the larger half, the most even one counts.
+    /// The share of a sample of keys that the smaller half would get. The larger half could be
+    /// split again a few times, and the most even of all these splits is reported.
     pub parted_keys_milli: Option<u32>,
     /// The same for a sample of requests.
     pub parted_requests_milli: Option<u32>,

@@ -6,10 +6,15 @@
 //! and then *rewrite* them to drop each other's keys. That needs disk space, and neither half
 //! splits again until it is done.
 //!
-//! The `ClusterView` is the planner's snapshot of all nodes and ranges, and a `Candidate` is a
-//! range with its split request, its reported load and its failed splits. A *slot* is one of the
-//! splits that may be planned at a time. Automatic splits happen in *rounds*, with a pause after
-//! each. A keyspace is *unsettled* while it is being created or replaced, or rejects clients.
+//! Terms:
+//! * The `ClusterView` is the planner's snapshot of all nodes and ranges.
+//! * A `Candidate` is a range with its split request, its reported load and its failed splits.
+//! * A split is *planned* from when it is recorded in the cluster's metadata until it finishes. It
+//!   is *overdue* if it has taken so long that others no longer wait for it.
+//! * A *slot* is one of the splits that may be planned at a time.
+//! * A *round* is a batch of automatic splits of one keyspace, which a pause follows.
+//! * A keyspace is *unsettled* while it is being created, swaps names with another (as in a
+//!   restore), or rejects clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -1,7 +1,10 @@
 //! The reasons why a range (one shard) that should split has to wait, each with its message for
 //! operators.
 //!
-//! Keys with the same *hash tag*, the `{tag}` part of a key, always stay in one range.
+//! A split divides a range's *span*, its interval of key hashes, into two *halves*. They share the
+//! range's LSM tables until each has *rewritten* them without the other's keys. A *keyspace* is a
+//! named set of keys, sharded into ranges. Keys with the same *hash tag*, the `{tag}` part of a
+//! key, always stay in one range.
 
 use std::fmt;
 
@@ -11,7 +14,8 @@ use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 /// A reason to wait. Its text is for operators, and includes the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitWait {
-    /// The keyspace is being created, or is suspended or being replaced.
+    /// The keyspace is being created, is suspended (rejects all clients), or is being replaced by
+    /// another one, as in a restore.
     KeyspaceIsUnsettled,
     /// The keyspace has as many ranges as it may.
     TooManyRanges,
@@ -19,9 +23,10 @@ pub enum SplitWait {
     TooNarrow,
     /// One half would get less than a quarter of the keys, in the next few splits as well.
     Uneven,
-    /// A recovery has created the range again, and its data is not restored yet.
+    /// A disaster recovery has created the range again without data, and it is not restored from a
+    /// backup yet.
     Unfilled,
-    /// Its replicas differ.
+    /// A consistency check has found that the data of its replicas differs.
     ReplicasDiffer,
     /// It has one voter and one learner.
     ThirdNodeIsMissing,
@@ -31,13 +36,15 @@ pub enum SplitWait {
     NoReport,
     /// The replica on this node is disconnected or behind.
     Behind(NodeId),
-    /// The replica on this node has yet to count the halves for the quota of the keyspace.
+    /// The replica on this node has yet to measure the size of each half, which the keyspace's
+    /// quota needs.
     Counting(NodeId),
-    /// This many keys and locks could be separated from their leases.
+    /// This many keys and locks could end up in another range than their leases, which is not
+    /// allowed.
     LooseAttachments(u64),
-    /// Transactions have used keys that could be separated, so it splits only on request. Only
-    /// ranges whose state machine is before version 4 record this, and they keep the record
-    /// afterwards.
+    /// Transactions have used keys that could end up in different ranges, and may rely on a single
+    /// range. So it splits only on request. Only ranges whose state machine is before version 4
+    /// record this, and they keep the record afterwards.
     LooseTransactions,
     /// It or the other half of its last split still has to rewrite the tables that they share.
     Rewriting,

@@ -7,10 +7,10 @@
 //! *family* (column family) is merged separately.
 //!
 //! The `Tree` is the state of the LSM tree. Its *generation* is its current directory; a commit
-//! fails if a Raft snapshot has replaced that meanwhile. The `floor` of an edit is the watermark
-//! with which its tables were written, or 0 if no version was dropped. *Blobs* are large values in
-//! separate files, which are copied only if their file is being collected. `ranges` are range
-//! tombstones, which delete key intervals.
+//! fails if a Raft snapshot has replaced that meanwhile. An *edit* atomically adds and removes
+//! tables. Its `floor` is the watermark with which its tables were written, or 0 if no version was
+//! dropped. *Blobs* are large values in separate files, which are copied only if their file is
+//! being collected. `ranges` are range tombstones, which delete key intervals.
 
 use std::sync::Arc;
 
@@ -79,6 +79,7 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<PartResult> {
     // Right after opening, no span is set. The output then takes the oldest epoch of the inputs.
     let inherited = plan.tables().map(|t| t.properties().span_epoch).min().unwrap_or(0);
     let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch).max(inherited);
+    // `can_wait`: unlike a flush, a compaction obeys the I/O rate limit.
     let written = WrittenWith { floor: plan.watermark, span_epoch, can_wait: true };
     let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
@@ -110,6 +111,7 @@ fn commit(tree: &Tree, work: &CompactWork, mut results: Vec<PartResult>) -> Resu
         floor: if dropped == 0 { 0 } else { plan.watermark },
     };
     let outcome = tree.commit(&work.generation, pending);
+    // The new files are kept only if the edit was committed, or may have been.
     results.iter_mut().for_each(|result| result.produced.files.keep_after(&outcome));
     outcome?;
     if plan.is_for_span {
@@ -136,7 +138,8 @@ fn merge(plan: &Plan, part: &KeyInterval, output: &mut Output<'_>) -> Result<u64
         let Some(range) = part.range(family) else { continue };
         let ranges = ranges(plan, family, &range, retain.watermark(family));
         retain.set_range_tombstones(&ranges);
-        // *Thinned*: some range tombstones were left out, which also counts as dropped history.
+        // `is_thinned`: range tombstones below the watermark were left out because newer ones cover
+        // them. That also counts as dropped history.
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
         let (ranges, obsolete) = drop_obsolete_ranges(plan, family, ranges);
         dropped += obsolete;

@@ -9,8 +9,8 @@
 //!
 //! A *point* is the revision and log index up to which a memtable has data. A record's *stamp* is
 //! its sequence number and its position within that revision. `Retain` decides which records to
-//! keep. A *generation* is the tree's directory; a Raft snapshot replaces it, and the flush then
-//! fails.
+//! keep. A *family* is a column family; only `Data`, that of client data, keeps old versions. A
+//! *generation* is the tree's directory; a Raft snapshot replaces it, and the flush then fails.
 
 use std::sync::Arc;
 
@@ -37,10 +37,12 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     let watermark = tree.watermarks.at(point);
     let span = tree.span_for(point);
     let span_epoch = span.as_ref().map_or(0, |span| span.epoch);
+    // `can_wait: false` exempts the flush from waiting for the I/O rate limit.
     let written = WrittenWith { floor: watermark, span_epoch, can_wait: false };
     // One table, whatever its size: reads would have to search each of several in level 0.
     let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
-    // Table format 3 stores key counts. They need to know whether each record creates its key.
+    // Table format 3 has *summaries*, which count keys. They need the *weight* of each record:
+    // whether it creates a key, deletes one, or does neither.
     if tree.context.shared.allows_summaries() && work.memtable.has_weights() {
         output.summarize(tree.state.load().version.clone());
     }
@@ -53,6 +55,7 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
         floor: if dropped == 0 { 0 } else { watermark },
     };
     let outcome = tree.commit(&work.generation, pending);
+    // The new files are deleted unless the manifest may list them now.
     produced.files.keep_after(&outcome);
     outcome?;
     tree.context.deletion_queue.retire(&work.memtable);
@@ -87,6 +90,8 @@ fn write_records(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) 
     let memtable = &work.memtable;
     let mut dropped = 0;
     for family in Family::ALL {
+        // Cuts the range tombstones into pieces that do not overlap. They are *thinned* if pieces
+        // that others hide were left out.
         let ranges = Fragments::of(memtable.range_tombstones(family), retain.watermark(family));
         retain.set_range_tombstones(&ranges);
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());

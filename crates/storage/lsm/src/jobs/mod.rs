@@ -4,10 +4,13 @@
 //! second and run what it returns, so delays are counted in polls. A job *claims* its memtable or
 //! tables until it is dropped.
 //!
-//! A memtable is *sealed* when it becomes immutable. The *watermark* is the oldest revision that
-//! must stay readable; versions that it makes unnecessary are *dead*. A *survey* estimates the dead
-//! bytes, and a *gap* is a run of deleted keys that scans can skip. A *generation* is the tree's
-//! directory, which a Raft snapshot replaces.
+//! Terms:
+//! * The `Tree` is the LSM tree of one shard. A *generation* is its directory, which a Raft
+//!   snapshot replaces.
+//! * A memtable is *sealed* when it becomes immutable.
+//! * The *watermark* is the oldest revision that must stay readable. Versions that no read at or
+//!   after it needs are *dead*. A *survey* estimates their bytes by sampling.
+//! * A *gap* is a run of deleted keys that scans can skip.
 //!
 //! Owns: the choice of what to flush and compact and when; the flushes and compactions.
 //! Must never know: threads, queues, timers.
@@ -90,8 +93,9 @@ enum Work {
     Survey(Arc<Generation>),
     FindGaps(Arc<Generation>),
     Clean(Vec<Obsolete>),
-    /// Like `Clean`, but truncates the files in small steps, at the rate limit of the rewrites that
-    /// follow a split of the engine's shard.
+    /// Like `Clean`, but truncates the files in small steps, so that freeing their space does not
+    /// stall the disk. They are the inputs of the compactions that drop the other half's keys after
+    /// a split.
     Free(Vec<Obsolete>),
 }
 

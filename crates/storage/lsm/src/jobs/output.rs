@@ -1,9 +1,11 @@
 //! The output of a flush or compaction: tables and blob files, split at a target size, and deleted
 //! if the job fails.
 //!
-//! Tables of format 3 have two *summaries*. *Sums* count keys by means of a bit in each record that
-//! says whether its key `existed` before (`table/sum.rs`). The *outline* lists the newest record of
-//! each key with only the *head*, the first bytes, of its value (`table/outline.rs`).
+//! Tables of format 3 have two *summaries*:
+//! * *Sums* count keys without a scan. A bit in each record says whether its key `existed` before,
+//!   so the record adds 1 if it creates the key, and −1 if it deletes it (`table/sum.rs`).
+//! * The *outline* speeds up listing. It has the newest record of each key with only the *head*,
+//!   the first bytes, of its value (`table/outline.rs`).
 //!
 //! A flush adds its data to the block cache if the memtable was read, and always adds the records
 //! of leases, locks, sessions and expiry. A compaction replaces cached blocks with its output, but
@@ -97,9 +99,11 @@ pub(crate) struct Output<'a> {
     kept_blobs: Vec<Arc<BlobFile>>,
     /// Free disk space that the job must leave, bytes.
     reserved_bytes: u64,
-    /// Set if the job only drops the other half's keys after a range split, at a lower rate limit.
+    /// Set if the job only drops the other half's keys after the engine's shard has split in two.
+    /// Such a job has a lower rate limit.
     rewrite: Option<RewriteStart>,
-    /// Set if the tables get summaries: the tree's tables, in which `existed` bits are looked up.
+    /// The tree's existing tables, in which unknown `existed` bits are looked up. `None` if the new
+    /// tables get no summaries.
     below: Option<Arc<Version>>,
     /// Whether the `existed` bit of the last record has to be looked up, unless an older version of
     /// its key follows.

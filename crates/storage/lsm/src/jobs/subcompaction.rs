@@ -63,10 +63,12 @@ pub(crate) struct PartResult {
 /// A compaction and the progress of its parts.
 pub(crate) struct Compaction {
     pub(crate) plan: Plan,
-    /// The moment at which it began, for the rate limit of compactions after a range split.
+    /// The moment at which it began, for the rate limit of *rewrites*: the compactions that drop
+    /// the other half's keys after a range (shard) has split.
     pub(crate) start: RewriteStart,
     parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
+    /// The disk space for its output, which other jobs must not count on until this is dropped.
     _reservation: SpaceReservation,
     /// The free space that it must leave on the disk, measured when its first part begins.
     reserved_bytes: OnceLock<u64>,
@@ -90,6 +92,7 @@ impl Compaction {
         let waiting = (0..parts.len()).rev().collect();
         let progress = Mutex::new(Progress { waiting, ..Progress::default() });
         let start = shared.rewrites.start();
+        // A *move* only assigns tables to another level, and so needs no disk space.
         let reservation =
             SpaceReservation::new(shared, if plan.is_move { 0 } else { plan.bytes() });
         Self {

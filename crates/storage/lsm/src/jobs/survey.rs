@@ -12,7 +12,9 @@
 //! in polls. Compactions can use a new watermark only after the next flush.
 //!
 //! A worker *claims* a survey so that no other worker starts it. To *seal* a memtable is to make it
-//! immutable and due for a flush. A `seq` is the revision of a record.
+//! immutable and due for a flush. A `seq` is the revision of a record. The *tree* is the engine's
+//! LSM tree, and `state.version` is its current set of tables. A later change *hides* the earlier
+//! versions of its key.
 //!
 //! Invariants:
 //! * A table is sampled once while it is open. Surveys stop while tables and watermark are the
@@ -33,12 +35,13 @@ use crate::table::{Sample, SeqRange, Table};
 use crate::tree::{Tree, TreeState};
 use crate::types::Family;
 
-/// Scheduler polls between two surveys: a few seconds. While space is short, an eighth of that.
+/// Scheduler polls between two surveys: a few seconds. While disk space is short, an eighth of
+/// that.
 const PAUSE_POLLS: usize = 24;
 const SHORT_PAUSE_SHARE: usize = 8;
 /// The pause is one poll longer for this many samples, which bounds the share of CPU time.
 const SAMPLES_PER_POLL: usize = 128;
-/// A sample represents at least this many blocks.
+/// A sample represents at least this many data blocks of its table.
 const STRIDE_BLOCKS_MIN: u64 = 2;
 
 /// The state of the surveys of one tree.
@@ -47,7 +50,7 @@ pub(crate) struct Surveys {
     /// The result of the last one.
     pub(crate) dead: DeadData,
     pub(super) is_running: bool,
-    /// The samples of each table, by its number. A running survey has taken them.
+    /// The samples of each table, by its number. A running survey moves them out of this map.
     probes: BTreeMap<u64, Vec<Probe>>,
     /// The tree's version (set of tables) and watermark at the last survey, if it covered all
     /// tables.
@@ -55,8 +58,8 @@ pub(crate) struct Surveys {
     /// Polls since the last survey, and the number of its samples.
     polls: usize,
     samples: usize,
-    /// The last applied and the last durable log entry, each with the number of polls that observed
-    /// it while dead data waited for a flush.
+    /// The last applied and the last durable log entry, each with the number of polls for which it
+    /// has not changed while dead data waited for a flush.
     applied: (u64, u32),
     durable: (u64, u32),
 }

@@ -43,7 +43,8 @@ use crate::types::{Batch, Family, ReadPoint, Record};
 /// Range tombstones of a family at which a memtable is sealed. Overlapping ones are cut into
 /// fragments, and an insert copies up to twice as many fragments.
 const RANGES_MAX: usize = 1_024;
-/// The same for the family that keeps versions, where the number of fragments grows quadratically.
+/// The same for the family of client data, which keeps old versions of keys, and where the number
+/// of fragments grows quadratically.
 const VERSIONED_RANGES_MAX: usize = 128;
 
 /// Deletions that make a memtable worth a flush.
@@ -89,10 +90,12 @@ pub(crate) struct MemtableEnd {
 /// inserted, so that their cache misses overlap.
 const HASHES_AHEAD: usize = skiplist::SEARCHES_MAX;
 
-/// Maximum number of log entries between two checks for which a memtable counts as quiet (idle).
+/// Maximum number of log entries between two calls of `Memtable::is_quiet` for which a memtable
+/// counts as idle.
 const QUIET_ENTRIES: u64 = 50;
 
-/// Number of hits from which a memtable counts as read.
+/// Number of *hits*, reads that found data here, from which a memtable counts as read. Only then
+/// does its flush add the client data to the block cache.
 const HITS_READ: u64 = 32;
 
 /// Reads that a memtable has served, up to [`HITS_READ`]. Readers on all cores write here at first,
@@ -114,14 +117,14 @@ impl Hits {
 
 /// A memtable, active or sealed.
 pub(crate) struct Memtable {
-    /// The lists of the families that have records: a list takes 1 KB, and an empty range has
-    /// records of one family.
+    /// The lists of the families that have records: a list takes 1 KB, and a shard without keys has
+    /// records of only one family.
     lists: [OnceLock<Arc<SkipList>>; Family::COUNT],
     /// The range tombstones of each family.
     ranges: [Ranges; Family::COUNT],
-    /// Deletions of data.
+    /// Deletions of client data.
     deletions: Deletions,
-    /// Deletions of any family that came in bulk.
+    /// Deletions of any family that came in batches of at least `BULK_MIN`.
     bulk_deletions: Deletions,
     /// Counts of its tombstones, and of the steps that scans take over them.
     tombstones: Tombstones,

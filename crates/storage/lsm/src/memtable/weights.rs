@@ -4,10 +4,11 @@
 //! weights of all memtables and tables add up to the number of live keys (`table/sum.rs`). That
 //! fails if the writer did not state whether a key existed, so that its record has no weight. It
 //! also fails if a key is *foreign*: a split has moved it out of the *span*, the share of the keys
-//! that this range (shard) owns.
+//! that this shard owns.
 //!
 //! *Data* is the column family of client keys. The *insertion log* lists a skip list's nodes in the
-//! order in which they were inserted.
+//! order in which they were inserted. A `range` is an interval of keys, and `seq_max` is the
+//! highest revision that counts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

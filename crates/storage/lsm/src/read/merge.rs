@@ -92,12 +92,13 @@ impl Merge {
         self.skip_from(0, edge)
     }
 
-    /// If the head is in a gap (a run of deleted keys) of its table, moves that source and all
-    /// older ones past the gap, and returns its number of keys. Newer sources may have live keys
-    /// there, and stay where they are.
+    /// A table remembers its *gaps*, long runs of deleted keys. If the head is in one, moves that
+    /// source and all older ones past the gap, and returns its number of keys. Newer sources may
+    /// have live keys there, and stay where they are.
     ///
-    /// `seq_max` is the reader's sequence number, and `version` the number of its set of tables. A
-    /// gap applies only to readers that are new enough in both.
+    /// `seq_max` is the reader's sequence number, and `version` numbers the set of tables that it
+    /// reads, which changes with each flush and compaction. A gap applies only to readers that are
+    /// new enough in both.
     pub(crate) fn skip_gap(
         &mut self,
         family: Family,

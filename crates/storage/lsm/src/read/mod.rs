@@ -1,4 +1,9 @@
-//! Reading many records: sources in key order, their merge, scans, counts, changes and versions.
+//! The reads that visit many records: scans, counts, samples, multi-gets, the changes between two
+//! revisions, and the versions of keys.
+//!
+//! A `Source` is a sorted iterator over a memtable, a table or a level, and `Merge` combines
+//! several. A `List` is a scan that skips old versions by reading each table's summary of its
+//! newest records.
 
 mod changes;
 mod count;

@@ -1,4 +1,7 @@
 //! Samples the keys of client data, spread about evenly over the stored bytes.
+//!
+//! `state.version` is the current set of tables, and `Family::Data` is the column family of client
+//! data. A *blob* is a large value that is stored outside its table.
 
 use bytes::Bytes;
 
@@ -8,11 +11,12 @@ use crate::table::{BlockWalk, ReadMode, Stored, Table};
 use crate::tree::TreeState;
 use crate::types::Family;
 
-/// Memtables are left out if they have less than one in this many of the bytes of the files: they
-/// can only be walked as a whole.
+/// Memtables are left out if their size is below that of the tables divided by this, because
+/// sampling a memtable means reading all of it.
 const MEMTABLE_SHARE: u64 = 8;
 
-/// Evenly spaced positions in a sequence of pieces that have `total` bytes together.
+/// Distributes `count` evenly spaced sample positions over consecutive pieces (tables, blocks or
+/// records) that have `total` bytes together.
 struct Spread {
     count: u128,
     total: u128,

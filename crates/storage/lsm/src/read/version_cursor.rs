@@ -71,9 +71,11 @@ enum Phase {
 /// A cursor over the versions of [`Family::Data`], the keys of clients. Owns the memtables and
 /// tables it began with, so flushes and compactions do not disturb it. Drop it after an error.
 pub struct VersionCursor<'a> {
+    /// The memtables and tables that it reads.
     state: Arc<TreeState>,
     /// Returns whether the versions of a key are wanted.
     selects: &'a dyn Fn(&[u8]) -> bool,
+    /// The exclusive end of the keys. The next three fields are those of `VersionQuery`.
     upper: Option<Bytes>,
     since: u64,
     upto: u64,
@@ -84,6 +86,7 @@ pub struct VersionCursor<'a> {
     /// Versions of one key that are ready to be returned, the next one last.
     run: Vec<Change>,
     phase: Phase,
+    /// Counts the records examined, and checks whether the read was canceled.
     passed: ReadProgress,
     /// The cursor pauses after it has examined this many records.
     records_max: usize,

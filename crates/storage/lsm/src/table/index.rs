@@ -15,9 +15,9 @@
 //! indexes the partitions.
 //!
 //! The *sum* of a block (`keys`) lets a count skip it: it is the number of its records that create
-//! a key, minus those that delete one. The sum is valid for reads from the sequence number
-//! `final_from` on. A *family* is a column family, and a `Handle` is the offset and size of a
-//! block.
+//! a key, minus those that delete one. `final_from` is the sequence number of the newest such
+//! record, so the sum is valid for reads from there on. A *family* is a column family, a `Handle`
+//! is the offset and size of a block, and `Keys` is a packed list of separators.
 
 use std::ops::Range;
 

@@ -2,12 +2,13 @@
 //! other.
 //!
 //! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
-//! *Sums* are stored counts of keys, and the *outline* lists the newest record of each key.
+//! *Sums* are stored for each block and partition, so that keys can be counted without reading
+//! them. The *outline* is a compact list of the newest record of each key, for listing keys.
 //!
 //! `Parts` is the metadata that is read when a table is opened, such as the footer, the top and the
-//! *properties* (statistics). In the `parts` of a family's section, each number is a partition. A
-//! *family* is a column family, and `Family::Data` has the clients' keys. A `Handle` is the offset
-//! and length of a block.
+//! *properties* (statistics). A family's *section* is its share of the table, and the section's
+//! `parts` are the numbers of its partitions. A *family* is a column family, and `Family::Data` has
+//! the clients' keys. A `Handle` is the offset and length of a block.
 //!
 //! Owns: the walk over all parts, the comparison of records with indexes, filters, sums, the
 //! outline and properties.
@@ -78,6 +79,7 @@ struct Inspector<'a> {
 struct Counts {
     records: u64,
     tombstones: u64,
+    /// The key and sequence number of the previous record.
     last: Option<(Bytes, u64)>,
     /// The sums and outline recomputed from the records. Set for the client data of a table with
     /// sums.

@@ -1,6 +1,11 @@
-//! Recomputes a table's summaries from its records, so that `inspect.rs` can verify them: the *sum*
-//! of each block (creations minus deletions of keys), and the *outline* (the newest record of each
-//! key). A record's `existed` bit states whether the next older record of its key has a value.
+//! Recomputes the summaries of an SSTable from its records, so that `inspect.rs` can verify the
+//! stored ones. There are two:
+//! * The *sum* of a block is the number of its records that create a key, minus those that delete
+//!   one. With it, a count of keys can skip the block.
+//! * The *outline* is a copy of each key's newest record without its full value, which lets a list
+//!   of keys skip old versions.
+//!
+//! A record's `existed` bit states whether the next older record of its key has a value.
 
 use xxhash_rust::xxh3::Xxh3;
 

@@ -1,9 +1,10 @@
 //! The outline of a table: the newest record of each client key, with only the *head* of its value
-//! (the first bytes, which a list of keys needs).
+//! (the first bytes, with metadata such as the expiry time).
 //!
 //! Versions are stored side by side with their values, so a scan reads all history, and also every
-//! table whose records newer tables hide. A list merges the outlines instead, and then looks up the
-//! one value that it returns for a key, if it needs values at all.
+//! table whose records newer tables hide. A *list*, which is a scan of only the newest versions,
+//! merges the outlines instead, and then looks up the one value that it returns for a key, if it
+//! needs values at all.
 //!
 //! The outline is stored like a further column family, after all others, and has no filter. A table
 //! has one only if it is small relative to the data: otherwise, scanning the data costs little
@@ -20,9 +21,10 @@ use crate::blob::BlobRef;
 use crate::table::block::Stored;
 use crate::tombstone::Stamp;
 
-/// An outline has at most one in this many bytes of the data.
+/// The size of an outline is at most that of the table's data divided by this.
 const DATA_SHARE: u64 = 8;
-/// Bytes by which it may exceed that share meanwhile, since short records may come first.
+/// Bytes by which it may exceed that share while the table is being written, since short records
+/// may come first.
 const SLACK_BYTES: u64 = 64 << 10;
 /// An outline is abandoned when it takes this much memory, bytes. Data that compresses very well
 /// puts millions of keys into one table.

@@ -1,7 +1,9 @@
 //! Reads and verifies the parts of a table file: the metadata needed to open it, or single blocks.
 //!
-//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
-//! A *section* is the blocks of one column family, or of the *outline* (the table's key summary).
+//! A *table* is an SSTable of the LSM tree. A *partition* is the index and filter of some data
+//! blocks, and the *top* indexes the partitions. A *section* is the blocks of one column family, or
+//! of the *outline* (the newest record of each client key with only the first bytes of its value,
+//! for listing keys quickly).
 //!
 //! A `FileDescriptor` is the manifest's entry for the file. Its `birth` is the file's random id,
 //! which seeds the checksums. A `Handle` is the offset and length of a block. *Sums* are the
@@ -40,7 +42,7 @@ pub(super) struct Section {
 #[derive(Debug)]
 pub(super) struct Sections {
     pub(super) families: [Option<Section>; Family::COUNT],
-    /// It has the properties of the data. Boxed, because most small tables have none.
+    /// Its `properties` are those of the `Data` family. Boxed, because most small tables have none.
     pub(super) outline: Option<Box<Section>>,
 }
 
@@ -79,6 +81,7 @@ impl Parts {
             _ => TableTombstones::decode(&load(footer.tombstones)?)
                 .map_err(damaged(footer.tombstones))?,
         };
+        // `ranges` is the number of range tombstone fragments (`pieces`) that the table must have.
         if tombstones.pieces().count() as u64 != properties.ranges {
             let offset = footer.properties.offset;
             return Err(Error::corrupt(path, offset, "range tombstones do not add up"));

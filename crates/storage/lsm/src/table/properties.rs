@@ -1,7 +1,13 @@
 //! The properties of a table: statistics that are known without reading its data blocks.
 //!
-//! The *watermark* is the oldest revision that must stay readable. The *span epoch* increases with
-//! each split of the range. A *family* is a separate key space, like a column family.
+//! Terms:
+//! * The *watermark* is the oldest revision (sequence number) that must stay readable.
+//! * The *span epoch* increases with each split of the shard that the engine stores.
+//! * A *family* is a column family. *Data* keys are those of clients, and keep old versions.
+//! * A *piece* is a range tombstone, or a fragment of one where it overlaps others.
+//! * A *blob file* holds large values, to which the table refers.
+//! * The *outline* is an optional section for fast listing. It has the newest record of each data
+//!   key, with only the first bytes of its value.
 //!
 //! ```text
 //! content of the properties block:

@@ -1,9 +1,14 @@
 //! Writes one table file from records in order; the layout is in `mod.rs`.
 //!
-//! Each *family* (column family) gets its own blocks. A *partition* is the index and filter of some
-//! blocks. Format 3 adds *sums*, counts of keys. They are based on each record's `existed` bit,
-//! which says whether its key had a value before. It may also add an *outline*, the newest record
-//! of each key with only the first bytes of its value.
+//! Terms:
+//! * A *family* is a column family. Each gets its own blocks.
+//! * A *partition* is the index and Bloom filter of some consecutive blocks.
+//! * A record's `existed` bit says whether its key had a value before. Its *weight* is +1 if it
+//!   creates the key, −1 if it deletes it, and otherwise 0.
+//! * *Sums* are the total weights of blocks, by which keys are counted without a scan. Tables have
+//!   them from format 3 on.
+//! * The *outline* is an optional section for fast listing. It has the newest record of each key,
+//!   with only the first bytes of its value.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -86,6 +91,7 @@ pub(crate) struct TableWriter {
     sink: Sink,
     options: WriterOptions,
     block: BlockBuilder,
+    /// Skips the compression of blocks while it does not pay off.
     backoff: CompressionBackoff,
     /// The id under which its blocks are cached, also once the table is opened.
     cache_id: u64,

@@ -1,9 +1,10 @@
-//! The claim on a backup schedule: an expiring lock in the cluster that selects the one process
-//! (the *runner*) that creates its backups. It is renewed while work is in progress.
+//! The claim on a backup schedule (a named series of backups): an expiring lock in the cluster that
+//! selects the one process (the *runner*) that creates its backups. It is renewed while work is in
+//! progress.
 //!
 //! The claim only keeps two runners from wasting each other's work. If it expires unnoticed, both
-//! backups are still correct: a range that no longer retains the requested versions fails the read,
-//! instead of returning fewer.
+//! backups are still correct: a shard that no longer retains the requested versions of its keys
+//! fails the read, instead of returning incomplete data.
 
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// One process's claim on a schedule.
 pub struct ScheduleClaim<'a> {
+    /// The settings of the backups: the cluster (`source`), the name of the `schedule`, and the
+    /// description of this process (`runner`).
     job: &'a Job,
     runner_id: Bytes,
     /// The time between backups that the cluster should expect. `None` leaves it unchanged.
@@ -51,7 +54,8 @@ impl<'a> ScheduleClaim<'a> {
         }
     }
 
-    /// Acquires or renews the claim, and returns the schedule. Fails with [`Error::Busy`].
+    /// Acquires or renews the claim, and returns the schedule. Fails with [`Error::Busy`] if
+    /// another process holds it.
     pub async fn renew(&self) -> Result<BackupSchedule> {
         self.send(HOLD, None).await
     }

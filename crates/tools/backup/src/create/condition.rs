@@ -1,7 +1,7 @@
-//! Updates the *condition* of a backup schedule: the cluster's record of its last failure, of
-//! damaged and verified backups, and of on-demand backup requests. The cluster cannot observe the
-//! store (the backup directory or bucket) itself, so the *runner*, the process that creates the
-//! backups, reports to it.
+//! Updates the *condition* of a backup schedule (a named series of backups): the cluster's record
+//! of its last failure, of damaged and verified backups, and of on-demand backup requests. The
+//! cluster cannot observe the store (the backup directory or bucket) itself, so the *runner*, the
+//! process that creates the backups, reports to it.
 //!
 //! The records in the store are authoritative, and the cluster keeps a copy for its status and
 //! metrics. A lost report is repeated with the next backup, so it never makes a backup fail.
@@ -93,7 +93,8 @@ impl Job {
             },
             Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
         };
-        // On-demand requests are numbered. The outcome applies to all up to `previous.requested`.
+        // On-demand requests are numbered, and `requested` is the latest. The outcome applies to
+        // all up to it: `served` is set to it after a success, and `failed` otherwise.
         if !outcome.as_ref().is_ok_and(|created| created.is_recorded) {
             request.failed = previous.requested;
         } else if previous.failure == failure
@@ -134,7 +135,8 @@ pub(super) fn findings(catalog: &Catalog, schedule: &str) -> UpdateScheduleReque
     }
 }
 
-/// Returns the time of the newest verified backup of a schedule, or 0.
+/// Returns the time of the newest backup of a schedule that was verified and has no known damage,
+/// or 0.
 pub(super) fn verified_ms(catalog: &Catalog, schedule: &str) -> u64 {
     let is_sound = |one: &&Backup| one.is_verified && catalog.damage(&one.summary.id).is_none();
     backups_of(catalog, schedule).rfind(is_sound).map_or(0, |one| one.summary.wall_ms())

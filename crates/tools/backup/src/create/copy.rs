@@ -6,7 +6,9 @@
 //! *salvage* reads from one given node without a quorum.
 //!
 //! The *store* is a directory or bucket, and a *range* is a shard. A span's `since` is its revision
-//! in the previous backup, and `upto` its revision in this one.
+//! in the previous backup, and `upto` its revision in this one. The `Job` has the backup's
+//! settings, the client of the cluster (`source`) and the store (`archive`). A keyspace is *lost*
+//! here if its history since the previous backup was compacted, so that no increment is possible.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,6 +55,7 @@ struct SpanRead {
     span: SpanBackup,
     /// The kinds of records that remain to be read, in reverse order.
     parts: Vec<BackupPart>,
+    /// The position of the next page; empty for the first page of a kind of records.
     cursor: Bytes,
 }
 
@@ -80,7 +83,7 @@ impl<'a> Copier<'a> {
         &self,
         mut keyspaces: Vec<&mut KeyspaceBackup>,
     ) -> Result<BTreeSet<u64>> {
-        // Locked because the other spans of such a keyspace are skipped.
+        // Shared by all copies, which skip the remaining spans of a lost keyspace.
         let lost = Mutex::new(BTreeSet::new());
         let mut copies = Vec::new();
         for (at, keyspace) in keyspaces.iter_mut().enumerate() {

@@ -1,8 +1,9 @@
 //! Consistent cuts as the backup process holds them in memory.
 //!
 //! A *cut* is a consistent state of the cluster. It has one *point* (a revision and a clock
-//! reading) for each *span*, the arc of the hash ring that a range owns. A schedule also takes cuts
-//! between backups and stores them with the next one, so that those times can be restored too.
+//! reading) for each *span*, the arc of the hash ring that a range (shard) owns. A process that
+//! backs up periodically also takes cuts between backups and stores them with the next one, so that
+//! those times can be restored too.
 
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ pub struct Cut {
     /// The number of times that the operator has accepted a rollback of the cluster to a state
     /// older than its backups.
     pub setbacks: u64,
-    /// Whether the cluster has recorded the time of the cut, so that a later rollback is noticed.
+    /// Whether the cluster has recorded the time of the cut. If it later lacks that record, its
+    /// disks were rolled back.
     pub is_announced: bool,
     /// The keyspaces that were left out, because they were unavailable.
     pub unavailable: Vec<Keyspace>,
@@ -101,8 +103,9 @@ impl Cut {
     /// Describes the live cluster at the cut, for the check that no backup in `catalog` has newer
     /// data.
     ///
-    /// Its `system_revision` is the maximum, so users and settings count as current. Only the
-    /// cluster's record of its backups, `schedules`, can show that some were lost.
+    /// The result's `system_revision` is `u64::MAX`, which means that users and settings are not
+    /// compared with those of the backups. Only the cluster's record of its backups, `schedules`,
+    /// can show that some were lost.
     pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> State {
         let Self { recoveries, system_revision, .. } = *self;
         let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
@@ -138,7 +141,7 @@ impl Cut {
 
 impl PendingCuts {
     /// Adds the newest cut. Beyond the limits, every other cut is dropped, so that a long outage of
-    /// the store lowers the resolution instead of leaving a gap.
+    /// the backup store lowers the resolution instead of leaving a gap.
     pub fn add(&self, cut: Cut) {
         let mut cuts = self.0.lock();
         if cuts.last().is_some_and(|last| !cut.follows(last)) {

@@ -2,12 +2,13 @@
 //! backup directory or bucket), and detects a store that has been emptied. A [`Job`] holds the
 //! settings of the backup command. Its `source` is the cluster, and its `archive` has the store.
 //!
-//! The ID of a store is the name of its default schedule. It is derived from the address at which
-//! the store is first used, and is kept in the name of an empty object:
-//! `<cluster>/<hash of the scope>-<schedule>.store`. That object is never read or overwritten, so
-//! neither its owner nor a retention lock matters, and two first backups agree on it.
+//! A store has an *ID*, which never changes, and an *address*, which changes if it is moved. The ID
+//! is derived from its first address, and names its schedule unless the operator gives a name. It
+//! is kept in the name of an empty object: `<cluster>/<hash of the scope>-<schedule>.store`. That
+//! object is never read or overwritten, so neither its file owner nor a retention lock matters, and
+//! two concurrent first backups agree on it.
 //!
-//! The *address* is a name derived from the store's server and location and from the job's *scope*,
+//! The address is a name with a hash of the store's server and location and of the job's *scope*,
 //! its keyspaces and prefix. The cluster records the address of the last backup. So a store that
 //! has moved is recognized by its ID, and one that is not mounted by its address.
 
@@ -62,6 +63,7 @@ impl Job {
             }
         };
         // A store that was moved away from this address has taken the name with it.
+        // `is_at` tells whether a schedule's last backup went to an address, if that is recorded.
         let is_taken = |name: &String| {
             schedules.iter().any(|one| one.name == *name && is_at(one, &address) == Some(false))
         };
@@ -121,6 +123,7 @@ impl Job {
     ) {
         let is_new = schedules.iter().all(|one| one.name != name && one.name != self.schedule);
         if let Some(interval) = interval.filter(|_| is_new) {
+            // Registers the schedule, so that the cluster expects its backups.
             let _ = condition::expect(&*self.source, &name, interval.as_millis() as u64).await;
         }
         // Both reports are best effort: the store's error is what the caller returns.

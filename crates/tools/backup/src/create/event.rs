@@ -48,7 +48,8 @@ pub enum Event {
     },
     /// A scheduled backup is complete.
     Created(Box<Created>),
-    /// A new full backup was verified, and compared with the increment of the same time if any.
+    /// A new full backup was verified, and compared with the incremental backup of the same moment,
+    /// if there is one.
     Verified(Report),
     /// Expired chains or leftover objects were deleted.
     Pruned(Plan),
@@ -71,7 +72,7 @@ pub struct Progress {
     pub spans: u64,
     /// The number of those that are done.
     pub spans_done: u64,
-    /// The number of versions that were read.
+    /// The number of key versions (puts and deletions) that were read.
     pub versions: u64,
     /// Their size before compression.
     pub bytes: u64,

@@ -1,14 +1,16 @@
 //! Finds the *parent*, the backup that the next increment builds on, and checks that its chain (the
 //! full backup and the increments up to it) is intact.
 //!
-//! Only the last success that the cluster has recorded can be the parent. No other backup is
-//! certain to belong to the cluster's own history, and only for this one do the ranges retain all
-//! later versions. If the parent or its chain cannot be read, the next backup is a full one.
+//! Only the *last success*, the newest backup that the cluster has recorded as complete, can be the
+//! parent. No other backup is certain to belong to the cluster's own history, and only for this one
+//! do the ranges (shards) retain all later versions. If the parent or its chain cannot be read, the
+//! next backup is a full one.
 //!
-//! The *store* is the directory or bucket with the backups, and its [`Catalog`] lists them. The
-//! *schedule* is the cluster's record of the series of backups. A [`Job`] holds the settings of the
-//! backup command, and its `archive` has the store. A backup's *manifest* describes its data
-//! objects, and begins with a *summary*.
+//! The *store* is the directory or bucket with the backups. A `Destination` is its address with the
+//! cluster's ID, a `Listing` has the file names in that cluster's directory, and a [`Catalog`]
+//! describes the backups there. The *schedule* is the cluster's record of the series of backups. A
+//! [`Job`] holds the settings of the backup command, and its `archive` has the store. A backup's
+//! *manifest* describes its data objects, and begins with a *summary*.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
@@ -81,8 +83,9 @@ impl Job {
     /// Fails unless `last` and all backups that it needs have their objects, and no known damage.
     async fn intact_chain(&self, cluster: &str, last: &str) -> Result<StoreState> {
         let manifest = self.archive.manifest(cluster, last).await?;
-        // Version 0.2.0 recorded no counts of recoveries and rollbacks (the lineage). They must be
-        // derived from all earlier backups.
+        // `first` is the oldest backup to load, normally the start of the chain. Version 0.2.0 did
+        // not record the number of the cluster's recoveries and rollbacks (`has_lineage`), so these
+        // must be derived from all earlier backups.
         let first = if manifest.summary.has_lineage { manifest.summary.chain.as_str() } else { "" };
         let catalog = Catalog::load_from(&self.archive, cluster, first).await?;
         catalog.damage(last).map_or(Ok(()), Err)?;

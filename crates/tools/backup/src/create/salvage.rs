@@ -37,8 +37,8 @@ struct Survey {
 }
 
 impl Job {
-    /// Copies whatever the reachable nodes have into a full backup that no increment can follow.
-    /// The nodes that are known to be `lost` are not waited for.
+    /// Copies whatever the reachable nodes have into a full backup that no incremental backup can
+    /// build on. The nodes that are known to be `lost` are not waited for.
     ///
     /// # Errors
     /// As for [`Job::create`].
@@ -114,7 +114,8 @@ impl Job {
     ) -> Result<Manifest> {
         let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
         chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
-            // Keep a keyspace that was replaced, but not one that a restore is still filling.
+            // Keep a keyspace that has lost its name to a restored one, but not one that a restore
+            // is still filling.
             [] if keyspace.suspended => !keyspace.original_name.is_empty(),
             [] => keyspace.name != SYSTEM_KEYSPACE,
             names => names.contains(&keyspace.name),
@@ -133,8 +134,9 @@ impl Job {
         }
         let mut summary = self.summary(id, &survey.cut);
         summary.is_salvage = true;
-        // `setbacks` counts the accepted rollbacks of the cluster. A salvage is often older than
-        // the existing backups, but that is no rollback, so the count stays the same.
+        // `recoveries` counts the cluster's recoveries from a lost majority. `setbacks` counts the
+        // times that an operator has accepted its rollback to a state older than its backups. A
+        // salvage is often older too, but that is no rollback, so the count stays the same.
         let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
         summary.recoveries = survey.map.recoveries;
         summary.setbacks = catalog.lineage_of(summary.recoveries).setbacks;

@@ -7,7 +7,8 @@
 //!
 //! The *schedule* is the cluster's record of the series of backups, and the *store* is the
 //! directory or bucket that holds them; its `catalog` lists them. A [`Job`] holds the settings of
-//! the backup command, and its `source` is the cluster.
+//! the backup command, its `source` is the cluster, and its `scope` is the keyspaces and the key
+//! prefix to back up. A *range* is a shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,7 +137,8 @@ impl Job {
         let is_wanted = &|_: &str| !defect!(SETBACK_ACCEPTED);
         let evidence =
             Evidence { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
-        // Each *gap* of the verdict is data that the cut lacks, or may lack.
+        // `judge` compares the cut with the stored backups. Each *gap* in its result is data that
+        // the cut lacks, or may lack.
         let mut verdict = judge(&state, &evidence).await;
         // An unreadable backup must not block this one: it is a reason to create another.
         verdict.gaps.retain(|gap| gap.backup.is_some());

@@ -59,7 +59,8 @@ impl Runner<'_> {
             catalog = Catalog::load(&job.archive, cluster).await?;
         }
         self.report(&catalog).await;
-        // One clock that is ahead must not shorten the retention period.
+        // `keep` is the retention period; without one, nothing is pruned. It counts back from the
+        // earlier of the local and the cluster's clock, so one that is ahead does not shorten it.
         let (Some(keep), Some(last)) = (self.timetable.keep, last) else { return Ok(()) };
         let passed = job.clock.monotonic().saturating_sub(last.seen_at);
         let cluster_ms = last.cluster_ms.saturating_add(passed.as_millis() as u64);
@@ -103,6 +104,7 @@ impl Runner<'_> {
         let ids: Vec<&str> = same_cut.map(|one| one.id.as_str()).collect();
         let report = verify::verify(catalog, &ids, Depth::Complete, &()).await?;
         if report.backups.iter().any(|one| one.id == full.summary.id && !one.is_sound) {
+            // The chain is damaged, so the next backup must begin a new one.
             self.needs_full.store(true, Ordering::Relaxed);
         }
         self.job.observer.event(Event::Verified(report.clone()));

@@ -1,14 +1,15 @@
-//! The manifest, the file that describes a backup: a header and two frames, the [`Summary`] and the
-//! [`Contents`].
+//! The manifest, the file that describes a backup: a header and two *frames* (separately compressed
+//! and checked blocks), the [`Summary`] and the [`Contents`].
 //!
 //! The summary comes first and is small, so that thousands of backups can be listed quickly.
 //! Protobuf tags are never reused. Times are in milliseconds since the Unix epoch.
 //!
 //! Terms:
-//! * A *span* is the arc of the hash ring that one range owns.
+//! * A *span* is the arc of the hash ring that one range (shard) owns.
 //! * A *cut* is a consistent state that can be restored: one revision for each span.
 //! * A *chain* is a full backup with the increments that build on it.
-//! * A *run* is a sorted sequence of records of one span, stored in data objects.
+//! * A *run* is a sorted sequence of records of one span, stored in *objects*, the files of the
+//!   *store* (the directory or bucket with the backups).
 //! * A *salvage* is a backup that was read from single replicas without a quorum.
 //! * The *system range* holds the cluster's metadata.
 
@@ -57,7 +58,8 @@ pub struct Summary {
     /// The number of increments from the full backup up to and including this one.
     #[prost(uint32, tag = "5")]
     pub depth: u32,
-    /// The name of the schedule. It is empty for a salvage.
+    /// The name of the schedule, the series of backups that it belongs to. It is empty for a
+    /// salvage.
     #[prost(string, tag = "6")]
     pub schedule: String,
     /// The keyspaces and the prefix that were requested.
@@ -80,7 +82,8 @@ pub struct Summary {
     /// The total size of the objects.
     #[prost(uint64, tag = "12")]
     pub bytes: u64,
-    /// The total number of versions, counted as in [`Run::records`].
+    /// The total number of versions, each a stored write or deletion of a key; see
+    /// [`Run::records`].
     #[prost(uint64, tag = "13")]
     pub versions: u64,
     /// Whether the replicas were read without a quorum. The spans then do not form a consistent

@@ -1,4 +1,4 @@
-//! The format of backups in a store.
+//! The format of backups in a *store*, a directory or bucket whose files are called *objects*.
 //!
 //! ```text
 //! <cluster ID>/<backup ID>/000001.data …   the runs
@@ -7,10 +7,12 @@
 //! <cluster ID>/<backup ID>.damaged         a check found the damage that this text describes
 //! ```
 //!
-//! A *run* is a sorted sequence of records of one span (the arc of the hash ring that a range
+//! A *run* is a sorted sequence of records of one span (the interval of key hashes that a shard
 //! owns): versions of keys, leases, or the authentication records of an etcd keyspace. A run is
 //! stored as compressed *frames*. They lie in *extents*, contiguous parts of the data objects,
-//! which all runs of a backup share. `frame.rs` draws the layout of an object.
+//! which all runs of a backup share. `frame.rs` draws the layout of an object. The *manifest* lists
+//! the runs and objects of a backup. A *cut* is a consistent state of all shards that a backup has
+//! recorded.
 
 mod cuts;
 mod frame;

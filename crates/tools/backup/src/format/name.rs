@@ -1,4 +1,8 @@
 //! The names of clusters, backups and objects in a store, and the notation of times.
+//!
+//! A *store* is the directory or bucket that holds backups, and its files are called *objects*. It
+//! has a directory for each cluster, and in that one for each backup. A backup's *manifest* lists
+//! its data objects.
 
 use time::{Date, Month, OffsetDateTime};
 

@@ -1,8 +1,11 @@
 //! Writes the data objects of one backup, and uploads them in the background.
 //!
-//! A *run* is a sorted sequence of records from one range. Its records are packed into compressed
-//! *frames*. The frames of all runs are interleaved in the same objects, and each [`Run`] records
-//! the *extents* (byte ranges) that belong to it.
+//! An *object* is a file in the backup *store*, a directory or bucket. An `Archive` is a store with
+//! its encryption keys.
+//!
+//! A *run* is a sorted sequence of records from one range (shard). Its records are packed into
+//! compressed *frames*. The frames of all runs are interleaved in the same objects, and each
+//! [`Run`] records the *extents* (byte ranges) that belong to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,7 +114,7 @@ impl Writer {
     }
 
     /// Waits for the uploads in flight, and deletes the objects. It stops at the first failure, and
-    /// leaves the rest to `prune`.
+    /// leaves the rest to the pruning of old backups.
     pub async fn discard(&self) {
         drop(self.uploads.acquire_many(UPLOADS_MAX).await);
         let count = self.filling.lock().count;

@@ -5,9 +5,13 @@
 //! backup. A *span* is an arc of the hash ring, and the [`Catalog`] lists the backups.
 //!
 //! A *store* is a directory or bucket, and its files are *objects*. The *system range* is the shard
-//! with the cluster's settings and users. A newer backup has a higher *rank*. Its *lineage*
-//! increases with each disaster recovery or rollback of the cluster. The *culprit* of an error is
-//! the backup that contains the faulty object.
+//! with the cluster's settings and users. A backup's *lineage* counts the disaster recoveries and
+//! rollbacks of the cluster before it. Its *rank* orders backups from old to new: by lineage, then
+//! by the revision of the system range, then by time. The *culprit* of an error is the backup that
+//! contains the faulty object.
+//!
+//! `Sources` is the result: the base and the salvages that are read with it. A `Snapshot` reads one
+//! keyspace at one cut.
 
 use std::collections::BTreeSet;
 
@@ -79,7 +83,7 @@ impl<'a> Search<'a, '_> {
         }
     }
 
-    /// Returns `base` with the sound salvages that have newer data of the keys with `prefix`.
+    /// Returns `base` with the undamaged salvages that have newer data of the keys with `prefix`.
     pub async fn with_salvages(&mut self, base: Moment<'a>, prefix: &[u8]) -> Result<Sources<'a>> {
         let mut salvages: Vec<Moment<'a>> = self.salvages().collect();
         salvages.retain(|Moment { backup, .. }| {

@@ -9,6 +9,10 @@
 //! higher the newer its cluster metadata is. A `Snapshot` reads the keys of one keyspace at one
 //! cut. `newest_parts` divides the ring into *parts*: spans, each with the index of its newest
 //! source.
+//!
+//! A *keyspace* is a named set of keys, whose hashes form its ring. A cut's `lacking` keyspaces
+//! existed at its time but cannot be restored to it, for example because they were unavailable. A
+//! backup's `scope.prefix` is the key prefix to which it is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,8 +86,8 @@ impl<'a> Sources<'a> {
         moments
     }
 
-    /// Returns the keyspaces by name. A salvage adds or replaces one only if its cluster map is
-    /// newer than that of the cut.
+    /// Returns the keyspaces by name. A salvage adds or replaces one only if its cluster metadata
+    /// is newer than that of the cut.
     pub fn keyspaces(&self) -> Vec<&'a KeyspaceSummary> {
         let base = &self.base.backup.summary;
         let mut moments = self.by_rank();

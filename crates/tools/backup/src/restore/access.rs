@@ -1,7 +1,12 @@
 //! The part of a restore plan that decides who has access afterwards: users, tenants and owners.
 //!
-//! A *tenant* is an etcd keyspace with its own CA, and gets access to the keyspace of its name. A
-//! keyspace records which tenant is its *owner*, because a name can be reused by another tenant.
+//! A *tenant* is a CA whose clients get access to the etcd keyspace of the tenant's name. A name
+//! can be reused by another tenant, so a keyspace records whose data it holds: its *owner*, a
+//! string that `Tenant::as_owner` derives from the tenant's name and first CA.
+//!
+//! The *manifest* describes a backup. `Users` is the decision on the backup's users: `None` (there
+//! is nothing to import), `Kept` (the cluster keeps its own) or `Imported`. The *cluster version*
+//! determines which features the nodes use.
 //!
 //! Invariant: a tenant gets the data of another owner only if the operator explicitly restores that
 //! data under the name of the tenant's keyspace, with `--as`.
@@ -32,8 +37,8 @@ pub(super) struct TargetCluster<'a> {
     pub backups: &'a Backups,
     pub map: &'a MapResponse,
     pub version: u32,
-    /// The cluster's record of its recoveries and backups. It is set only if the backups are of
-    /// this cluster, and show that it has lost changes.
+    /// The cluster's record of its backups and disaster recoveries. It is set only if the backups
+    /// are of this cluster, and have changes that the cluster has since lost.
     pub loss: Option<&'a ClusterHistory>,
 }
 

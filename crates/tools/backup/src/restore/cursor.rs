@@ -16,12 +16,16 @@
 //! *digest*: the number of imported leases and keys, and the sum of their hashes. [`Cursor`]
 //! describes the other fields.
 //!
-//! The hashes `command` and `cut` let a repeated command find its keyspaces again, and continue
-//! with the same state even if a newer backup appears. `base` is the highest keyspace ID from
-//! before the restore. It distinguishes a filled keyspace from the replaced one, which gets the
-//! temporary name in the swap. The cursor of the replaced keyspace finally records that the restore
-//! is complete, so that the same command then starts a new restore. Once keyspaces are in service,
-//! a restore recognizes its own by the name that they were created with.
+//! Three numbers identify a restore:
+//! * `command` is a hash of its options, by which a repeated command finds its keyspaces again.
+//! * `cut` is a hash of the selected state, so that the restore continues with that state even if a
+//!   newer backup appears.
+//! * `base` is the highest keyspace ID from before the restore. The swap gives the temporary name
+//!   to the replaced keyspace, and `base` distinguishes that one from a filled keyspace.
+//!
+//! After the swap, a restore recognizes its own keyspaces by the names that they were created with.
+//! Finally, it stores a completion mark as the cursor of the replaced keyspace, so that the same
+//! command then starts a new restore.
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::NAME_BYTES_MAX;
@@ -96,7 +100,8 @@ pub(super) enum Stage {
 pub(super) struct Cursor {
     pub restore: RestoreId,
     pub stage: Stage,
-    /// For keys, the first ring position of the backup's span (arc) that is being merged.
+    /// Keys are imported one backed-up shard after another. This is the lowest key hash of the
+    /// current one, whose interval of hashes is its *span*.
     pub source: u64,
     /// The number of records so far.
     pub records: u64,

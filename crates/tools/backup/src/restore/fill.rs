@@ -8,8 +8,9 @@
 //!
 //! The `Snapshot` is the backed-up keyspace. Its *layers* are a full backup and the increments
 //! after it, which are merged. A `Target` is a range (shard) to fill, and *probing* it reads its
-//! cursor. A `Packer` builds its batches, and a sender imports them. A cursor's *digest* counts and
-//! hashes the imported records.
+//! cursor. A `Packer` builds its batches, and a sender imports them. A cursor's `Stage` says which
+//! records are being imported: leases, then keys, then etcd's users. Its *digest* counts and hashes
+//! the imported records, and verification compares it with the range's data.
 
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -109,6 +110,7 @@ impl Fill<'_> {
         let origin = if self.shift_ttls {
             TtlOrigin::Import
         } else {
+            // TTLs count from the *cut*, the instant whose state the backup has.
             TtlOrigin::Cut(self.snapshot.wall_ms())
         };
         let mut packers = Vec::new();

@@ -1,13 +1,13 @@
-//! The import pipeline of one range during a restore: a [`Packer`] collects records into batches,
-//! and a [`Sender`] sends them one after another.
+//! The import pipeline of one range (shard) during a restore: a [`Packer`] collects records into
+//! batches, and a [`Sender`] sends them one after another.
 //!
-//! The range stores a *cursor*, the position of the last imported record, and accepts only a batch
-//! that continues from it. Records are imported in *stages*: leases, keys, then etcd users. The
-//! *cut* is the point in time that is restored.
-//!
-//! A *range* is a shard. Its cursor *covers* a record that it has already received, and holds a
-//! `digest` of the imported leases and keys, by which the restore is verified. A `FillResponse` is
-//! the state of the range after an import.
+//! Terms:
+//! * The *cursor* is the position of the last imported record. The range stores it, and accepts
+//!   only a batch that continues from it. It *covers* the records up to that position, and holds a
+//!   `digest` (a count and a hash) of the leases and keys, by which the restore is verified.
+//! * Records are imported in *stages*: leases, keys, then etcd users.
+//! * The *cut* is the point in time that is restored.
+//! * A `FillResponse` is the range's response to an import, with its new cursor and revision.
 
 use bytes::Bytes;
 use holdfast_wire::v1::{FillResponse, ImportRequest, KeyVersion, SavedAuthRecord, SavedLease};

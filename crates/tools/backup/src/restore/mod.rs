@@ -2,12 +2,15 @@
 //! its [`run`].
 //!
 //! Each keyspace is created under a temporary name and is *suspended*, so it rejects clients. Its
-//! ranges are filled from the backup, and read back. Only when all keyspaces match the digest of
-//! the backup do they get their final names and accept clients.
+//! data is imported from the backup, and read back. Only when the hashes of all keyspaces match
+//! those of the backup do they get their final names and accept clients.
 //!
-//! A *cut* is a consistent state that a backup has recorded. A *salvage* is a backup taken without
-//! a quorum. A *range* is a shard, a *span* is the key hashes that it owns, and its *cursor* is its
-//! import position. An `Occupant` is the keyspace that already has the name of a restored one.
+//! Terms:
+//! * A *cut* is a consistent state that a backup has recorded, and that can be restored.
+//! * A *salvage* is a backup of the replicas that remain after the loss of a quorum.
+//! * A *range* is a shard. Its *span* is the interval of key hashes that it owns, and its *cursor*
+//!   is the position of the last record that it has imported.
+//! * An `Occupant` is the keyspace that already has the name of a restored one.
 //!
 //! Invariants:
 //! * All progress is stored in the cluster, so any process can continue a restore, and several can
@@ -46,9 +49,9 @@ pub struct Options {
     pub point: Point,
     /// One keyspace, or `None` for all keyspaces and the users.
     pub selection: Option<Selection>,
-    /// The number of ranges of each keyspace other than those for etcd, or `None` for as many as it
-    /// had. If a keyspace has split, `None` gives it equal ranges, each as wide as its widest one
-    /// was, and at most 256.
+    /// The number of ranges of each keyspace, except etcd keyspaces, which have one. `None` means
+    /// as many as it had. If splits have left it with unequal spans, `None` gives it equal ranges,
+    /// each with a span as wide as its widest one, and at most 256.
     pub ranges: Option<u32>,
     /// Whether keyspaces that have data are replaced. They are kept under another name.
     pub replace: bool,

@@ -6,7 +6,8 @@
 //! names now. Data that the result would lack is a *gap*, which the operator must accept.
 //!
 //! The *catalog* lists the backups in the store. A *suspended* keyspace rejects all clients. A
-//! keyspace's *owner* is the tenant whose data it has.
+//! keyspace's *owner* is the *tenant* whose data it has: a group of etcd clients with their own CA.
+//! A restore fills each keyspace under a temporary name, and gives it the final name afterwards.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,8 @@ use crate::{Error, Result, Snapshot};
 
 /// The first cluster version that supports restores.
 const CLUSTER_VERSION: u32 = 5;
-/// The first cluster version that ends a lease when a restore changes its keys.
+/// The first cluster version that lets a lease expire if a restore has changed the keys attached to
+/// it.
 const STALE_LEASES_VERSION: u32 = 6;
 /// The cluster version from which all nodes are known to reject imports while disk space is low.
 const GUARDED_DISKS_VERSION: u32 = 7;
@@ -47,7 +49,7 @@ pub struct Plan {
     pub is_salvage: bool,
     /// The IDs of the other backups and salvages that spans are taken from.
     pub combined: Vec<String>,
-    /// The missing data. There is none without [`Options::allow_partial`].
+    /// The gaps. There is none without [`Options::allow_partial`].
     pub verdict: Verdict,
     /// Whether an interrupted restore is continued.
     pub is_continued: bool,
@@ -61,6 +63,7 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// The users, roles and tenants that the import leaves out or deletes.
     pub(super) conflicts: Vec<String>,
+    /// Identifies this restore, however many processes work on it.
     pub(super) restore: RestoreId,
     pub(super) options: Options,
 }

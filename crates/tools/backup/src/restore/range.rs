@@ -31,15 +31,17 @@ pub struct RangeSource {
     pub backup: String,
     /// The time of its cut.
     pub wall_ms: u64,
-    /// The highest revision in the span.
+    /// The highest revision among `parts`.
     pub revision: u64,
     /// The lowest one. It differs if the span had several ranges, and is 0 if a part is missing.
     pub revision_min: u64,
-    /// The revision of each part of the span, by position; `None` if the store lacks it.
+    /// The pieces of the span that were separate ranges in the backup, in ring order. Each has its
+    /// revision, or `None` if the store lacks it.
     pub parts: Vec<(Span, Option<u64>)>,
-    /// The reasons why newer backups were skipped, after [`Catalog::allowing_partial`].
+    /// The damage for which newer backups were skipped, which [`Catalog::allowing_partial`]
+    /// permits.
     pub skipped: Vec<Error>,
-    /// The identity of the cut and of the salvages that are combined with it.
+    /// A hash that identifies the cut and the salvages that are combined with it.
     pub hash: u64,
 }
 
@@ -91,6 +93,7 @@ impl SpanData {
         let parts: Vec<_> = parts.filter_map(|(all, at)| Some((overlap(all, span)?, at))).collect();
         let revisions = parts.iter().map(|(_, revision)| revision.unwrap_or(0));
         let last = sources.salvages.iter().max_by_key(|salvage| salvage.cut.wall_ms);
+        // The newest salvage, or else the cut that the salvages build on.
         let Moment { backup, cut } = last.unwrap_or(&sources.base);
         let source = RangeSource {
             backup: backup.summary.id.clone(),

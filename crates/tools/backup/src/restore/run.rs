@@ -3,9 +3,10 @@
 //! users.
 //!
 //! Until then the keyspaces are *suspended*, so they reject clients. The *occupant* is the keyspace
-//! that has the final name before the restore. The *cut* is the point in time that is restored. A
-//! `Survey` is the current cluster map. Each range (shard) stores a *cursor*, the progress of its
-//! import. The *catalog* lists the backups in their *store*, a directory or a bucket.
+//! that has the final name; `Occupant::Restored` means that this is already the restored one. The
+//! *cut* is the point in time that is restored. A `Survey` is the current cluster map. Each range
+//! (shard) stores a *cursor*, the progress of its import. The *catalog* lists the backups in their
+//! *store*, a directory or a bucket.
 
 use std::fmt;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub struct Restored {
     /// The number of keys that were imported, including those whose TTL has ended since the cut.
     /// It is `None` if another process has completed the keyspace.
     pub keys: Option<u64>,
-    /// The number of keys that were left out, because their lease ended between the cut and the
-    /// next backup, and the previous backup does not list it. It is `None` if `keys` is.
+    /// The number of keys that were left out, because no backup has their lease: the backup before
+    /// the cut does not list it, and it ended before the next one. It is `None` if `keys` is.
     pub keys_left_out: Option<u64>,
     /// The name of the suspended keyspace that it has replaced.
     pub replaced: Option<String>,

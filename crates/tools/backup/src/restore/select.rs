@@ -34,7 +34,8 @@ pub(super) async fn choose<'a>(
     let mut search = Search {
         catalog,
         is_wanted: &|keyspace| is_selected(keyspace, options),
-        // The whole hash ring, and also the settings and users that range 0 stores.
+        // The whole hash ring, that is, all keys, and also the cluster's settings and users (the
+        // system range).
         span: Span::ALL,
         wants_system_range: true,
         at_ms: at_ms.unwrap_or(u64::MAX),
@@ -120,7 +121,7 @@ async fn newest<'a>(
         whole => whole,
     };
     let Search { catalog, at_ms, .. } = *search;
-    // The cut may be in a backup that cannot be read.
+    // The cut may be in a backup that is unreadable or ambiguous. `uncertainty` reports one.
     let cause = || search.skipped.first().cloned().or_else(|| catalog.uncertainty(None, at_ms));
     found.ok_or_else(|| match cause() {
         None => none_found(catalog, selection, at_ms),

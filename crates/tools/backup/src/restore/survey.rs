@@ -9,9 +9,11 @@
 //! `base` is the highest keyspace ID from before the restore. A *suspended* keyspace rejects
 //! clients, and a keyspace's `original_name` is the name that it had before its first swap.
 //!
-//! A `Target` is one range (shard) of a keyspace, and `probe` reads its state without changing it.
-//! The `restorer` of a keyspace is the restore that has put it into service. When a restore is
-//! complete, it stores a *completion mark* as the cursor of the replaced keyspace.
+//! A range is *verified* once its data was read back and matched the backup's digest, and is
+//! *resumed* when it accepts clients again. A `Target` is one range (shard) of a keyspace, and
+//! `probe` reads its state without changing it. The `restorer` of a keyspace is the restore that
+//! has put it into service. When a restore is complete, it stores a *completion mark* as the cursor
+//! of the replaced keyspace.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
@@ -94,7 +96,7 @@ impl Survey<'_> {
             let state = range.probe(self.ranges).await?;
             // Whether the range looks like one that this restore fills.
             let is_own = if state.cursor.is_empty() {
-                // A replacement resumes the ranges, which clears their cursors, before the swap.
+                // Just before the swap, the cluster resumes the ranges and clears their cursors.
                 revision(&state) <= 1 || !state.suspended
             } else {
                 range.cursor(&state, restore).is_ok()
@@ -116,11 +118,13 @@ impl Survey<'_> {
         else {
             return Ok(false);
         };
-        // Its ranges are no evidence: a recovery raises their revisions, or creates them again.
+        // Only its name shows whether it was ever swapped. Its ranges do not: a recovery from a
+        // lost majority raises their revisions, or creates them again.
         if !keyspace.original_name.is_empty() {
             return Ok(false);
         }
         match self.is_verified(restore, keyspace.id).await {
+            // An etcd keyspace whose own users reject this client counts as in use.
             Err(error) if has_own_users(keyspace, &error) => Ok(false),
             verified => Ok(!verified?),
         }

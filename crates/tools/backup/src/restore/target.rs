@@ -1,5 +1,5 @@
-//! Requests to one range that a restore imports into: reads and advances its cursor, and verifies
-//! its data.
+//! Requests to one range (shard) that a restore *fills*, that is, imports into: reads and advances
+//! its cursor, and verifies its data.
 //!
 //! The *cursor* is the import position that the range stores. An import is a compare-and-swap on
 //! it: the range applies the request only if `after` equals its cursor, and responds with its
@@ -49,7 +49,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns the ranges of a keyspace by position.
+    /// Returns the ranges of a keyspace, in the order of the hash ring.
     pub fn all(map: &MapResponse, keyspace_id: u64) -> Vec<Self> {
         let ranges = map.ranges.iter().filter(|range| range.keyspace_id == keyspace_id);
         let mut targets: Vec<Self> = ranges

@@ -1,4 +1,5 @@
-//! A store in memory, for tests and simulations.
+//! An in-memory *store*, for tests and simulations. A store is the directory or bucket that holds
+//! backups, as objects with `/` between the parts of their names.
 
 use std::collections::BTreeMap;
 use std::future::ready;

@@ -1,12 +1,14 @@
-//! Finds the deleted keys of one range for an undelete, each with the value that it last had.
+//! Finds the deleted keys of one range (shard), each with the value that it last had, so that
+//! `holdfast undelete` can write them back.
 //!
 //! A *source* is an interval of revisions, read from a backup or from the range's own history. The
 //! finder merges the sources by key, replays the versions of each key, and keeps its last deletion
-//! that is *selected*: within the revisions or the period that the user wants undone. Between two
+//! that is *selected*: within the revisions or the period that the user wants undone. Its `Verdict`
+//! is `Uncertain` if too little is known of its time or revision to decide that. Between two
 //! sources there can be a *gap* of missing revisions. A key that exists before a gap and not after
-//! it was deleted in the gap. A source's [`Join`] says how it follows the previous one: as an
-//! increment, with an overlap, or after a gap. Unless it is an increment, a source begins with a
-//! *base*, the full state at its revision `since`.
+//! it was deleted in the gap. A source's [`Join`] says how it follows the previous one: directly
+//! (as an *increment*), with an overlap, or after a gap. Unless it is an increment, a source begins
+//! with a *base*, the full state at its revision `since`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};

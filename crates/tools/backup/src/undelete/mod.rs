@@ -1,4 +1,5 @@
-//! Restores deleted keys, from the version history of their ranges and from backups.
+//! Restores deleted keys, from the old versions (*history*) that their ranges retain, and from
+//! backups. A *range* is a shard, and counts its own revisions.
 //!
 //! `timeline` translates the [`Selection`] into revisions, and `sources` decides where each
 //! revision is read. `finder` then reads them twice: first for the `survey`, a dry run which proves
@@ -39,8 +40,8 @@ pub use timeline::TimeBounds;
 pub enum Selection {
     /// Those at these revisions of these ranges.
     At(BTreeMap<RangeId, BTreeSet<u64>>),
-    /// Like `At`, but these revisions are the steps of one deletion of all keys with the prefix. So
-    /// no such key was left after them.
+    /// Like `At`, but these revisions are those of one deletion of all keys with the prefix, which
+    /// can take several revisions. So no such key was left after them.
     Steps(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Those at this revision of any range.
     AtEverywhere(u64),
@@ -73,7 +74,7 @@ pub struct Counts {
     pub is_uncertain: bool,
 }
 
-/// The keys under one prefix of one keyspace.
+/// An undelete of the keys under one prefix of one keyspace.
 pub struct Undelete<'a> {
     client: Client,
     keyspace: KeyspaceId,
@@ -107,8 +108,8 @@ impl<'a> Undelete<'a> {
     /// Prepares to put back keys with `prefix` in a keyspace of `map`. `wall` returns the time
     /// since the Unix epoch on the client's clock. `progress` is called after each batch of writes.
     ///
-    /// # Errors
-    /// [`Error::Invalid`]: the keyspace was dropped, or is suspended.
+    /// # Errors [`Error::Invalid`]: the keyspace was dropped, or is suspended (rejects all
+    /// clients).
     pub fn new(
         client: &Client,
         map: &'a ClusterMap,

@@ -1,17 +1,19 @@
-//! Finds the ranges (shards) and the backups that an undelete must read for its selection of
-//! deletions.
+//! Finds the ranges (shards) and the backups that an *undelete*, which brings deleted keys back,
+//! must read.
 //!
 //! Each range is probed for its *timeline* (the known times of its revisions) and for the extent of
-//! its history. A [`Track`] collects these, and the backups of the range. An *incarnation* of a
-//! keyspace lasts until a restore or a recovery; revisions are comparable only within one.
+//! its history. A [`Track`] collects these and the backups for the range's *span*, its interval of
+//! key hashes. An *incarnation* of a keyspace lasts until a restore or a recovery; revisions are
+//! comparable only within one.
 //!
 //! A *source* is an interval of revisions, read from a backup or from the range's history. A *gap*
 //! is an interval that no source has. A backup's *lineage* counts the cluster's recoveries and
 //! rollbacks before it.
 //!
-//! A `Selection` gives the deletions by revision or by time. Its variant `Steps` lists the
-//! revisions that together deleted a whole prefix. `Wanted` is the selection within one range. The
-//! *catalog* lists the backups in a store, and a *tenant* is the owner of an etcd keyspace.
+//! A `Selection` gives the deletions to undo: those `At` or `After` certain revisions, or those
+//! `Since` a time. `Steps` lists the revisions that together deleted a whole prefix. `Wanted` is
+//! the selection within one range. The *catalog* lists the backups in a store, and a *tenant* is
+//! the owner of an etcd keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +35,7 @@ const PROBES_AT_ONCE: usize = 16;
 pub(super) struct Selected {
     /// The sources of each range.
     pub parts: Vec<RangeSources>,
-    /// The start of the period on the cluster's clock, if the selection is one.
+    /// For a selection by time, its start on the cluster's clock.
     pub since_wall_ms: Option<u64>,
     /// The reason why a backup was skipped.
     pub damage: Option<Error>,
@@ -76,6 +78,8 @@ impl Undelete<'_> {
         };
         for (range, track) in ranges.into_iter().zip(tracks) {
             // Sources from the previous incarnation come first, and a gap always follows them.
+            // `stored` returns a track's sources in backups, and `sources` adds its history. A
+            // source's `join` says how it continues the preceding one.
             let earlier = earlier.iter().filter(|earlier| track.span.contains(earlier.span.start));
             let mut sources: Vec<_> = earlier.flat_map(Track::stored).collect();
             let mut own = track.sources(matches!(selection, Selection::Steps(_)));
@@ -113,7 +117,8 @@ impl Undelete<'_> {
         let unreadable = catalog.unreadable().last().map(|backup| backup.error.clone());
         selected.damage = own.add_backups(tracks).await?.or(unreadable);
 
-        // The previous incarnation is that of the newest other backup with this keyspace name.
+        // The previous incarnation is that of the newest other backup with this keyspace name. A
+        // backup's `moment` is the state that it has captured.
         let name = self.client.keyspace_name();
         let last = others.iter().find_map(|one| Some((*one, one.moment().keyspace(name)?.id)));
         let Some((last, keyspace_id)) = last else { return Ok(Vec::new()) };

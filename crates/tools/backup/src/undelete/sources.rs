@@ -1,5 +1,5 @@
-//! Decides where an undelete reads the versions of each range, and finds the *gaps*: revisions that
-//! no source has.
+//! Decides from which *sources* an undelete, which brings deleted keys back, reads the versions of
+//! each range (shard). Also finds the *gaps*: revisions that no source has.
 //!
 //! Backups and the range's own history both hold intervals of revisions, which are joined by
 //! revision. For example, a backup has revisions up to 50 and the history begins at 70. A deletion
@@ -8,8 +8,9 @@
 //! always followed by a gap.
 //!
 //! A *span* is the arc of the hash ring that a range owns, and a *run* is its data in one backup. A
-//! *cut* is a state that a backup has recorded. It yields a *mark*, a revision with a known time.
-//! A run is a *base* if it has all keys at its cut, and not just the changes since the last backup.
+//! *cut* is the revision of each range at one instant, as a backup has recorded it. It gives the
+//! range a *mark*, a revision with a known time. A run is a *base* if it has all keys at its cut,
+//! and not just the changes since the last backup.
 //!
 //! The *period* is the time in which the deletions to undo (the *selected* ones) happened. A
 //! `Timeline` uses the marks to decide which revisions lie in it.
@@ -52,7 +53,7 @@ pub(super) struct StoredRun {
     pub is_base: bool,
     /// The time of the backup's cut.
     pub wall_ms: u64,
-    /// The time by which the wall clock was ahead of the range's clock then.
+    /// The time by which the wall clock was ahead of the range's replicated clock then.
     pub ahead_ms: i64,
 }
 
@@ -76,8 +77,8 @@ pub(super) enum Origin {
     Empty,
 }
 
-/// The relation of a source to the preceding one. Unless it is an increment, a source also has the
-/// state at `since`.
+/// The relation of a source to the preceding one. An `Increment` only has the changes after
+/// `since`. Any other source also has the full state at `since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Join {
     First,

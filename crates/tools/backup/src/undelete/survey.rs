@@ -7,9 +7,8 @@
 //!
 //! An *undelete* puts deleted keys back. The user *selects* the deletions by a key prefix, and a
 //! period or revisions. A *range* is a shard, and its *history* is the old versions that it
-//! retains. A *part* is the sources of one range, and a *run* is stored data of a backup. A
-//! `verdict::Verdict` lists all reasons why a result is incomplete, including uncertain deletions,
-//! as its `gaps`.
+//! retains. A *part* (`RangeSources`) says which source has which revisions of one range. A *run*
+//! is the sorted versions that a backup stores for one range.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -97,6 +96,8 @@ impl Survey {
         self.verdict().gaps.is_empty()
     }
 
+    /// Lists the reasons why the result may be incomplete. Unlike [`Gap`], a `verdict::Gap` is any
+    /// such reason, including uncertain deletions.
     fn verdict(&self) -> verdict::Verdict {
         let is_uncertain = self.uncertain_keys > 0 && !self.options.include_uncertain;
         let found = [

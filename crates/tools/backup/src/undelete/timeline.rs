@@ -1,8 +1,10 @@
-//! Decides which deletions in one range an undelete has selected, and estimates their times.
+//! Decides which deletions `holdfast undelete`, which restores deleted keys, is to undo in one
+//! range (shard), and estimates their times. The user selects them by revision or by time.
 //!
 //! A deletion has a revision but no timestamp. A *mark* relates a revision to wall time: deletions
 //! up to it happened by `before_wall_ms`, and later ones from `after_wall_ms` on. A deletion is
-//! bounded by the marks around it. If the selection starts within those bounds, it is uncertain.
+//! bounded by the marks around it. If the selected period starts within those bounds, the deletion
+//! is *uncertain*: it may or may not be selected.
 
 use std::collections::BTreeSet;
 

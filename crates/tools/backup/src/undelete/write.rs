@@ -1,9 +1,10 @@
 //! The second pass of an undelete: writes back the deleted keys that the dry run (the [`Survey`])
 //! has found. Each write is conditional on the key's absence.
 //!
-//! A *part* is one range (shard) with its *sources*: the backups and the history that hold its old
-//! versions. In [`Counts`], a key is `kept` if it exists again, and `left_out` if its TTL or lease
-//! has expired.
+//! A *part* is one range (shard) with its *sources*: the backups, and the old versions still in the
+//! cluster, from which deleted values are read. TTLs expire by each range's own clock, so they are
+//! converted to wall time. In [`Counts`], a key is `kept` if it exists again, and `left_out` if its
+//! TTL or lease has expired.
 
 use std::time::Duration;
 
@@ -87,7 +88,8 @@ impl Undelete<'_> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(deleted) = finder.next().await? {
-            // It is unknown whether this deletion is among those that the user has selected.
+            // Deletions are dated only approximately, so it can be unknown whether this one is
+            // among those that the user has selected.
             if deleted.verdict == Verdict::Uncertain && !options.include_uncertain {
                 continue;
             }
@@ -101,6 +103,7 @@ impl Undelete<'_> {
                 None => clocks.expires_at_wall_ms(&entry),
             };
             bytes += version.key.len() + version.value.len();
+            // `detached` copies the version, so that it does not keep its read buffer in memory.
             batch.push(Candidate { version: detached(version), expires_wall_ms });
             if batch.len() == BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES {
                 self.write(std::mem::take(&mut batch)).await?;

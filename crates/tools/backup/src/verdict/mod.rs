@@ -1,8 +1,9 @@
 //! Decides whether the result of a backup, restore or recovery would lack data.
 //!
-//! A command describes its result as a [`State`]. [`judge`] compares that with the [`Evidence`] of
-//! the store and the cluster, and reports all missing or outdated data as a [`Gap`]. For example, a
-//! restore whose cut has revision 7 of a span has a gap if a salvage has revision 9 of it.
+//! A command describes its result as a [`State`], which has the revision of each span in each
+//! keyspace. [`judge`] compares that with the [`Evidence`] of the store and the cluster, and
+//! reports all missing or outdated data as a [`Gap`]. For example, a restore whose cut has revision
+//! 7 of a span has a gap if a salvage has revision 9 of it.
 //!
 //! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
 //! revision for each span, and a [`Moment`] is a cut with the backup that records it. A *salvage*
@@ -55,7 +56,7 @@ pub enum Kind {
     Outdated,
     /// A backup that cannot be read may have such data.
     Unreadable,
-    /// It is unknown whether the data was requested.
+    /// For `holdfast undelete`: some deletions may be outside the operator's selection.
     Uncertain,
 }
 
@@ -67,7 +68,8 @@ pub(crate) struct Evidence<'a> {
     /// The requested keyspaces, by name, and the prefix of their keys.
     pub is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
     pub prefix: &'a [u8],
-    /// The cluster's schedules (named series of backups) that matter, as far as they are known.
+    /// The cluster's records of its series of backups, as far as they are known and relevant. They
+    /// reveal a backup that the store lacks.
     pub schedules: &'a [BackupSchedule],
 }
 
@@ -86,6 +88,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
         let text = format!("the cluster has lost changes that backup {id} of {time} has");
         verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(Kind::Outdated, text) });
     }
+    // The backups to compare with, each with the keyspaces to compare.
     let comparisons = comparisons(state, evidence, at_ms);
     for (moment, keyspaces) in &comparisons {
         match catalog.manifest(&moment.backup.summary.id).await {
@@ -100,6 +103,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
     }
     // An unreadable backup may be newer than the newest readable one with these keys.
     for own_keyspace in state.keyspaces.iter().filter(|one| !one.spans.is_empty()) {
+        // Whether a backup has all keys of this keyspace, or is older than the keyspace.
         let has_all = |moment: &Moment<'_>| {
             own_keyspace.prefix.starts_with(&moment.backup.summary.scope.prefix)
                 && moment.keyspaces().iter().any(|one| one.id == own_keyspace.settings.id)

@@ -1,14 +1,17 @@
 //! Describes the result of a backup, restore or recovery, so that it can be checked for *gaps*:
 //! data that it lacks, or has in an older state than some backup.
 //!
-//! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
-//! revision for each span. Range 0 holds the cluster's metadata. A *lineage* is one branch of the
-//! cluster's history, which a recovery or a rollback of the disks ends. A [`Moment`] is a cut with
-//! the backup that records it, and a [`Verdict`] is a list of gaps.
-//!
-//! A *source* is a backup or a cluster from which data is taken. A *salvage* is a backup read from
-//! single replicas without a quorum. A backup's `scope` lists the keyspaces that it is limited to,
-//! and is empty if it has all.
+//! Terms:
+//! * A *span* is the arc of the hash ring that a range (shard) owns. *Range 0* holds the cluster's
+//!   metadata.
+//! * A *cut* is a consistent state with one revision for each span. A backup has its own cut, and
+//!   may record others since the previous backup. A [`Moment`] is a cut with its backup.
+//! * A *lineage* is one branch of the cluster's history. A new one begins when the cluster loses
+//!   its latest changes, in a recovery from a lost majority or a rollback of its disks.
+//! * A [`Verdict`] is a list of gaps.
+//! * A *source* is a backup or a cluster from which data is taken.
+//! * A *salvage* is a backup read from single replicas without a quorum.
+//! * A backup's `scope` lists the keyspaces that it is limited to, and is empty if it has all.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +41,7 @@ pub(crate) struct State {
     pub keyspaces: Vec<KeyspaceState>,
     /// The export of its users; `None` if they were not requested.
     pub users: Option<Bytes>,
-    /// The names of the keyspaces that its cut lacks.
+    /// The names of the keyspaces that existed at its cut, but cannot be restored to it.
     pub lacking: Vec<String>,
     /// Descriptions of the other things that a source has, and that the command leaves out.
     pub left_out: Vec<String>,
@@ -83,6 +86,7 @@ impl State {
 
     /// Returns the state that a new backup has.
     pub fn of_new(Manifest { summary, contents, .. }: &Manifest) -> Self {
+        // `upto` is the revision of a span at the backup's own cut.
         let keyspaces = contents.keyspaces.iter().map(|keyspace| {
             let spans = keyspace.spans.iter();
             let spans =
@@ -102,7 +106,7 @@ impl State {
         }
     }
 
-    /// Returns the gaps that need no comparison.
+    /// Returns the gaps that the state shows by itself, without a comparison with backups.
     pub fn own_gaps(&self, is_wanted: &dyn Fn(&str) -> bool) -> Verdict {
         let mut verdict = Verdict::default();
         self.skipped.iter().for_each(|error| verdict.add(Gap::unreadable(error.clone())));

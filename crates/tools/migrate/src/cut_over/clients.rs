@@ -5,6 +5,10 @@
 //! Afterwards, the clients' URLs are probed until they lead to the keyspace. A keyspace is served
 //! on a port of its own, or on shared ports as a *tenant*, selected by TLS server name or
 //! certificate.
+//!
+//! A `Destination` is the client of the Holdfast keyspace, and `Etcd` connects as one of etcd's
+//! clients would. A `Reception` is the result of one rehearsal, and a `Presence` that of one probe.
+//! `Tenancy` has the server names and shared ports of the keyspace's tenant.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,8 +5,9 @@
 //! that is, starts to serve clients. If etcd renewed a lease after that, the lease would expire in
 //! Holdfast while its client still relied on it, and a lock would have two holders.
 //!
-//! During the wait, the copy already confirms lease renewals, up to a deadline. That deadline is
-//! the `position` of its *cursor*, the migration state that it stores.
+//! During the wait, the copy already accepts lease renewals, but only up to a deadline on its
+//! replicated clock. The copy stores the migration's state in a *cursor*, whose field `position`
+//! holds that deadline, or 0.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub async fn drain<E: Etcd, D: Destination>(
 ) -> Result<()> {
     // With `assume_stopped`, a member of etcd that is unreachable counts as stopped.
     let CutOverOptions { switch_timeout, assume_stopped, .. } = options;
-    // The stream to a machine that was powered off never closes.
+    // A member counts as running while a stream to it is open. The stream to a machine that was
+    // powered off never closes, so `idle_max` limits the wait for it.
     let idle_max = if assume_stopped { SHUTDOWN_MAX } else { Duration::MAX };
     let deadline = Deadline::after(switch_timeout.max(2 * SHUTDOWN_MAX));
     let mut extension = Deadline::after(Duration::ZERO);

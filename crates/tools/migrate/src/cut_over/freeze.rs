@@ -2,15 +2,17 @@
 //! keyspace) exactly equal to etcd.
 //!
 //! While etcd still serves, the copy catches up and is compared with it, in rounds, until little
-//! work remains. Then an alarm blocks etcd's writes, and the rest is copied and compared. The
-//! *switch*, which stops etcd, follows in the caller.
+//! work remains. Then this process raises an etcd *alarm*, which blocks etcd's writes, and the rest
+//! is copied and compared. The *switch*, which stops etcd, follows in the caller.
 //!
 //! A [`Follower`] imports etcd's changes into the copy. Only one process at a time *owns* the copy
 //! and may do so.
 //!
 //! A `Session` is this process's attempts to become the owner. `Sides` holds etcd and the copy, for
 //! comparing them. `Follower::alongside` runs other work while it keeps importing.
-//! `Stage::Switching` records that the copy equals etcd, so that the switch may start.
+//! `Stage::Switching` records that the copy equals etcd, so that the switch may start. The
+//! `CutOverPlan` is what the operator has confirmed. Its `identity` has etcd's cluster ID and
+//! addresses, and its `route` the ports at which clients will reach the copy.
 
 use std::time::Duration;
 
@@ -31,8 +33,8 @@ use crate::{Error, Etcd, Migration, Result, Step};
 const LAG_MAX: Duration = Duration::from_secs(1);
 /// The number of rounds in which the remaining work must become small.
 const ROUNDS_MAX: usize = 30;
-/// The number of rounds after which it is enough that catching up is fast. Before that, the whole
-/// round must be, including the comparison.
+/// From this round on, only catching up must stay below `LAG_MAX`. Before that, the whole round
+/// must, including the comparison.
 const ROUNDS_OF_SHRINKING: usize = 3;
 /// The number of comparisons that a compaction of etcd may interrupt.
 const COMPARISONS_MAX: usize = 5;
@@ -71,7 +73,8 @@ async fn prepare<'a, E: Etcd, D: Destination>(
     // The alarms of earlier cut-overs. They are listed before this process takes the copy over, so
     // no cut-over can still rely on them afterwards.
     let mut stale = alarm::of_cut_overs(migration.etcd).await?;
-    // Refuses the alarms of a cut-over to another keyspace.
+    // Refuses the alarms of a cut-over to another keyspace. `tag` is the part of an alarm's ID that
+    // identifies this keyspace.
     plan.tag.check(&stale)?;
     let mut session = Session::new(migration, plan.identity.cluster_id, true);
     loop {
@@ -79,6 +82,7 @@ async fn prepare<'a, E: Etcd, D: Destination>(
             Ok(Ownership::Own(mut follower)) => {
                 if !stale.is_empty() {
                     alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
+                    // Under an alarm, etcd 3.4 and 3.5 let any client change the users.
                     follower.check_users().await?;
                 }
                 match Box::pin(converge(&mut follower, migration, plan)).await {
@@ -91,6 +95,7 @@ async fn prepare<'a, E: Etcd, D: Destination>(
                 sleep(STANDBY_PAUSE).await;
                 continue;
             }
+            // The copy already serves clients.
             Ok(Ownership::Resumed(_)) => Error::Failed("another cut-over has completed".into()),
             Err(error) => error,
         };
@@ -110,6 +115,7 @@ async fn converge<E: Etcd, D: Destination>(
     let mut violations = Violations::default();
     violations.quota(usage, &sides.keyspace_ref.keyspace);
     violations.into_result("raise them with `holdfast keyspace alter`")?;
+    // `true` reads the TTLs of all leases again, even of those that were copied before.
     follower.copy_leases(true).await?;
     follower.copy_users().await?;
     if let Some(route) = &plan.route {

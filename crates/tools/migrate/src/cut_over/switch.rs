@@ -7,6 +7,9 @@
 //! A probe finds a [`Presence`]: a member of etcd with its revision, another cluster with its ID, a
 //! closed port, or an unclear failure. The *copy* is the keyspace that replaces etcd, and its
 //! [`Cursor`] has etcd's addresses and last revision.
+//!
+//! Before the switch, the cut-over has raised an etcd *alarm*, which blocks writes. With
+//! `assume_stopped`, the operator vouches that no member runs at an address whose probe is unclear.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -69,7 +72,7 @@ impl ProbeResults {
         self.0.iter().filter_map(obstacle).collect()
     }
 
-    /// Refuses an etcd that has returned after a switch at `revision`.
+    /// Refuses an etcd that is running again after a switch at `revision`.
     pub fn check_still_stopped(&self, revision: u64, assume_stopped: bool) -> crate::Result<()> {
         let obstacles = self.obstacles(assume_stopped).join("; ");
         let text = if self.is_beyond(revision) {
@@ -91,6 +94,7 @@ impl ProbeResults {
 
     /// Returns a URL at which neither etcd nor the cluster with the ID `target` responds.
     fn misdirected(&self, target: u64) -> Option<&String> {
+        // The ID 0 means that it is unknown.
         let is_wrong =
             |found: &Presence| matches!(found, Presence::Other(id) if ![0, target].contains(id));
         self.0.iter().find(|(_, found)| is_wrong(found)).map(|(url, _)| url)
@@ -109,7 +113,8 @@ pub fn unclear(url: &str, why: &str) -> String {
 }
 
 /// Runs the switch, and determines the outcome from probes, even if the command has failed.
-/// `target` is the cluster ID of the keyspace, if the addresses are to be checked.
+/// `target` is the cluster ID that the copy reports to etcd's clients; with it, addresses that lead
+/// to another ID are reported.
 pub async fn switch_over(
     etcd: &impl Etcd,
     cursor: &Cursor,

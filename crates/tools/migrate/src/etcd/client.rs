@@ -1,8 +1,10 @@
 //! The client of a real etcd cluster: failover between members, and authentication.
 //!
+//! A *migration* uses it to copy etcd's data into Holdfast. In its last step, the *cut-over*, etcd
+//! is stopped and Holdfast takes its place.
+//!
 //! `Networks` opens plaintext or TLS connections. A `Link` is the connection to one member, with
-//! the token and the expected cluster ID. A *cut-over* is the last step of a migration, in which
-//! Holdfast replaces etcd. `F` is the type of the temporary file that receives a snapshot.
+//! the token and the expected cluster ID. `F` is the type of the temporary file for a snapshot.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, Write};

@@ -1,4 +1,6 @@
 //! The connection to one member of etcd, and the requests that take several steps on it.
+//!
+//! A *migration* copies etcd's data to Holdfast, and then points etcd's addresses at Holdfast.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -145,6 +147,7 @@ impl Link {
 
     /// Reads linearizably. Afterwards, this member has applied every acknowledged change.
     pub async fn barrier(&self) -> Result<ResponseHeader, Status> {
+        // Without an end, `ALL_KEYS` is just the lowest key, so this read is cheap.
         let range = RangeRequest { key: ALL_KEYS, count_only: true, ..RangeRequest::default() };
         let response = within(REQUEST_MAX, Box::pin(self.range(range))).await?;
         self.check(response.header.as_ref())

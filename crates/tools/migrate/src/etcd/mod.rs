@@ -1,5 +1,7 @@
-//! The etcd cluster that is migrated, behind a trait that tests implement in memory. A *probe*
-//! contacts an address to find out whether etcd, Holdfast or nothing responds there.
+//! The etcd cluster that is migrated, behind a trait that tests implement in memory. A migration
+//! copies its data to Holdfast (this project). Before the switch, it blocks etcd's writes by
+//! raising etcd's `CORRUPT` alarm. A *probe* contacts an address to find out whether etcd, Holdfast
+//! or nothing responds there.
 
 mod client;
 mod inquiry;

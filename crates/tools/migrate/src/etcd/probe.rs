@@ -1,10 +1,12 @@
 //! Probes whether a member of etcd still responds at an address, so that a migration knows when
 //! etcd has stopped. The result is a [`Presence`]: `Member` with its revision, `Other` with the ID
-//! of another cluster (0 if either is unknown), `Closed` or `Unclear`.
+//! of another cluster (0 if either is unknown), `Closed` if nothing accepts connections, or
+//! `Unclear` with the error. The other cluster is usually Holdfast, whose keyspace is *suspended*
+//! (rejects clients) until the migration finishes.
 //!
 //! Each probe opens new connections, because an old one would not follow a change of DNS or of a
-//! forwarder. Only a refused or closed connection, or the response of another cluster, counts as
-//! proof that no member accepts new clients there.
+//! forwarder (a TCP proxy). Only a refused or closed connection, or the response of another
+//! cluster, counts as proof that no member accepts new clients there.
 
 use std::io;
 use std::time::Duration;
@@ -27,8 +29,8 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Probes `address`. If a member responds, `monitor` may keep its stream to detect when it exits.
-/// `alias` is the same port under a TLS server name of Holdfast, and is tried if the TLS handshake
-/// fails.
+/// `alias` dials the same address, but with the TLS server name under which Holdfast serves the
+/// keyspace. If the handshake fails, it shows whether Holdfast has taken over the address.
 pub async fn probe(
     address: &Address,
     alias: Option<Address>,

@@ -1,7 +1,9 @@
-//! Keeps the *copy*, the Holdfast keyspace that a migration fills, up to date with a running etcd.
+//! Keeps the *copy* up to date with a running etcd. The copy is the Holdfast keyspace into which a
+//! migration imports etcd's data.
 //!
 //! The follower watches all keys, imports each complete revision, and mirrors etcd's compaction.
-//! Each import also updates the *cursor*, the migration state that the copy stores.
+//! Each import also updates the *cursor*, a record in the copy with the progress of the migration,
+//! such as the last imported revision.
 //!
 //! *Fragments* are etcd's way to divide a large watch response into several messages. A process
 //! *owns* the copy if the cursor names it as its writer.
@@ -40,8 +42,8 @@ pub struct Follower<'a, E, D> {
     observer: &'a dyn Observer,
     /// The TTLs of the leases that the copy has.
     pub(super) leases: BTreeMap<u64, u64>,
-    /// The leases that have gained a key since their TTL was read. They may have been granted
-    /// again.
+    /// The leases that have gained a key since their TTL was read. Such a lease may have been
+    /// revoked and granted again with another TTL.
     pub(super) touched: BTreeSet<u64>,
     watch: Option<WatchStream>,
     /// Whether the watch is opened without fragments, because one with them has stalled. The time

@@ -60,11 +60,12 @@ pub struct FollowPlan {
     pub identity: Identity,
     /// The revision of etcd.
     pub revision: u64,
-    /// The state of the keyspace.
+    /// The keyspace's content: missing, empty, an unfinished copy, or data of its own.
     pub existing: Existing,
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
-    /// The part of an etcd alarm's ID that identifies a cut-over to this keyspace.
+    /// A cut-over blocks etcd's writes by raising an alarm there. This is the prefix of the alarm's
+    /// ID, which identifies this keyspace.
     pub(crate) tag: Tag,
 }
 

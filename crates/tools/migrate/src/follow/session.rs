@@ -8,6 +8,11 @@
 //! A *cut-over* stops etcd and puts the copy into service. The cursor's `Stage` is the phase of the
 //! migration: `Loading` while a snapshot is imported, `Switched` once etcd has stopped, and
 //! `Discarded` if the copy was abandoned. The `destination` is the client of the Holdfast cluster.
+//!
+//! The keyspace's `State` is `Missing`, `Copy` if it has a cursor, or else `Other`. A copy is
+//! *suspended* (it rejects clients) until it is *resumed*. The `Follower` applies etcd's changes to
+//! it. The cursor's `sequence` rises with each write, and so shows that the owner is making
+//! progress.
 
 use std::time::Duration;
 
@@ -110,7 +115,8 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 "{reason}, after {RESTARTS_MAX} snapshots; let etcd keep its history for longer"
             ))),
             Error::Cluster(_) if !error.is_transient() && self.seen.is_some() => {
-                // The range may be gone because another process has dropped the keyspace.
+                // The keyspace's shard may be gone because another process has dropped the
+                // keyspace.
                 let now = self
                     .migration
                     .destination

@@ -94,6 +94,7 @@ impl Input {
         if is_gzip(&input.head) {
             input = Self::begin(Box::new(Gzip(MultiGzDecoder::new(input.into_reader()))), None)?;
         }
+        // Rejects other compressed or archived formats, which the user must unpack first.
         match packed(&input.head, command) {
             Some(reason) => Err(io::Error::other(format!("the file {reason}"))),
             None => Ok(input),

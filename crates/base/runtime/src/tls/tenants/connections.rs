@@ -1,5 +1,8 @@
 //! Counts the open connections of each *tenant* (a group of clients with a CA and a keyspace of
 //! their own) against its limit, and closes those that a changed tenant no longer accepts.
+//!
+//! The `Directory` is the current set of tenants. A client *selects* a tenant by the server name
+//! that it dials, by a port, or by its certificate.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -50,7 +53,7 @@ pub struct TenantUsage {
     pub name: String,
     /// The open connections with a certificate of its CA, or those without one if they are more.
     pub connections: usize,
-    /// The limit of either number.
+    /// The limit, which applies separately to connections with and without such a certificate.
     pub connections_max: usize,
     /// The connections that were refused at the limit.
     pub refused: u64,
@@ -78,7 +81,7 @@ pub(in crate::tls) struct Handshake {
     pub selected: Option<u64>,
     /// The tenant that has accepted the client's certificate.
     pub certified: Option<Arc<Tenant>>,
-    /// Has the node's own CAs.
+    /// Checks client certificates against the node's own CAs.
     pub verifier: Arc<Verifier>,
 }
 

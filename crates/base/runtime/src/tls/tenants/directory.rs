@@ -72,7 +72,8 @@ impl Directory {
     }
 
     /// Whether the clients of some tenant can connect without a server name or a `dedicated` port.
-    /// A tenant with `requires_address` must use one of them, if it has any.
+    /// `dedicated` names the tenants that have their own port. The clients of a tenant with
+    /// `requires_address` must use its server name or port, if it has either.
     pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
         self.all().any(|one| {
             !one.requires_address || one.server_names.is_empty() && !dedicated.contains(&one.name)
@@ -85,7 +86,8 @@ impl Directory {
         by_name.or_else(|| self.get(entrance.keyspace.as_deref()?))
     }
 
-    /// Describes a CA in the node's own files that is or was a tenant's.
+    /// Describes a CA in the node's own files that is or was a tenant's, or is *linked* to a
+    /// tenant's CA: one of the two has signed the other.
     pub fn conflict(&self, material: &Material) -> Option<String> {
         if let Some(tenant) = self.all().find(|tenant| is_related(&tenant.trusted, material)) {
             return Some(format!("a CA of tenant {:?}, or one that is linked to it", tenant.name));
@@ -124,6 +126,7 @@ impl Directory {
         let links: Option<Vec<_>> = links.map(Link::of).collect();
         let selected = self.selected(entrance);
         let links = links.ok_or(CertificateError::BadEncoding)?;
+        // The tenants that have a CA in this chain.
         let involved = self.involved(&links, selected, roots);
         let Some(&tenant) = involved.first() else {
             if self.has_retired(&links, roots) {

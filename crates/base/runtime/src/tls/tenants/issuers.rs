@@ -1,4 +1,7 @@
 //! The fields that link a certificate to the CA that signed it.
+//!
+//! `Values` iterates over DER-encoded values, and `within` enters the next one. `Fields` has the
+//! parsed fields of an X.509 certificate.
 
 use crate::tls::der::{SEQUENCE, Values};
 use crate::tls::revocation::{bits, is_signed_with};
@@ -20,6 +23,7 @@ pub(super) struct Link<'a> {
     pub issuer_key_id: &'a [u8],
     /// Whether it states that it is a CA, or is self-issued like an old root CA.
     pub may_be_ca: bool,
+    /// The part of the certificate that `signature` covers.
     signed: &'a [u8],
     algorithm: &'a [u8],
     signature: &'a [u8],

@@ -1,7 +1,11 @@
-//! Tenants: clients with their own CA and server certificate, on a port that they share.
+//! Tenants: clients with their own CA and server certificate, on a port that they share. Each
+//! tenant has one etcd keyspace.
 //!
 //! A server must present its certificate before it sees the client's. So only the server name (SNI)
 //! or the port can select a tenant's certificate, while the client's CA can select its keyspace.
+//!
+//! A `Keyring` holds the node's own certificates, keys and trusted CAs for a port. The `Directory`
+//! is an in-memory index of all tenants.
 //!
 //! Invariants:
 //! * A chain that involves a tenant's CA never authenticates a node or a user of the cluster, on
@@ -137,8 +141,8 @@ impl Tenants {
         directory: &Arc<Directory>,
     ) {
         self.connections.add(handshake.clone(), peer);
-        // If the tenants changed during the handshake, the others were verified again without this
-        // one.
+        // If the tenants changed during the handshake, `replace` has missed this connection. So
+        // close it unless the handshake `holds`, that is, would have the same result now.
         let current = self.directory();
         if !Arc::ptr_eq(&current, directory) && !handshake.holds(peer, &current) {
             peer.refuse();

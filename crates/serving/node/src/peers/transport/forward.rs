@@ -58,6 +58,7 @@ impl ForwardSender for Transport {
         // If the peer stops responding, the request fails early: the range soon has another leader,
         // where the caller can repeat the operation.
         let silent = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
+        // Uses a shared stream if one suits the request, and otherwise a gRPC request of its own.
         if let Some(conn) = self.stream(&node, &request) {
             let pending = conn.forward(request, timeout);
             return Box::pin(async move {
@@ -120,10 +121,12 @@ impl ForwardSender for Transport {
         })
     }
 
+    // Whether `to` is responding now.
     fn is_connected(&self, to: NodeId) -> bool {
         Self::is_connected(self, to)
     }
 
+    // Whether `to` is responding, or stopped only a moment ago.
     fn reaches(&self, to: NodeId) -> bool {
         !self.is_away(to)
     }

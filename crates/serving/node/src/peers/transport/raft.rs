@@ -35,6 +35,7 @@ impl Peers for Transport {
         request: wire::AppendRequest,
         urgent: bool,
     ) -> BoxFuture<'static, Result<wire::AppendResponse, PeerError>> {
+        // A `Batched` heartbeat may wait to share a frame with others.
         let urgency = if urgent { Urgency::Now } else { Urgency::Batched };
         self.inner.call(
             to,
@@ -60,6 +61,7 @@ impl Peers for Transport {
         let to = ReplicaId(0);
         let to = PeerAddress { cluster: self.cluster(), range, from, to, node };
         let body = Body::SharedHeartbeat(request);
+        // The time without any message after which a node counts as unreachable.
         let limit = self.inner.options.silent_after;
         self.inner.call(&to, body, Urgency::Now, limit, |b| match b {
             Body::SharedHeartbeatResponse(response) => Some(response),
@@ -141,11 +143,14 @@ impl Peers for Transport {
 }
 
 impl Inner {
+    /// Returns the stream of `class` to the node of `to`, and opens it if necessary. Ranges are
+    /// divided by ID into *lanes*, each with its own streams.
     fn conn(self: &Arc<Self>, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
         lanes::conn(self, &self.peer(to)?, to.range, class)
     }
 
-    /// Returns the node of `to`, unless a disaster recovery is rebuilding the range.
+    /// Returns the node of `to`, unless a disaster recovery is rebuilding the range. Its *fence*
+    /// then *holds* the range, that is, blocks its Raft messages.
     fn peer(&self, to: &PeerAddress) -> Result<Arc<PeerNode>, PeerError> {
         if self.identity.fence().holds(to.range) {
             return Err(PeerError::Unreachable("the range is being recovered".into()));

@@ -2,7 +2,8 @@
 //! migration from etcd can start over.
 //!
 //! Neither keyspace serves clients, so one transaction swaps the names and begins the drop. Unlike
-//! a drop and a creation, it never leaves the name unused, so it works for a built-in one too.
+//! a drop and a creation, it never leaves the name unused, so it also works for a built-in
+//! keyspace. The *successor* is the keyspace that takes over the name.
 //!
 //! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it if the given
 //! revisions are still current. A keyspace's *owner* is the tenant (a client CA) to which its data
@@ -20,7 +21,8 @@ use crate::system_range::transaction::Transaction;
 
 /// Returns the transaction that gives the name to `successor`, and drops the keyspace that had it.
 /// `successor` must not take part in another replacement. In `request`, `name` is the name to take
-/// over, and `with` the successor's current name.
+/// over, `with` the successor's current name, and `discard_id` the ID that the keyspace to drop
+/// must have.
 pub(super) fn exchange(
     records: &Records,
     request: &v1::ReplaceKeyspaceRequest,
@@ -55,8 +57,8 @@ fn suspended<'a>(name: &str, record: &'a KeyspaceRecord) -> Result<&'a v1::Keysp
     })
 }
 
-/// Leaves `original_name` as it is, because it marks the keyspaces that a restore has set aside or
-/// put into service.
+/// Returns `record` with a new name. It does not set `original_name`, by which a restore recognizes
+/// the keyspaces that it has renamed.
 fn renamed(record: &KeyspaceRecord, name: &str) -> KeyspaceRecord {
     let mut next = record.clone();
     name.clone_into(&mut next.keyspace.get_or_insert_default().name);

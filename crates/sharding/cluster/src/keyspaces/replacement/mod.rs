@@ -1,24 +1,25 @@
 //! Replacement of keyspaces, as in a restore: one keyspace, the *successor*, takes the name of
 //! another.
 //!
-//! Nodes route by their own copy of the cluster map, which may be old. So the names are swapped
-//! only after the ranges that had the name are *suspended*, and reject all clients. A request
-//! records the replacement in the system range (range 0), whose leader executes its steps
-//! (`steps.rs`), each idempotent:
+//! Nodes route by their own copy of the cluster map (the list of keyspaces and their ranges), which
+//! may be old. So the names are swapped only after the ranges that had the name are *suspended*,
+//! and reject all clients. A request records the replacement in the system range (range 0), whose
+//! leader executes its steps (`steps.rs`), each idempotent:
 //!
 //! 1. **Suspend** the ranges (shards) of both keyspaces, and raise the successor's revisions above
 //!    all that they have used. This waits until neither keyspace has a planned split or an
 //!    unfinished transaction.
-//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Step 1 has made all
-//!    leases *stale*, so that they cannot be renewed. Those whose keys stay the same are made
-//!    renewable again first (`leases.rs`).
+//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Step 1 has made the
+//!    successor's leases *stale*, so that they cannot be renewed. Those that have the same keys in
+//!    both keyspaces are made renewable again first (`leases.rs`).
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
-//! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery also
-//! cancels, if the successor has lost all replicas of a range.
+//! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery from
+//! a lost majority also cancels, if the successor has lost all replicas of a range.
 //!
-//! A request with `discard_id` has none of these steps. It exchanges a suspended etcd keyspace in
-//! one transaction, so that a migration can start over (`exchange.rs`).
+//! A request with `discard_id` has none of these steps. In one transaction, it swaps a suspended
+//! etcd keyspace for another one and starts to drop the old one, so that a migration of data from
+//! etcd can start over (`exchange.rs`).
 //!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
@@ -26,7 +27,8 @@
 //! * The commands of a step carry the revision of the successor's record as a sequence number,
 //!   their *order*. Every step rewrites that record, so a range ignores the late commands of an
 //!   earlier step.
-//! * Both records are marked until the end, and no other change of either keyspace is accepted.
+//! * The records of both keyspaces in range 0 note the replacement until the end, and no other
+//!   change of either keyspace is accepted.
 
 mod exchange;
 mod leases;

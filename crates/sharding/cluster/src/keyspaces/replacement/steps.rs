@@ -5,10 +5,12 @@
 //! other's. *Resume* lets the successor serve, and swaps the names. *Cancel* restores the state
 //! from before the replacement.
 //!
-//! A replacement makes the successor's leases *stale*: they can no longer be renewed. Before the
-//! swap, `leases::confirm` exempts those whose holders lose nothing. `Records` is a copy of range
-//! 0, and `Commands` sends log commands to all ranges (shards) of a keyspace. A *recovery* rebuilds
-//! ranges that have lost their majority.
+//! A replacement makes the successor's leases *stale*: they can no longer be renewed. The
+//! successor's data may be older, so a lock could otherwise have two holders. Before the swap,
+//! `leases::confirm` exempts the leases that have the same keys in both keyspaces. `Records` is a
+//! copy of range 0, and `Commands` sends log commands to all ranges (shards) of a keyspace. A
+//! *recovery* rebuilds ranges that have lost their majority. The `KeyspaceReconciler` is the
+//! background task that runs the steps.
 
 use std::time::Duration;
 
@@ -71,7 +73,8 @@ impl KeyspaceReconciler {
     async fn take_replacement_step(&self, running: &Running<'_>) -> Result<(), ApiError> {
         let Running { records, plan, successor, .. } = *running;
         let store = self.context.system_range.store()?;
-        // Ranges ignore delayed commands with a lower `order`: those of an earlier step.
+        // `order` grows with each step, and a range ignores commands with a lower one than it has
+        // seen. So a delayed command of an earlier step has no effect.
         let commands = Commands { store: &store, records, order: successor.revision };
         // Before the swap, check again that the replaced keyspace is suspended as planned.
         let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
@@ -84,7 +87,8 @@ impl KeyspaceReconciler {
                 }
                 commands.resume(&successor.value).await?;
                 let mut swap = running.swap();
-                // Records it if the successor continues an earlier history, as after a restore.
+                // After a restore, records its time, so that keyspaces that are created later do
+                // not repeat the fencing tokens from before it.
                 running.note_restore(&mut swap, self.context.clock.wall());
                 swap
             }

@@ -36,7 +36,8 @@ const REPORTED_READERS_MAX: usize = 16;
 pub(super) struct Logged {
     pub events: Arc<RevisionEvents>,
     pub bytes: usize,
-    /// `None` if the node has no memory to keep it for slow readers.
+    /// Its bytes in the node's limit for all feed logs. `None` if that is exhausted, so that it
+    /// cannot be kept for slow readers.
     pub permit: Option<OwnedSemaphorePermit>,
     /// Its share of the node's memory budget for watches, which is returned on drop.
     pub _charge: WatchCharge,
@@ -60,7 +61,7 @@ pub(super) struct Reader {
 pub(super) enum End {
     /// Its position was evicted, so it needs another feed of the same range and span.
     Displaced,
-    /// The range has split into these halves.
+    /// The range has split. Each `Part` is one of the resulting ranges, with its key hashes.
     Divided(Vec<Part>),
     Failed(ApiError),
 }
@@ -84,7 +85,7 @@ pub(super) enum Read {
 
 /// One source and its readers. Dropping it stops the task that fills it.
 pub(super) struct Feed {
-    /// The range, with its span of the hash ring.
+    /// The range, with its *span*: the interval of key hashes that it owns.
     pub part: Part,
     /// The log has all events after this revision, up to that of `header`.
     floor: Revision,
@@ -96,15 +97,19 @@ pub(super) struct Feed {
     fastest: Revision,
     /// The readers that have not read the last revision yet.
     lagging: usize,
-    /// Whether it has had a source, so that `header` is complete.
+    /// Whether a source has ever been opened for it, and has filled in `header`.
     pub is_open: bool,
-    /// Whether the range is known to have reached `header`. A watch may begin in the future.
+    /// Whether the range is known to have reached the revision of `header`. It may not have,
+    /// because a watch can ask to begin at a future revision.
     pub is_reached: bool,
-    /// Whether the source has no backlog.
+    /// Whether the source has delivered all past events (its *backlog*), and now delivers live
+    /// ones.
     pub is_current: bool,
+    /// Whether the task has stopped reading the source until a reader catches up.
     pub is_paused: bool,
     /// The error to report while the range has no leader.
     pub leaderless: Option<ApiError>,
+    /// The reason why all readers must leave, once there is one.
     pub end: Option<End>,
     /// The highest revision that a progress report was requested for.
     pub wanted: Revision,

@@ -6,8 +6,10 @@
 //! Watches are *equal* if they have the same keyspace, keys and options.
 //!
 //! A `Part` is a range (shard) with its span of the hash ring, and a `Begin` adds the start
-//! revision; `None` means now. A *reader* is a watch's position in one feed. A replica is *stalled*
-//! if it has stopped applying entries or waits for its disk.
+//! revision; `None` means now. A *reader* is a watch's position in one feed. An `Arm` streams a
+//! range's events from a replica, and the `pump` task copies them into the feed. A `Header`
+//! identifies a range's state by its revision and its *epoch*, which each split increases. A
+//! replica is *stalled* if it has stopped applying entries or waits for its disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +46,7 @@ const ABANDONED_STAY: Duration = Duration::from_secs(5);
 pub(super) struct Member {
     pub topic: Arc<Topic>,
     pub id: u64,
+    /// Its reservation in the node's memory budget for watches.
     _charge: WatchCharge,
 }
 
@@ -65,6 +68,7 @@ pub(in crate::watch) async fn subscribe(
     request: &Watch,
     checked: CheckedWatch,
 ) -> Result<Opened, ApiError> {
+    // `checked` is the validated request, with its start in each range.
     let missing = checked.begins;
     let _charge = service.budget.charge(SUBSCRIPTION_BYTES + missing.len() * READER_BYTES)?;
     let topic = Topic::of(service, &request.keyspace, &checked.filter);
@@ -126,7 +130,8 @@ impl Joining {
             let header = match (here, from) {
                 (Some(header), _) => header,
                 (None, Some(from)) => at(Revision(from.0.saturating_sub(1))),
-                // To begin "now", the feed must have no backlog, and must not start in the future.
+                // To begin "now", the feed must have no backlog (`is_current`), and the range must
+                // have reached the feed's revision (`is_reached`).
                 _ if feed.is_current && feed.is_reached => at(feed.header.revision.max(shown)),
                 _ => return None,
             };

@@ -1,4 +1,4 @@
-//! Shared watches: equal watches on one node read each range only once.
+//! Shared watches: equal watches on one node read each range (shard) only once.
 //!
 //! Watches are *equal* if they have the same keyspace, keys and options. The first such watch has
 //! its own *arms*, each of which streams the events of one range. Further ones share arms.
@@ -12,13 +12,14 @@
 //! Example: A and B subscribe at revision 40, and read the same feed. B's client stops reading. The
 //! feed advances with its fastest reader, A, and eventually evicts revision 41. When B reads again,
 //! its position is no longer in the log, so it gets a second feed that starts at 41. A watch that
-//! resumes from an old token does the same. When the logs of the two feeds meet, they merge.
+//! resumes at an old revision does the same. When the logs of the two feeds meet, they merge.
 //!
 //! Invariants:
 //! * A reader gets every revision after its position once and in order, whichever feeds it uses.
 //! * No shared work runs in the stream of a watch, because that stream may never be polled.
 //! * Feeds read with the cluster's own identity. Each subscription authorizes its own caller for
-//!   every item, by rules that are at least as recent as those of the node that sent the item.
+//!   every item, by *rules* (users and permissions) that are at least as recent as those of the
+//!   node that sent the item.
 
 mod feed;
 mod joining;
@@ -42,8 +43,8 @@ use crate::types::{Call, Watch};
 pub(super) use joining::subscribe;
 use topic::{Topic, TopicKey};
 
-/// The cluster version from which forwarded watches report which revision of the access rules the
-/// sending node has, as the last invariant above requires.
+/// The cluster version (feature level) from which watches that another node serves report which
+/// revision of the access rules the sending node has, as the last invariant above requires.
 pub(super) const SHARING_VERSION: u32 = 6;
 /// Bytes of events that all feeds of a node keep for readers other than their fastest.
 const NODE_LOG_BYTES_MAX: usize = 64 << 20;

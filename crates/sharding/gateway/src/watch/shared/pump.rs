@@ -1,10 +1,13 @@
-//! A *pump*: the task that copies a range's events from an *arm*, which streams them from a
-//! replica, into a *feed*, the log that equal watches read.
+//! The *pump*, a task that reads the events of one range (shard) once for all watches with the same
+//! keys and options.
+//!
+//! The pump receives the events through an *arm*, a subscription at a local or remote replica. It
+//! appends them to a *feed*, an in-memory log that these watches read, each at its own pace.
 //!
 //! The pump is a separate task because the stream of a client that does not read is never polled.
 //! It also passes on progress reports (everything up to a revision was delivered), and the report
 //! that the range has no leader. A *reader* is one watch in a feed, and a feed is *crowded* if it
-//! has many. A *topic* holds all feeds of equal watches.
+//! has many. A *topic* holds the feeds of these watches, for all their ranges.
 //!
 //! The *source* is the replica that the arm reads. A feed is *current* if its source has no
 //! backlog. It is *paused* while even its fastest reader is too far behind, and `resumes` signals
@@ -54,6 +57,7 @@ pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, re
     let (mut arm, mut dropped) = (Box::new(arm), resumes.clone());
     // `contain` catches a panic of the task.
     spawn(contain(Box::pin(async move {
+        // Counts the feed in the node's memory budget for watches, even above its limit.
         let _charge = pump.topic.service.budget.charge_anyway(FEED_BYTES);
         tokio::select! {
             biased;
@@ -79,7 +83,8 @@ impl Pump {
             }
             match item {
                 ArmItem::Events { header, revisions } => self.append(header, revisions),
-                // `Passed` is progress that the arm does not mean to be sent to the client.
+                // Both say that all events up to `header.revision` were delivered. For a watch with
+                // its own arm, `Passed` would only advance the resume token.
                 ArmItem::Progress { header } | ArmItem::Passed { header } => {
                     self.append(header, Vec::new());
                     // `wanted` is the highest revision for which a report was requested.
@@ -105,6 +110,7 @@ impl Pump {
             }
             self.feed(|feed| {
                 if !feed.is_current {
+                    // The source may have built up a backlog while it was not read.
                     arm.note_pause();
                 }
                 // An arm that reads from another node has to reconnect to get a report, so it does
@@ -135,6 +141,8 @@ impl Pump {
     /// Passes on events, or a progress report if there are none.
     fn append(&mut self, header: Header, revisions: Vec<RevisionEvents>) {
         let is_report = revisions.is_empty();
+        // Selects the readers to notify: all for events or a periodic report, and otherwise those
+        // that have requested a report.
         let concerns: fn(&mut Reader) -> bool = if !is_report {
             |_| true
         } else if self.feed(|feed| feed.is_crowded()) == Some(false) && self.take_report() {

@@ -3,11 +3,13 @@
 //! A *feed* is a log of one range's recent revisions, and is *crowded* if it has many readers. The
 //! subscription copies events from its feeds, checks its own caller's permission for every item,
 //! and requests and combines progress reports (responses without events) for its client. A *topic*
-//! holds all feeds of equal watches, and an [`ArmItem`] is an item from one range.
+//! holds all feeds of the watches with the same keyspace, keys and options, and an [`ArmItem`] is
+//! an item from one range.
 //!
 //! A `Part` is one range (shard) with the keys that the watch covers in it. When the range splits,
 //! the watch continues in its two *halves*. A *token* is the position from which the client can
-//! resume. A *memory slot* is a permit to copy a large batch of events.
+//! resume. A *memory slot* is a permit to copy a large batch of events. A *reader* is the watch's
+//! position in one feed. A `Header` has the revision that a response has reached.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,8 +52,8 @@ pub(super) struct Subscription {
     member: Member,
     call: Call,
     ranges: Vec<RangeId>,
-    /// The events other than those of feeds that wake the watch. They are polled only once they
-    /// have fired.
+    /// The other reasons to wake the watch: a change of permissions, a progress request, or the
+    /// progress timer. They are polled only once they have fired.
     signals: SelectAll<BoxStream<'static, Signal>>,
     /// Whether the caller has ever requested progress. The halves of a range then report too.
     has_requested_progress: bool,
@@ -144,7 +146,8 @@ impl Subscription {
                 return None;
             }
             Read::Left(mut reader, End::Divided(halves)) => {
-                // The upper half may never reach a revision that was taken from the lower one.
+                // Each half counts its own revisions, so drop the revision that a requested report
+                // had to reach: the upper half may never get there.
                 let reports = reader.progress_owed.take().is_some() || self.has_requested_progress;
                 self.ranges.retain(|other| *other != range);
                 for half in &halves {

@@ -1,12 +1,14 @@
 //! A *topic*: the state that watches with the same keyspace, keys and options share on one node.
 //!
-//! It holds the *feeds*, each a log of one range's recent revisions, and an *inbox* for each watch,
-//! which lists the feeds that may have something new for that watch. A *reader* is the position of
-//! one watch in one feed.
+//! Such watches need the same events, so the node fetches them once for all of them.
 //!
-//! A *range* is a shard, and a `Part` is a range with the span of key hashes that a watch covers in
-//! it. A *progress report* tells a watch that it has all events up to a revision. A reader's
-//! `progress_owed` is the revision that a requested report has to reach.
+//! Terms:
+//! * A *range* is a shard. A `Part` is a range with the interval of key hashes that a watch covers.
+//! * A *feed* is a buffer of one part's recent revisions, and a *reader* is the position of one
+//!   watch in one feed.
+//! * The *inbox* of a watch lists the feeds that may have something new for it.
+//! * A *progress report* tells a watch that it has all events up to a revision. A reader's
+//!   `progress_owed` is the revision that a requested report has to reach.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};

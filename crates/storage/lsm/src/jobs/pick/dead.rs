@@ -5,8 +5,10 @@
 //! *survey* estimates by sampling how many bytes each table hides (`jobs/survey.rs`). A
 //! *defragmentation* needs no estimate: it merges all changes up to the watermark down.
 //!
-//! `Picker` holds the inputs of one choice, among them the `Version` (the current set of tables). A
-//! `Plan` describes the chosen compaction.
+//! `Picker` holds the inputs of one choice, among them the `Version` (the current set of tables).
+//! Its `scheduler` is the state that is kept between choices, such as the last survey and the goal
+//! of a requested defragmentation. A `Plan` describes the chosen compaction. To *merge down* a
+//! table is to merge it into the next level.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,11 +22,11 @@ use crate::table::Table;
 use crate::types::Family;
 use crate::version::Version;
 
-/// A job is assumed to cost at least as much as rewriting one in this many bytes of a full table.
+/// A job is assumed to cost at least as much as rewriting the size of a full table divided by this.
 const JOB_COST_SHARE: u64 = 8;
 
-/// Returns the number of bytes that may be rewritten to free one. It is higher while a quota or the
-/// disk lacks space.
+/// Returns the number of bytes that may be rewritten to free one dead byte. It is higher while a
+/// quota or the disk lacks space.
 pub(crate) fn dead_share(scheduler: &SchedulerState) -> u64 {
     if scheduler.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
 }
@@ -49,7 +51,8 @@ fn may_hide_below(version: &Version, level: usize, table: &Arc<Table>, watermark
 }
 
 /// Whether `table` may itself hold dead versions or tombstones. `floor` is the watermark that it
-/// was written with, and `ranges` counts its range tombstones.
+/// was written with, `garbage` counts the records that a later watermark makes dead, and `ranges`
+/// its range tombstones.
 fn may_hide_own(table: &Table, watermark: u64) -> bool {
     let properties = table.properties();
     properties.garbage + properties.ranges > 0
@@ -129,7 +132,8 @@ impl Picker<'_> {
             && dead_bytes.saturating_mul(dead_share(self.scheduler)) >= read_bytes
     }
 
-    /// Whether `plan` has enough disk space if it drops what the last survey has found dead.
+    /// Whether the output of `plan` fits on the disk, if it drops what the last survey has found
+    /// dead.
     pub(super) fn has_space_for_output(&self, plan: &Plan) -> bool {
         let numbers: BTreeSet<u64> = plan.tables().map(|table| table.number()).collect();
         let dead = &self.scheduler.surveys.dead;

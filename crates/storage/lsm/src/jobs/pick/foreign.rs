@@ -1,12 +1,13 @@
-//! Picks the compactions that drop foreign records after a range has split.
+//! Picks the compactions that drop foreign records after a range (shard) has split into two halves.
 //!
 //! Both halves begin with hard links to the same files. A record is *foreign* if its key belongs to
-//! the other half. Each file records the *epoch* of the *span* (the range's share of the keys) that
-//! it was written with, so a file of an older epoch may have foreign records.
+//! the other half. The range's *span* is its share of the keys, and its *epoch* increases when the
+//! span changes. Each file records the epoch in which it was written, so a file of an older epoch
+//! may have foreign records.
 //!
 //! These *rewrites* run when nothing else is due, one at a time, and each frees its input before
 //! the next one begins. The space of a shared file is free once both halves have rewritten it, so
-//! at worst the disk holds the whole and both halves.
+//! at worst the disk holds the original files and the rewritten ones of both halves.
 //!
 //! Level 0 is merged down, and other tables are rewritten in their level. The remaining values of
 //! older blob files (files of large values) move to new ones, about 256 MiB per compaction. A file
@@ -30,8 +31,9 @@ impl Picker<'_> {
         if epoch == 0 || self.must_yield() {
             return None;
         }
-        // Treats foreign blob files as dead, so that their values move. Other compactions do not
-        // move these values, because that would take them too long.
+        // A compaction moves the remaining values out of `dead_blobs`, so foreign blob files are
+        // put there. Other compactions do not move these values, because that would take them too
+        // long.
         let is_foreign = |used: &&UsedBlob| splits_between(used.file.span_epoch(), epoch) > 0;
         let blobs = self.version.blobs().iter().filter(is_foreign).collect();
         self.dead_blobs = in_order(self.version, self.options, blobs);

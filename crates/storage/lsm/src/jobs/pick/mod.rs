@@ -11,10 +11,11 @@
 //! into that one. So the last level holds about nine tenths of the data, whatever its amount, and
 //! dead versions above it cost little space.
 //!
-//! Tiered: every level is one run. Level 0 is merged with the runs after it as long as they are not
-//! longer than what was gathered so far, like the carry of a binary counter; the result is stored
-//! right above the first longer run. So a record is rewritten when its run has about doubled, and
-//! there are at most as many runs as levels.
+//! Tiered: every level is one *run*, a sorted sequence of tables that do not overlap. Level 0 is
+//! merged with the runs after it as long as they are not longer than what was gathered so far, like
+//! the carry of a binary counter; the result is stored right above the first longer run. So a
+//! record is rewritten when its run has about doubled, and there are at most as many runs as
+//! levels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,8 @@ mod overlap;
 
 pub(crate) use dead::{dead_bytes_min, dead_share, is_merged};
 
-/// A table is compacted for its own sake if at least one in this many of its records is dead.
+/// A table is compacted, even if its level is not too large, if at least one in this many of its
+/// records is dead.
 const GARBAGE_SHARE: u64 = 4;
 /// A table with others beneath it, which will be merged down anyway, is rewritten in its level if
 /// at least one in this many of its records is shadowed.
@@ -44,7 +46,8 @@ const SHADOWED_SHARE_UPPER: u64 = 2;
 /// The live values of a blob file are moved to another one if records refer to less than one in
 /// this many of its bytes.
 const BLOB_LIVE_SHARE: u64 = 2;
-/// A compaction moves at most this multiple of `compaction_part_bytes` out of blob files.
+/// A compaction moves at most this multiple of `compaction_part_bytes` (the size of a
+/// subcompaction) out of blob files.
 const BLOB_PARTS: u64 = 4;
 /// A table is merged down because of its range tombstones if they hide at least one in this many of
 /// the bytes to be rewritten.
@@ -56,8 +59,8 @@ const TOMBSTONE_SHARE_LEVEL0: u64 = 2;
 const FREED_SHARE_LEVEL0: u64 = 64;
 /// Tables of level 0 move to another level without a rewrite only if they have, on average, at
 /// least one in this many of the bytes of a full table. Tables from memtables that were flushed
-/// before they were full (`early.rs`) have that, unless their records are tiny or compress very
-/// well.
+/// before they were full (`early.rs`) reach that size, unless their records are tiny or compress
+/// very well.
 const MOVED_SHARE: u64 = 8;
 
 /// While a quota or the disk lacks space, a compaction has to free only one in this many of the
