@@ -96,7 +96,7 @@ fn backup_of_a_split_keyspace_restores_its_keys() {
         let store = cluster.folder().join("backups").display().to_string();
         cli.ok(&format!("backup create {store}"))?;
         client.put("item/00", "after the backup").await?;
-        cli.ok(&format!("restore {store} --keyspace default --as restored"))?;
+        cli.ok(&format!("restore {store} --keyspace default --as restored --yes"))?;
         let restored = cluster.client().await?.keyspace("restored");
         for number in 0..40 {
             let entry = restored.get(format!("item/{number:02}")).await?;
