@@ -28,8 +28,11 @@ mod size;
 mod span;
 
 pub use duration::{DurationError, millis, parse_duration};
+// Estimates from a sample the thousandths of a range that the smaller half of a split would get.
 pub use evenness::smaller_half_milli;
+// The revision at which a range continues after a restore, above all that clients may have seen.
 pub use floor::revision_floor;
+// A `RangeEpoch` increases with each split of a range, and a `StoreId` identifies a data directory.
 pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,
     Revision, StoreId, Term,
@@ -38,6 +41,7 @@ pub use map::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, MapError,
     NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits, two_replicas_warning,
 };
+// The number of voters, and the zones, that a range can still lose without losing its quorum.
 pub use margin::Margin;
 pub use position::{hashed_part, position};
 pub use prefix::prefix_end;

@@ -1,13 +1,19 @@
 //! The replicated state that a range (one shard) has for backups and restores.
 //!
-//! A backup reads a *cut*, which is one revision of each range. A *kept mark* protects the history
-//! from that revision on against compaction, so that this backup and the next incremental one can
-//! read it. During a restore, the range is *suspended*: it rejects clients and accepts *imports*,
-//! the commands that load restored keys, leases and users. *Range time* is the replicated clock
-//! that log entries carry.
+//! **Backups.** A backup reads one revision of each range, and these revisions together are its
+//! *cut*. Compaction must not delete what this backup, or the next incremental one, still has to
+//! read. So the range stores a *kept mark*. For example, with a mark at revision 100 and a
+//! compaction to 150, clients can read from 150 on, but the storage engine keeps everything from
+//! 100 on. A mark expires by *range time*, the clock that leaders stamp on log entries.
 //!
-//! A *recovery* rebuilds a range that has lost its majority. Restores and recoveries raise the
-//! range's revision, so that revisions which clients have seen are not used again.
+//! **Restores.** The range is first *suspended*, so that it rejects clients. *Import* commands then
+//! load keys, leases and users, and finally the range is *resumed*. These commands may be retried
+//! or arrive late, which `order` and `cursor` detect.
+//!
+//! A restore brings back old data, and so may a *recovery*, which rebuilds a range that has lost
+//! its majority. Both raise the range's revision, so that revisions which clients have seen are not
+//! used again. They can also keep old leases and locks from being renewed (`stale_below`), because
+//! another client may have acquired the lock meanwhile.
 //!
 //! Invariants:
 //! * A mark is kept at the current revision, which is never below the compacted one. So the oldest

@@ -1,17 +1,19 @@
 //! The locks of two-phase commit, and the conflicts between them.
 //!
-//! A *claim* is a shared or exclusive lock on a key, an interval of keys, or a lease. Two claims
-//! conflict if they overlap and one of them is exclusive. For example, `if a = 1 then put b 2` has
-//! a shared claim on `a` and an exclusive one on `b`. It conflicts with a put of `a`, but not with
-//! a read of `a`.
+//! A transaction across several ranges (shards) must keep other writes from changing its keys
+//! between its vote and its commit. It does so with *claims*: shared or exclusive locks on a key,
+//! an interval of keys, or a lease. Two claims conflict if they overlap and one of them is
+//! exclusive. For example, `if a = 1 then put b 2` has a shared claim on `a` and an exclusive one
+//! on `b`. It conflicts with a put of `a`, but not with a read of `a`.
 //!
-//! A *part*, the prepared work of a transaction in one range (shard), holds its claims from
-//! `Prepare` to `Finish`. `Decide` commits the transaction in its coordinating range. The *share*
-//! in a `Prepare` or `Decide` is the compares and steps for the range that gets it. Other
-//! operations hold no claims: theirs are only checked against those of the parts.
+//! The commands of the protocol each carry a `share`, the compares and steps for their range:
+//! * `Prepare` stores its share as a *part*, which holds its claims until a later `Finish`.
+//! * `Decide` commits the transaction in the coordinating range. Like an ordinary write, it holds
+//!   no claims: those that it would need are only checked against those of the parts.
 //!
-//! A claim also *preserves* the keys with a TTL that its part has read: they do not expire until it
-//! is released. Such a claim is always exclusive.
+//! If `a` has a TTL, it could expire between the vote and the commit. So the claim *preserves* it:
+//! the key does not expire until the claim is released. Such a claim is always exclusive, because a
+//! reader could otherwise see the key expire before the transaction that required it commits.
 
 use std::collections::BTreeMap;
 

@@ -1,37 +1,35 @@
-//! A hash of the whole logical state of a range (one shard). Replicas at the same log index have
-//! the same hash.
+//! A hash of the whole logical state of a range (one shard), by which replicas are compared.
 //!
-//! It covers:
-//! * the revision, the clock, and the newest version of every key that the range owns;
-//! * sessions with their stored results, leases with their keys, locks with their queues, and the
-//!   expiry index;
-//! * the range's configuration, compacted revision, history marks, backup state, alarms, users and
-//!   roles;
-//! * its splits, the obstacles to its next split, and its prepared and decided transactions.
+//! Two replicas that have applied the log up to entry 500 must have the same hash, although their
+//! files differ: one may have compacted old versions that the other still stores. So the hash
+//! covers only what the log determines.
+//!
+//! From the storage engine, which has a column family (`Family`) for each kind of record:
+//! * the newest version of every key that the range owns;
+//! * leases with their keys, locks with their queues, and the index of expiry times;
+//! * client *sessions*, which store the results of writes to deduplicate retries. A session's
+//!   `watermark` is the lowest sequence number that its client may still retry.
+//!
+//! From the `ReadPoint`, which identifies the state: the revision, and the replicated clock by
+//! which keys expire.
+//!
+//! From `Published`, the state that is kept in memory:
+//! * the range's configuration, compacted revision, alarms, users and roles;
+//! * `marks`, samples of the revision at past times, and `deletions`, the approximate wall times of
+//!   past deletions;
+//! * `backup`: the revisions that are retained for backups, and whether a restore is in progress;
+//! * `lineage`: the split that created the range, and its own latest split;
+//! * `loose`: a record of the leases and transactions whose keys a split could put into different
+//!   ranges;
+//! * `transactions`: the two-phase commits that are prepared here (`parts`) or were committed here
+//!   (`decisions`).
 //!
 //! It leaves out what may differ between replicas with the same state:
-//! * old versions, and the records of the other half of a split, which compaction drops at any
-//!   time;
+//! * old versions, and records that a split has given to another range, which compaction drops at
+//!   any time;
 //! * the sequence numbers of internal records, and how session results are grouped into stored
 //!   records (*chunks*);
 //! * the log position of the state.
-//!
-//! The *clock* is the replicated time by which keys expire. The *backup state* says which revisions
-//! are retained for backups, and whether a restore is in progress. `Published` is the state that is
-//! kept in memory, such as the configuration and the users. A *read point* identifies a state by
-//! its revision, log index and replicated clock.
-//!
-//! Terms:
-//! * A *family* is a column family of the storage engine.
-//! * *History marks* are samples of the revision at past times. `deletions` has the approximate
-//!   wall times of past deletions.
-//! * The `Lineage` is the origin of the range and its latest split.
-//! * The *obstacles* to a split (`loose`) are leases and transactions whose keys have hashes so far
-//!   apart that a split could put them into different ranges.
-//! * A *part* is a prepared share of a transaction across ranges, and a *decision* records a
-//!   commit.
-//! * A *session* stores the results of a client's writes, to deduplicate retries. Its `watermark`
-//!   is the lowest sequence number that the client may still retry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -82,10 +82,14 @@ mod working;
 
 pub use apply::{KeyEighths, fit_wide_reads};
 pub use auth::{AuthAccess, AuthRefusal, AuthResponse, AuthStore, AuthUser};
+// A revision from which history is retained for a backup.
 pub use backup_state::KeptMark;
+// The keys that a transaction across ranges locks, or that a request needs to be unlocked.
 pub use claims::Claims;
 pub use command::{Command, Envelope, Item, Operation};
+// Bounds on the wall times of the deletions before and after a revision.
 pub use deletion_times::TimeMark;
+// The comparison of replicas: `Descent` searches their Merkle trees for the records that differ.
 pub use digest::{
     DIFFERENCES_MAX, Descent, Differences, Digester, IndexEntry, Level, LevelReader, MerkleTree,
     Mismatch, RecordName, RecordSubject, StatePart, Subtree, Subtrees, differing_parts,
@@ -94,7 +98,9 @@ pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
 pub use event::{Event, EventKind, Previous, RevisionEvents};
 pub use holdfast_lsm::{Cached, ReadPoint};
+// The compact form of a very large deletion: one sorted list of keys instead of an event for each.
 pub use key_run::{EventPacker, KeyRun, UNPACKED_EVENTS_MAX};
+// The split that created a range (`Birth`), and its own latest split.
 pub use lineage::{Birth, Lineage};
 pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
@@ -104,15 +110,20 @@ pub use outcome::{
     LockStanding, LockState, Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome,
     TxnResult,
 };
+// Prefetching: decoded entries, the records that they need from the disk, and those once read.
 pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;
 pub use reader::{
     At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
     HistoryHash, KeySet, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
+// A `Run` is the consecutive log entries of one leader in one term.
 pub use runs::{RUNS_MAX, Run};
 pub use sessions::SESSION_TABLE_BYTES_MAX;
+// The size of the live data (the newest version of each key), and how exact it is.
 pub use tally::{Counted, Precision};
+// Two-phase commit: a *part* is the work that one range has prepared, and a `Decision` is the
+// commit record.
 pub use transactions::{Decision, Parts, TxnPart};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 

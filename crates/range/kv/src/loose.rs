@@ -1,22 +1,26 @@
 //! Tracks the leases and transactions that a split of a range (one shard) could break.
 //!
-//! Keys and leases have *positions* on a hash ring, and a range owns a *span* of it. An
-//! *attachment*, a key or lock that belongs to a lease, must stay in the same range as its lease.
-//! It is *loose* if a split could separate the two. That is the case if their positions differ in
-//! the upper 32 bits, which are all that a lease ID stores of its position.
+//! An *attachment* is a key or lock that expires with a lease, so both must stay in one range. But
+//! each has its own *position*, a 64-bit hash, and a split halves the range's *span* of positions.
+//! A split could thus put them into different ranges. Such an attachment is *loose*: its position
+//! and the lease's differ in the upper 32 bits, which are all that a lease ID stores of its
+//! position.
 //!
-//! A keyspace without splits has eight ranges by default, each of which owns an *eighth* of the
-//! ring. One that may split behaves the same, and so accepts any attachment within the lease's
-//! eighth. Loose attachments are counted per eighth. The first three levels of splits fall between
-//! eighths and separate nothing, and each half then knows its own counts without a scan. For
-//! example, a range with eighths 0 and 1 can split despite a loose attachment in eighth 1. The new
-//! range with only eighth 1 cannot split until that attachment is gone.
+//! The *ring* of all positions consists of eight equal *eighths*, given by the top three bits. A
+//! range that may split accepts only attachments in their lease's eighth, just like a keyspace with
+//! the default of eight fixed ranges. So a split between two eighths is harmless, and only one
+//! within an eighth has to wait. Loose attachments are counted per eighth, so that each half of a
+//! split knows its counts without a scan.
 //!
-//! A transaction is loose if the positions of its keys differ in the same way. The range cannot
-//! know whether a client will send it again, so it flags its eighth until a split divides that
-//! eighth. The flag blocks only automatic splits, including one that was planned before it was set.
-//! From *apply version* 4 on (the version of the rules by which a range applies its log),
-//! transactions can cross ranges and set no flags. Existing flags stay.
+//! For example, a lease at `0x21…` has a key at `0x3a…`, and both are in eighth 1 (`0x20…` to
+//! `0x3f…`). A range with eighths 0 and 1 can split at `0x20…`. The next split, at `0x30…`, would
+//! separate the two, and is refused until the attachment is gone.
+//!
+//! Transactions have the same problem until the range reaches *apply version* 4 (the version of its
+//! state machine's rules), which lets them cross ranges. A transaction is loose if the positions of
+//! its keys differ in the upper 32 bits. Its client may send it again at any time, so it sets a
+//! flag on its eighth. The flag blocks automatic splits within that eighth, even those planned
+//! earlier. It outlasts the upgrade, and only a split that an operator requests there clears it.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.

@@ -1,9 +1,15 @@
-//! The outcome of each *item*, that is, of one operation of a command. It is the same on every
-//! replica.
+//! The results that the state machine of a *range* (one shard) returns. A command is a batch of
+//! operations, its *items*, and each gets one `Outcome`, which is the same on every replica.
 //!
-//! Times are in *range time*, the replicated clock of the range (one shard). Some outcomes belong
-//! to two-phase commit, in which an *attempt* is one run of the protocol, a *share* is the work of
-//! one range, and a *part* is a share that is prepared and holds locks (*claims*).
+//! For example, a put of `a` "if absent" returns `Applied` with its revision, or `ConditionFailed`
+//! with the current entry. If `a` belongs to another range, it returns `Refused`.
+//!
+//! A transaction across ranges uses two-phase commit, one run of which is an *attempt*. Each range
+//! gets a *share* of its compares and steps. The coordinating range stores the commit *decision*.
+//! The others store their shares as prepared *parts*, lock (*claim*) their keys, and respond with a
+//! *vote*: whether their compares hold and their steps would succeed.
+//!
+//! Times are in *range time*, a clock that the leader writes into the log entries.
 
 use bytes::Bytes;
 use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};

@@ -1,5 +1,11 @@
 //! The configuration of a range (one shard), as set by its own Raft log. The cluster map, by which
-//! requests are routed, only caches it. Keys are hashed to *positions* on a ring.
+//! requests are routed, only caches it.
+//!
+//! A *keyspace* is a named set of keys. They are hashed to *positions* on a ring, and each range
+//! owns one arc of it, its *span*. By default, a keyspace that never splits has 8 ranges, each with
+//! an eighth of the ring. One that may split can start with a single range, which must behave like
+//! those 8 together. For example, its `limit_factor` and `budget_factor` are both 8. After a split,
+//! each half still has a `limit_factor` of 8, but a `budget_factor` of 4.
 
 use holdfast_model::limits::SPLITTABLE_FACTOR;
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
@@ -18,8 +24,9 @@ pub struct RangeConfig {
     pub history: History,
     /// The version of the command semantics; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
     pub apply_version: u32,
-    /// Whether it accepts a split. A key or lock must then be in the same one of eight equal arcs
-    /// of the ring as its lease, so that three rounds of halving cannot separate them.
+    /// Whether it accepts a split. A key or lock must stay in the same range as the lease that it
+    /// is attached to. So both must then be in the same eighth of the ring, which the first three
+    /// levels of splits do not divide.
     pub may_split: bool,
 }
 

@@ -64,7 +64,8 @@ const VOTES_MAX: usize = 128;
 /// Bytes counted for a session, without its results.
 const SESSION_BYTES: u64 = 256;
 /// A session with more stored results than this does not count as *sequential*, that is, as sending
-/// one request at a time. Only a sequential session can be reopened in a new child.
+/// one request at a time. After a split, a client can take over the child's inherited copy of its
+/// session only if that is sequential.
 const SEQUENTIAL_RESULTS_MAX: usize = 8;
 
 const _: () = assert!(

@@ -1,19 +1,21 @@
 //! The state of two-phase commit in one range (shard): its prepared transactions and its commit
 //! decisions.
 //!
-//! * An *attempt* is one run of the protocol. The *home* is the range that coordinates it.
-//! * A transaction has *compares* (conditions), and *steps* (operations) in two *branches*:
-//!   success, if all compares hold, and failure. A *share* is the compares and steps that concern
-//!   one range. Its *base* is the state on which it runs.
-//! * A *part* is a share that a range other than the home has prepared. It holds *claims*, which
-//!   are locks on keys and leases.
-//! * A *decision* is the home's record that an attempt has committed.
+//! A transaction has *compares* (conditions), and two *branches* of *steps* (operations): success,
+//! if all compares hold, and failure. Its *share* in a range is the compares and steps for that
+//! range's keys. One run of the protocol is an *attempt*, and the range of the first key is its
+//! *home*.
 //!
-//! `Prepare`, `Decide`, `Finish` and `Forget` are the protocol's log commands. For a transfer from
-//! `alice` in range 1 to `bob` in range 2, range 2 stores a part with a claim on `bob` from
-//! `Prepare` to `Finish`. Range 1 stores a decision from `Decide` to `Forget`. Another attempt that
-//! needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives way*). This *wait-die*
-//! rule prevents deadlocks.
+//! Example: a transfer from `alice` in range 1, the home, to `bob` in range 2 takes four log
+//! commands.
+//! 1. `Prepare`: range 2 tries both branches of its share, and stores the share as a *part*. The
+//!    part holds a *claim* (a lock) on `bob`. Leases can be claimed too.
+//! 2. `Decide`: range 1 runs its own share, and stores a *decision*, the commit record.
+//! 3. `Finish`: range 2 runs the chosen branch, and deletes the part.
+//! 4. `Forget`: range 1 deletes the decision.
+//!
+//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives
+//! way*). This *wait-die* rule prevents deadlocks.
 //!
 //! All parts and decisions are kept in memory, and written through to the engine's `meta` column
 //! family. Times are in *range time*, the replicated clock that log entries carry.
@@ -33,8 +35,9 @@ use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, Span
 use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
-/// Range time for which the automatic removal of old key versions spares the base of a share. The
-/// coordinator may still read key intervals at that state, or rebuild results that it has lost.
+/// Range time for which automatic compaction keeps the *base* of a share readable: the revision on
+/// which the share ran. The coordinating node may still read key intervals at that revision, or
+/// rebuild results that it has lost.
 const BASE_KEPT_MS: u64 = 10_000;
 /// Minimum range time between two recorded bases.
 const BASE_SPACING_MS: u64 = 1_000;

@@ -14,8 +14,9 @@
 //! A's last message, when the lease of 700 ms has expired. C would campaign 60 ms later, so they do
 //! not split the vote.
 //!
-//! A successor's vote request identifies the leader that asked it to take over. The request of an
-//! older version identifies none, which is taken to mean the leader of the previous term.
+//! A successor's vote request names the leader that asked it to take over, so that each voter can
+//! check that this is the leader to which it gave its promise. Older releases name none, and voters
+//! then assume the leader of the previous term.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -7,6 +7,15 @@
 //! which stores its data in an *engine* (`lsm`). A linearizable read waits for a *round*, one
 //! exchange in which a quorum confirms the leader and its commit index.
 //!
+//! Some exported types belong to protocols that involve several ranges:
+//! * A split copies the range's data to a new range (`Seeding`, `StagedSeed`), which also inherits
+//!   its clock (`Heritage`).
+//! * A backup briefly holds back the commands of all ranges (`Gate`), to record one revision of
+//!   each at the same instant (`Marked`).
+//! * A transaction across ranges locks keys, and other requests wait for these *claims*
+//!   (`ClaimWait`, `Waited`).
+//! * A recovery from a lost majority makes one replica the only member of its range (`Force`).
+//!
 //! | To follow | read |
 //! |---|---|
 //! | a write | `proposer`, `raft/log_store.rs`, `raft/session.rs`, `raft/machine.rs` |

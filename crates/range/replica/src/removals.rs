@@ -1,15 +1,17 @@
-//! Estimates how many keys a command deletes, so that the packing of commands into log entries can
-//! limit the work of applying one entry.
+//! Estimates how many keys a command (one client request) deletes, to limit the work of applying
+//! one log entry.
 //!
-//! A command of a few bytes, such as the deletion of a key interval or the revocation of a lease,
-//! can delete a hundred thousand keys. All commands of the same entry wait for these deletions, and
-//! so do the readers of the range.
+//! Several commands are batched into each entry. A command of a few bytes can delete 100,000 keys.
+//! All commands of the same entry wait for these deletions, and so do the readers of the range
+//! (shard). So two revocations of leases with 60,000 keys each should go into separate entries.
 //!
-//! A *range* is one shard, and the `Reader` reads its applied state. In a transaction across
-//! ranges, a *share* is what one range executes, and a *part* is a share that is prepared and
-//! stored until `Finish`. A *bulk* transaction of the etcd API may delete up to `bulk_keys_max`
-//! keys, more than the default of 100,000. A *command* is one client request, and its `items` are
-//! its operations. A lease's `attached` counts the keys that its revocation deletes.
+//! The estimate is the sum over the command's operations (`items`):
+//! * Revoking a lease counts the keys that are `attached` to it. The `Reader` looks them up in the
+//!   applied state.
+//! * Deleting a key interval counts as many keys as such deletions have removed lately.
+//! * An etcd transaction whose limit on deleted keys was raised counts that limit, `bulk_keys_max`.
+//! * A step of two-phase commit counts like an interval if this range's steps of the transaction,
+//!   its `Share`, delete one. `Parts` holds the prepared shares until `Finish` runs them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -99,6 +101,7 @@ pub(crate) async fn read_keys_removed(
             },
         )
     };
+    // If the pool's queue is full or the read fails, a fixed guess is used.
     reads.run_if_room(read).await.ok().flatten().unwrap_or(KEYS_PER_ENTRY_MAX / 8)
 }
 

@@ -1,10 +1,17 @@
-//! Tracks the entries in flight that start a TTL, a lease or a lock.
+//! Tracks the entries in flight that start a TTL, a lease or a lock, so that a read does not see
+//! data that had already expired when it was applied.
 //!
 //! A lifetime counts from the time with which the leader stamped its entry, in *range time*, the
-//! replicated clock of the shard. If the leader is paused before the commit, the data may have
-//! expired by the time it is applied. A read must not see that data before the following `Expire`
-//! command removes it. The applied state does not show such entries yet, so a read waits for them
-//! first.
+//! replicated clock of the shard. Expired data stays visible until an `Expire` command removes it,
+//! so a read at the leader waits for that command if applied data is overdue. That check misses
+//! entries that are not applied yet. For example:
+//!
+//! 1. At 100 s, the leader proposes a put with a TTL of 5 s. Its process is then paused.
+//! 2. At 110 s it continues, and a read finds nothing overdue in the applied state.
+//! 3. The put is applied, and the read would return a key that expired at 105 s.
+//!
+//! So [`Unapplied`] holds 105 s while the put is in flight. The read first waits for the put, and
+//! only then checks for overdue data.
 
 use std::sync::Arc;
 

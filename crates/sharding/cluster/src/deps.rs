@@ -1,13 +1,26 @@
-//! The traits through which this crate uses the rest of the node: its replicas, its files and its
-//! peers.
+//! The traits through which this crate, the cluster's control plane, uses the rest of the node.
 //!
-//! The server implements these traits. The loops of this crate see nothing else of the node, so
-//! that tests can run them without sockets and disks.
+//! The server implements these traits. The control loops see nothing else of the node, so that
+//! tests can run them without sockets and disks. For example, to move a replica from node 1 to node
+//! 4, the loops have node 4 create an empty one (`OtherNodes`). Once node 1's replica has left its
+//! Raft group, node 1 destroys it (`LocalReplicas`).
 //!
 //! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
 //! metadata. `Hosted` is a running replica on this node, and a `GroupId` names a range and one of
-//! its replicas. The *cluster map* lists the nodes, ranges and replicas. The *cluster version*
-//! determines which formats and features the nodes use.
+//! its replicas. The *journal* is the write-ahead log that holds the Raft logs of all of them. The
+//! *cluster map* lists the nodes, ranges and replicas. The *cluster version* determines which
+//! formats and features the nodes use.
+//!
+//! A *recovery* overrides Raft after a range has permanently lost its majority. The remaining nodes
+//! report their replicas (*survey*), stop exchanging that range's Raft messages (*hold*), and make
+//! the replica with the newest log its only member (*force*).
+//!
+//! Some imported messages:
+//! * `Room` is a level of free disk space, and `Delays` are the latencies by which nodes choose
+//!   leaders.
+//! * `FoundRequest` and `FoundingPlan` belong to the bootstrap of a new cluster.
+//! * `CutStepRequest` is a step in choosing a consistent state of all ranges for a backup.
+//! * `DigestRequest` requests a hash of a replica, to compare it with the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,8 +151,9 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// All replicas with a log on this node, whether or not they run.
     fn logged(&self) -> Vec<GroupId>;
 
-    /// Begins a creation of replicas, and returns its guard. Until the guard is dropped, a replica
-    /// that is destroyed after this call cannot be created again.
+    /// Returns a guard to hold while a request to create replicas is processed. It only has to be
+    /// kept alive: until it is dropped, a replica that is destroyed after this call cannot be
+    /// created again, so the request cannot revive it.
     fn begin_creation(&self) -> Box<dyn Send + Sync>;
 
     /// Creates replicas; those that exist are left alone. After an error some may exist: repeat the

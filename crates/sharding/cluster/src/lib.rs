@@ -75,20 +75,27 @@ mod upkeep;
 mod users;
 pub mod versions;
 
+// `Admin` executes the requests of operators. `Verdicts` stores the results of consistency checks.
 pub use admin::Admin;
 pub use backups::BackupSchedules;
 pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::Verdicts;
+// The traits that the node implements for this crate, and their data. `Reach` lists unreachable
+// nodes, `Slots` counts the snapshots that this node could begin, and `Space` describes its disk.
+// `Loads` reports its recent load, and `Digests` streams the hashes of a replica's data.
 pub use deps::{
     BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles,
     OtherNodes, PendingResponse, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
     SystemHandler,
 };
 pub use health::{Health, RangeView};
+// `Transfers` transfers the leadership of ranges. `…Figures` are statistics for one node.
 pub use leaders::Transfers;
 pub use moves::{MoveFigures, MoveStatus};
 pub use own_node::{OwnNode, Phase};
 pub use quotas::{LimitedKeyspace, Quotas};
+// `Participant` runs this node's steps of a recovery from a lost majority. `Fitness` is the state
+// of all nodes' disks and connections, as far as this node knows it.
 pub use recovery::Participant;
 pub use shared::fitness::Fitness;
 pub use shared::voters::other_voters;

@@ -1,31 +1,29 @@
 //! Cluster versions: those that this binary supports, and the one that this node is at.
 //!
-//! One number governs everything that nodes write for each other and for later binaries: messages,
-//! log entries, snapshots and files. The system range (range 0) stores the version of the cluster,
-//! which `holdfast cluster upgrade --finalize` raises (`upgrade.rs`). Every node also stores it in
-//! the `VERSION` file of its data directory, so that an older binary does not start there. The node
-//! has then *reached* that version.
+//! During a rolling upgrade, old and new binaries must read each other's messages, log entries,
+//! snapshots and files. So one number, the *cluster version*, limits what any node writes. For
+//! example, a cluster at version 6 is upgraded:
+//! 1. The nodes restart with a binary that supports 7, and still write only what 6 allows.
+//! 2. `holdfast cluster upgrade --finalize` (`upgrade.rs`) stores 7 in range 0, the *range* (shard)
+//!    with the cluster's metadata.
+//! 3. Each node writes 7 to the `VERSION` file of its data directory, so that an older binary does
+//!    not start there. The node has then *reached* version 7.
+//! 4. Once all nodes have reached it, each range raises its *apply version*, which selects how its
+//!    state machine executes commands, and so must be the same on all its replicas.
 //!
-//! A *range* is a shard, and *placement* is the choice of nodes for its replicas and its leader.
-//! The *apply version* of a range selects how its state machine executes commands. It must be the
-//! same on all replicas, so it rises only once all nodes have reached the matching cluster version.
+//! | version | apply version | what nodes may write in addition |
+//! |---|---|---|
+//! | 1 | 1 | format 1 of all files |
+//! | 2 | 2 | quotas; no node mistakes newer files for damaged ones |
+//! | 3 | 2 | the records and RPCs by which nodes join and leave, and replicas move |
+//! | 4 | 2 | one record with all users of the cluster; limits of keyspaces besides their quota |
+//! | 5 | 3 | splits; a record per user and role; users of locks and leases; LSM table format 3 |
+//! | 6 | 4 | authentication at bootstrap; history of recoveries; backup status; tenants |
+//! | 7 | 5 | the operator's preferences for leaders; the owner of each keyspace |
 //!
-//! | version | what nodes may write |
-//! |---|---|
-//! | 1 | formats 1 of all files, apply version 1 |
-//! | 2 | formats 1 of all files, apply version 2; no node mistakes newer files for damaged ones |
-//! | 3 | as 2, and the records and RPCs by which nodes join and leave, and replicas move |
-//! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
-//! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
-//! | 6 | as 5, apply version 4, bootstrap with authentication, lineage, schedule conditions |
-//! | 7 | as 6, apply version 5, preferences for leaders, owners of keyspaces |
-//!
-//! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
-//! version 3, with which they can split. From version 6 on, placement spreads each keyspace, and
-//! range 0 can store *tenants* (etcd keyspaces with their own CA). A keyspace's *owner* is the
-//! tenant whose data it has. A *recovery* rebuilds ranges that have lost their majority. The
-//! *lineage* is the record of recoveries and restores, and a *schedule condition* is the detailed
-//! status of recurring backups.
+//! A *tenant* is a customer with an etcd keyspace and its own CA, and is that keyspace's *owner*. A
+//! *recovery* rebuilds ranges that have lost their majority. *Placement* is the choice of nodes for
+//! the replicas and the leader of each range.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only

@@ -1,18 +1,23 @@
 //! Writes the audit records of requests, on the node that received them.
 //!
-//! A request is described before it runs, because running consumes it. Its records are written when
-//! it completes, or when its caller disconnects. Those of a stream are written with its first item.
-//! The description, `Steps`, has the request's class (such as read, write or admin), its method,
-//! and its keys or other target.
+//! A record needs both the request and its result, but running a request consumes it. So it is
+//! described first, and recorded later. For example, to drop the keyspace `shop`:
+//! 1. The handler calls `note_keyspace`, which returns an `AuditContext` with the description: an
+//!    administrative request, its method, and `shop`.
+//! 2. It passes that context to `recorded`, which wraps the request's future.
+//! 3. The records are written when the future completes, or when the caller disconnects. Those of a
+//!    stream are written with its first item.
 //!
-//! A rejected caller gets its error only after its records are written, and possibly after a
-//! further delay; see [`Authorizer::refuse`]. `Steps::Whole` describes a request whose target is
-//! not a key. A `Call` has the caller's identity and the deadline. The cluster's own requests
-//! (`is_system`) are never recorded.
+//! A rejected caller gets its error only after its records are written. The error may be delayed
+//! further, so that its timing does not reveal which users exist; see [`Authorizer::refuse`]. The
+//! cluster's own requests (`is_system`) are never recorded.
 //!
-//! `Audit` is the audit log with its settings, and an `AuditedCall` is the description of a request
-//! that those settings may record. The `note…` methods return an `AuditContext`, which the caller
-//! passes to `recorded` on the request's future.
+//! Types from other modules:
+//! * `Steps` describes a request: its class (such as read, write or admin), its method, and its
+//!   keys. `Steps::Whole` has a text in place of keys.
+//! * `Audit` is the log with its settings. An `AuditedCall` is a described request that these
+//!   settings may record.
+//! * A `Call` has the caller's identity and the deadline.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -41,7 +46,7 @@ pub(crate) struct Auditor {
 /// The state for auditing a request that is about to run, and for delaying its rejection.
 pub(crate) struct AuditContext<'a> {
     authorizer: &'a Authorizer,
-    /// The earliest time at which its caller may learn that it is refused; `None` = any.
+    /// An authentication or authorization error is held back until this time, if there is one.
     refused_from: Option<Deadline>,
     /// `None` if the request can have no record.
     noted: Option<PendingRecords<'a>>,

@@ -1,13 +1,17 @@
-//! Validates the messages of backups and imports, and converts them to and from the types of `kv`,
-//! the state machine.
+//! Validates the requests that read a range (shard) for a backup, or *import* such data into one
+//! for a restore. Converts their protobuf messages to and from the types of `kv`, the state
+//! machine.
 //!
-//! A backup reads a range in *pages*, and each page's *cursor* tells where the next one begins. A
-//! *mark* is a revision whose data a range retains for a backup. A *salvage* is a backup of one
-//! node's replica, taken without a quorum.
+//! A backup reads the keys of a *span*, an interval of key hashes, in *pages*. Each page returns a
+//! *cursor*, at which the next one begins. For example, a key was written at revisions 10, 20 and
+//! 30:
+//! * A full backup at 25 sets `since` and `upto` to 25, and `with_base`, which adds each key's
+//!   newest version at or before `since`. It gets the version of revision 20.
+//! * The next incremental backup sets `since` to 25 and `upto` to 40, and gets that of revision 30.
 //!
-//! A page has the versions between the revisions `since` and `upto`, for a *span* (an arc of the
-//! hash ring). `with_base` adds each key's newest version at or before `since`. An *import* loads
-//! such data into a range (shard). `WireForm` converts between protobuf messages and `kv` types.
+//! The first backup has left a *kept mark* at 25. The range therefore retains the history from
+//! there on, even if it is compacted for clients. A *salvage* is an emergency backup, which reads
+//! one node's replica without a quorum.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

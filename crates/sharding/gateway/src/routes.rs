@@ -1,10 +1,16 @@
-//! The *routes*: the published cluster map, plus the splits that this node has seen and that range
-//! 0, which stores the map, has not published yet.
+//! The *routes*: the table by which this node finds the range (shard) of a key.
 //!
-//! In a split, the *parent* keeps the lower half and a new *child* range takes the upper half. The
-//! map lists the child as soon as the split is planned. When a replica of the parent reports a
-//! higher *epoch* (split counter), the split has happened, and the routes switch to the child. So
-//! the upper half stays reachable while range 0 is unavailable.
+//! Range 0 *publishes* the cluster map, which lists all ranges. It records a split only after the
+//! split has happened, and may be unavailable then. So the routes are that map plus the splits that
+//! this node has seen itself.
+//!
+//! For example, range 7 is at *epoch* (split counter) 1, and the map names range 9 as its planned
+//! *child*. A replica of range 7, the *parent*, reports epoch 2. The routes now send the upper half
+//! of its key hashes to range 9 (`anticipate_split`). If the map names no child, the split is
+//! *missed* until a newer map arrives.
+//!
+//! Clients learn of a split even later, so the routes also track the time since a child was
+//! published. It is *new* for 2 s, and *recent* for the longest deadline of a request.
 //!
 //! Invariants:
 //! * Only an epoch that a replica has reported changes the routes, never one that a client sends.

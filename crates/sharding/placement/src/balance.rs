@@ -1,28 +1,26 @@
-//! Plans the replica moves that balance the load of the nodes.
+//! Plans the moves of replicas from overloaded nodes (*donors*) to underloaded ones (*recipients*).
+//! A move copies a whole range (shard), so small differences are tolerated.
 //!
 //! A node's *share* is the load that it should have by its *weight*, the relative capacity that the
-//! operator has set. Load is measured in replicas of one keyspace, and in the number, bytes and
-//! requests of all replicas. A move from a *donor* node to a *recipient* must meet two conditions:
+//! operator has set. For example, three nodes of equal weight with 90 replicas have a share of 30
+//! each. Counts of 40, 25 and 25 call for a move, but 33, 29 and 28 do not. Bytes and request rates
+//! are compared likewise, and *spreading* evens out the replicas of each single keyspace.
 //!
+//! A move must meet three conditions:
 //! 1. By one of these measures, the donor is well above its share and the recipient well below.
-//!    This keeps a balanced cluster from moving replicas.
-//! 2. The move lowers the combined imbalance of [`Loads::change`]. No sequence of moves can
-//!    therefore return to an earlier placement, so the measures cannot undo each other's moves.
+//! 2. It lowers one score that combines all measures (`Loads::change`). So no sequence of moves
+//!    returns to an earlier placement, and the measures cannot undo each other's moves.
+//! 3. It does not *harm* the range: it neither puts more pairs of its voters into the same zone
+//!    (failure domain), nor lowers its fault tolerance.
 //!
-//! The first condition is weaker in two cases. A node whose weight was changed is compared with
-//! each other node, so that its load follows the weight. Nothing moves for [`WEIGHTS_PAUSE`] after
-//! such a change, because the weights of other nodes may change too, and the last change may make
-//! all loads right again.
+//! A smaller difference meets the first condition in two cases:
+//! * The operator has changed a node's weight, and its load should follow. Nothing moves for
+//!   `WEIGHTS_PAUSE` after that, because changes of other weights may make all loads right again.
+//! * The range is a *half*, the result of a split. Ranges split until a node's share consists of
+//!   several, precisely so that loads can be more even.
 //!
-//! Also, ranges (shards) split until a node's share consists of several, so that loads can be more
-//! even. The halves of a split move on a smaller difference than other ranges do.
-//!
-//! [`WEIGHTS_PAUSE`]: crate::WEIGHTS_PAUSE
-//!
-//! A *zone* is a failure domain. A range's `copy` is the Raft membership that its leader last
-//! published, and its `retired` replicas are the damaged ones. A move *harms* a range if it puts
-//! more pairs of its voters into the same zone, or lowers its fault tolerance. *Spreading* evens
-//! out the replicas of one keyspace.
+//! A `Load` describes one node. `range.copy` is a range's Raft membership as recorded in the
+//! cluster's metadata, and `range.retired` lists its damaged replicas.
 
 use std::collections::BTreeMap;
 

@@ -34,8 +34,9 @@
 //! Invariants:
 //! * A replica joins the membership once, at the position that it was planned on. Evidence against
 //!   it is a newer position that does not have it.
-//! * One voter never becomes two on the way to three. Only a voter of the new set proposes the end
-//!   of a joint membership.
+//! * A range with a single voter gains at least two in one change. It never grows to two voters,
+//!   because the loss of either would stop it.
+//! * Only a voter of the new set proposes the end of a joint membership (old and new voters).
 //! * No move lowers the margin of a range below the one that its keyspace requires.
 //! * Each balancing move lowers one measure of imbalance, so balancing terminates.
 //! * Every prefix of a plan is valid: the caller may execute only its first decisions.

@@ -1,12 +1,15 @@
 //! The load of every node relative to its fair *share*, as it will be after the moves in progress.
 //!
-//! Load has three measures: the number of replicas, their bytes, and their requests per second. A
-//! node's share follows from its weight and its failure zone. [`Loads::change`] combines the
-//! measures into one figure of imbalance, by which the planner compares possible moves of a range
-//! (shard).
+//! The planner uses this to choose the moves of replicas that even out the nodes. Load has three
+//! measures: the number of replicas, their bytes, and their requests per second. A node's share
+//! follows from its weight and its failure zone.
 //!
-//! `ClusterView` is the planner's input. There, a range's `copy` is the Raft membership that its
-//! leader has published, and its `records` have its planned move: the replicas to `add` and to
+//! The imbalance of a measure is the sum of load² ÷ share over all nodes. For example, two nodes
+//! have equal shares, and 6 and 2 replicas. Moving one replica lowers the squares from 36 + 4 to 25
+//! + 9, so it is an improvement. [`Loads::change`] adds up such changes of all measures.
+//!
+//! `ClusterView` is the planner's input. There, a range (shard) has a `copy` of the Raft membership
+//! that its leader last reported, and `records` with its planned move: the replicas to `add` and to
 //! `remove`. A node has `SNAPSHOTS_MAX` *slots* for the Raft snapshots that fill new replicas, in
 //! each direction.
 

@@ -1,12 +1,17 @@
 //! Validates and plans a replica move that an operator requests: a range (shard), the source node,
 //! and optionally the target node.
 //!
-//! A range's `copy` is its membership as published in the cluster's metadata, and its *margin* is
-//! the voters and zones that it can lose without losing its quorum. A node `syncs` if it responds
-//! and its logs advance. A range's `records` are its planned move and its replicas, as the metadata
-//! lists them. A `Load` describes a node for the planner. A node is *settled* unless it has taken
-//! over the address of a member that is not removed yet, as after the loss of a disk. The
-//! `ClusterView` has all nodes and ranges.
+//! For example, range 7 has voters on the nodes 1, 2 and 3, in the zones a, b and c. A move from
+//! node 3 to node 4 in zone c yields a plan that adds a replica on 4 and removes the one on 3. It
+//! is refused if node 4 is in zone a, which would then have two of the three voters. Without a
+//! target, the least loaded eligible node is chosen.
+//!
+//! The input is a `ClusterView` of all nodes and ranges:
+//! * A range's `copy` is its membership as published in the cluster's metadata. Its `records` are
+//!   its planned move and its replicas, as listed there.
+//! * A node's `Load` says whether it can take a replica. The node `syncs` if it responds and its
+//!   logs advance. It is *settled* unless it has taken over the address of a member that is not
+//!   removed yet, as after the loss of a disk.
 
 use std::fmt;
 

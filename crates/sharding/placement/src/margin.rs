@@ -1,22 +1,24 @@
 //! Checks that a replica move does not reduce the fault tolerance of its range (shard).
 //!
-//! The [`Margin`] of a range is the number of voters, and the zones, that it can lose without
-//! losing its quorum. A move may lower the margin only down to the one that the keyspace requires.
-//! A repair always passes, because the failed voter that it replaces does not count.
+//! The `Margin` of a range is the number of voters, and the zones, that it can lose without losing
+//! its quorum. For example, voters in zones a, b and c survive the loss of any zone. Moving the
+//! third to zone a would make the range depend on a. Such a move may lower the margin only down to
+//! the one that the keyspace requires. A repair always passes, since a failed voter does not count.
 //!
-//! A voter counts if it *syncs*, that is, responds and appends to its log, and if its node is not a
-//! *successor*. A successor has started with an empty directory at the address of a member, its
-//! *predecessor*. Its machine may only have booted without the volume, and then the successor
-//! disappears when the operator mounts that.
+//! A voter counts only if its node meets two conditions:
+//! * It *syncs*: it responds and appends to its log.
+//! * It is *settled*: it has not just taken the address of another member (its *predecessor*) with
+//!   an empty data directory. That machine may only have booted without its volume, and the new
+//!   node then disappears when the operator mounts the volume.
 //!
 //! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
 //! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
 //! the largest margin.
 //!
-//! The `Planner` chooses replica moves from its `view` of the cluster. A `Load` describes one node.
-//! It *stays* if it is meant to hold replicas, and is *settled* if it is not a successor. A range's
-//! `copy` is its last published membership. The range *occupies* a node that has a replica of it,
-//! is about to, or has yet to destroy one.
+//! The `Planner` chooses moves from its `view` of the cluster. A `Load` describes one node, which
+//! `stays` if it is meant to hold replicas. `range.copy` is the range's Raft membership as recorded
+//! in the cluster's metadata. A range `occupies` a node that has a replica of it, is about to get
+//! one, or has yet to destroy one.
 
 use holdfast_env::defect;
 use holdfast_model::{Margin, NodeId, RangeId, ReplicaId};

@@ -1,16 +1,22 @@
-//! Determines the most urgent change that the replicas of a range (one shard) need.
+//! Determines the most urgent change that the replicas of a range (a shard with its own Raft group)
+//! need. The planner of replica moves then chooses the nodes for it.
 //!
-//! A range drops surplus voters if that is safe. Otherwise it replaces a damaged, lost or draining
-//! voter, adds missing voters, or spreads its voters more evenly over the zones, in that order. Its
-//! *margin* is the voters and zones that it can lose without losing its quorum. Its *crowding* is
-//! the number of pairs of voters that share a zone.
+//! The first of these that applies is chosen:
+//! 1. Remove surplus voters, if that keeps the range's *margin*: the number of voters and zones
+//!    that it can lose without losing its quorum.
+//! 2. Replace a voter that is damaged, lost, or on a *draining* node (one that is being emptied).
+//! 3. Add missing voters.
+//! 4. Replace a voter to reduce *crowding*, the number of pairs of voters that share a zone.
+//!
+//! Example: a range should have three voters, and has two in zone A and one in zone B. If one of
+//! them is lost, it is replaced. Otherwise one of zone A moves to zone C, if that has a node.
 //!
 //! The `Planner` has the state of the cluster (`view`), the nodes' loads after the moves planned so
 //! far (`loads`), and the unreachable nodes whose replicas are replaced now (`replaced`). Of a
 //! `Range`, `copy` is its membership as published in the cluster's metadata. Its `retired` replicas
 //! are damaged, `wrong` ones differ from the majority, and `unreadable` ones have a bad sector.
-//! `counts_on` says whether a voter counts toward the margin, and `relief` is the change of the
-//! cluster's imbalance if it is removed. A *draining* node is being emptied for its removal.
+//! `counts_on` says whether a voter is healthy enough to count toward the margin, and `relief` is
+//! the change of the cluster's imbalance if it is removed.
 
 use std::cmp::Reverse;
 
@@ -40,8 +46,9 @@ pub(crate) fn surplus(voters: usize, wanted: usize) -> usize {
     }
 }
 
-/// Returns how many voters a range gets next. One voter never becomes two, so a range that should
-/// have two gets three.
+/// Returns how many voters a range gets next: at most two if it has an odd number, and otherwise
+/// one. Two voters tolerate no failure, so a single voter always gets two more, even if only two
+/// are wanted.
 fn missing(voters: usize, wanted: usize) -> usize {
     match (voters, wanted) {
         (1, 2) => 2,
@@ -69,8 +76,8 @@ impl Planner<'_> {
         let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
         let add = missing(voters, wanted);
         let hosts = if add > 0 { self.possible_hosts(range) } else { 0 };
-        // With four voters, no drain may be possible that keeps their zone tolerance. With five it
-        // is, so add the fifth first.
+        // With four voters, it may be impossible to replace a draining one and still survive the
+        // loss of the same zones. With five it is possible, so add the missing fifth first.
         let grows_first = add == 1 && voters > 3 && hosts >= wanted;
         let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
         let growth = (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add });
@@ -114,8 +121,9 @@ impl Planner<'_> {
         is_leaving.then_some(Cause::Drain)
     }
 
-    /// Whether a drain would take the last copy of a healthy range out of a zone that it needs, and
-    /// that has a node for another. Such a copy outlasts the loss of the other zones.
+    /// Whether `need` drains the last voter out of a zone, although another node there could take a
+    /// replica, and the remaining voters of the healthy range share zones. It is better to replace
+    /// that voter: its data would survive the loss of the other zones.
     fn vacates_zone(&self, range: &Range, need: &Need) -> bool {
         let (hosts, staying) = (range.nodes_without(&[]), range.nodes_without(&need.remove));
         // `neighbours` counts those of the given nodes that are in the zone of `node`.

@@ -1,19 +1,22 @@
 //! The *planner*, which decides the replica moves of all ranges (shards), most urgent first.
 //!
-//! It runs on the leader of range 0, which stores the cluster's metadata, and its decisions are
-//! writes to that range. One pass reviews the moves that are already planned, plans repairs and
-//! other needed changes, and then balances the remaining ranges. For example, a range with a lost
-//! voter gets a snapshot slot before a range that would only move for balance.
+//! A *move* lists the replicas that one range should gain and lose. Each new replica needs a
+//! snapshot, and a node receives only two at a time, so moves compete. For example, range 7 has
+//! lost a voter, and range 9 would only move for balance. If both need node 4, which can receive
+//! one more snapshot, range 7 gets its move first.
+//!
+//! The planner runs on the leader of range 0, which stores the cluster's metadata. It reads a
+//! *view*, a snapshot of the nodes and ranges, and returns writes to range 0. Each range's own
+//! leader then executes its move. One pass does the following:
+//! 1. It keeps, changes or withdraws the moves that are already planned.
+//! 2. It plans a move for each `Need`, a required change such as a repair, in the order of `cause`.
+//! 3. It balances the remaining ranges over the nodes.
+//! 4. It deletes obsolete *records*. Range 0 has one for each replica, with its node and whether it
+//!    was removed.
 //!
 //! No move may lower the *margin* of a range, the voters and zones that it can lose without losing
-//! its quorum, below its target.
-//!
-//! The *view* is the planner's snapshot of the cluster. A *planned move* lists the replicas that a
-//! range should gain and lose, and its leader carries it out. A `Need` is such a change that is not
-//! planned yet, and its `cause` orders it by urgency. Each replica has a *record* in range 0, with
-//! its node and whether it is removed. A range's `copy` is the Raft membership that its leader last
-//! published, and `position` is that membership's log index. A *snapshot slot* is one of the few
-//! snapshots that a node may receive at a time.
+//! its quorum, below its target. A range's `copy` is the Raft membership that its leader last
+//! stored in range 0, and `position` is that membership's log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 

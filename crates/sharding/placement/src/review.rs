@@ -1,15 +1,21 @@
 //! Reviews a replica move that is already planned, and decides whether to keep, change or withdraw
-//! it.
+//! it. This is needed because the cluster can change while a move copies data.
 //!
-//! The cluster can change while a move runs. The node of a *newcomer*, a replica that the move
-//! adds, may fail or fill up. The reason for the move may disappear, or a more urgent repair may
-//! arise. And the move may now lower the *margin* of its range (shard): the voters and zones that
-//! it can lose without losing its quorum.
+//! For example, a range (shard) has voters on nodes 1, 2 and 3. A move for balance replaces the one
+//! on node 1 with a new replica, the *newcomer*, on node 4.
+//! * If node 4 fails, leaves or fills up, the newcomer is *unfit*, and the move is withdrawn.
+//! * If the replica on node 2 is damaged (`retired`), its repair is more urgent. The move is
+//!   changed to replace that replica instead, or is withdrawn if it cannot.
+//! * If the move would now lower the range's *margin*, the number of voters and zones that it can
+//!   lose without losing its quorum, it is withdrawn. So is a move that is no longer needed.
 //!
-//! The `Planner` decides on moves from `view`, the state of the cluster. A move's `Cause` is its
-//! purpose, and a lower cause is more urgent. A `Reason` tells the operator why a move waits or is
-//! withdrawn. A range's `retired` replicas are damaged. A node is *dead* if it has been unreachable
-//! for `dead_after`, and *stalled* if its Raft logs have not advanced for as long.
+//! A range with a single voter grows directly to three voters, because with two the loss of either
+//! would stop it. So its first newcomer stays a learner until the move is extended to a third node.
+//!
+//! The `Planner` decides from `view`, the state of the cluster. A move's `Cause` is its purpose,
+//! and a lower cause is more urgent. A `Reason` tells the operator why a move waits or is
+//! withdrawn. A node is *dead* if it has been unreachable for `dead_after`, and *stalled* if its
+//! Raft logs have not advanced for as long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,8 +67,8 @@ impl Planner<'_> {
         let has_reason = self.has_reason(id, range, planned_move);
         // The voter that most urgently needs replacing, unless this move removes it already.
         let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
-        // A range that is growing finishes that first, which costs it nothing. But it cannot while
-        // too few of its voters respond for the larger set.
+        // A move that only adds voters is finished before any repair, provided that the voters that
+        // respond would be a majority of the enlarged set.
         let voters = range.voters().len();
         let can_grow = self.view.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)

@@ -1,15 +1,18 @@
-//! Switches for the safety rules of replica moves.
+//! Switches for the safety rules of replica *moves*, which add and remove members of a Raft group.
 //!
-//! Tests disable one rule at a time, to show that the model checker in `explorer` notices.
-//! Elsewhere all rules are enforced, unless a test injects a bug that disables one.
+//! Tests disable one rule at a time, to show that the model checker in `explorer` then finds a
+//! failing *schedule* (interleaving of events). Elsewhere all rules are enforced, unless a test
+//! injects a bug that disables one.
 //!
-//! Terms:
-//! * A *move* adds and removes replicas of a Raft group.
-//! * A *position* is the log index of a Raft membership. A move is *planned on* the position that
-//!   is current when it is scheduled.
-//! * *Evidence* is a position that proves that a replica was removed. A node destroys a replica
-//!   only after the leader has written evidence to the cluster's metadata.
-//! * A *schedule* is one interleaving of events that the model checker tries.
+//! The rules guard against delayed messages and deposed leaders. A membership's *position*, its log
+//! index, serves as its version number. A move is *planned on* the current position. A node
+//! destroys a replica only on *evidence*: a later position without that replica, which the leader
+//! has written to the cluster's metadata.
+//!
+//! For example, a move planned on position 100 is to add replica 9, and is cancelled. Replica 9 is
+//! no member at 100, but a delayed proposal could still add it. So the leader first commits the
+//! same voters again, at position 120 (`Rule::Fence`). The proposal requires 100 and now fails
+//! (`Rule::Position`), so 120 is evidence against replica 9.
 
 #[cfg(not(test))]
 use holdfast_env::defect;
@@ -22,9 +25,11 @@ pub(crate) enum Rule {
     Fence,
     /// A replica is added only on the position it was planned on.
     Position,
-    /// A leader ignores a move that was planned on a later position than its own.
+    /// A leader ignores a move that was planned on a later position than its own. Such a leader is
+    /// deposed or behind, and the move's replica may have become a voter without its knowledge.
     Order,
-    /// A node refuses to create a replica whose id is at most the highest one removed from it.
+    /// A node refuses to create a replica whose id is at most the highest one removed from it, so
+    /// that a delayed request cannot bring back a destroyed replica.
     NotedIds,
     /// A leader that the move removes transfers its leadership instead of finishing the joint
     /// membership.

@@ -1,11 +1,15 @@
 //! Decides which unreachable (*silent*) nodes have their replicas replaced now, and why the others
 //! have to wait.
 //!
-//! A node is *dead* once no node has reached it for the time `dead_after`, or it was removed. A
-//! dead node is *lost*, unless an operator has put it under maintenance. A *stalled* node responds,
-//! but its logs have not advanced for `dead_after`. Only one lost node, or the lost nodes of one
-//! zone, are replaced at a time. Nothing is replaced unless the planner reaches most nodes, because
-//! the fault may otherwise be on its own side.
+//! A node is *dead* once no node has reached it for `dead_after` (5 minutes by default), or it was
+//! removed. A dead node is *lost*, and due for replacement, unless an operator has announced its
+//! outage as *maintenance*. Only one lost node, or the lost nodes of one zone, are replaced at a
+//! time. For example, node 1 in zone A has been unreachable for 10 minutes, and nodes 4 and 5 in
+//! zone B for 6. The replicas of node 1 are replaced first, and then those of 4 and 5 together.
+//!
+//! Nothing is replaced unless the planner reaches most nodes, because the fault may otherwise be on
+//! its own side. A node that responds, but whose logs have not advanced for `dead_after`, is
+//! *stalled*. Outside maintenance it is *stuck*, and its replicas are replaced too.
 //!
 //! The *planner* decides replica moves from a `ClusterView`, its snapshot of the cluster. In that
 //! view, a range (shard) has a `copy`, the Raft membership that its leader last published, and

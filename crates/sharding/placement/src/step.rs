@@ -1,40 +1,41 @@
-//! Chooses the next step with which the leader of a range (one shard) executes a replica move.
+//! Chooses the next step with which the leader of a range (one shard) executes a *move*, a planned
+//! change of its replicas.
 //!
-//! The planned move, and a record for each replica, are in range 0, which stores the cluster's
-//! metadata. The *position* of a Raft membership is its log index, and each move is planned on one
-//! position. *Evidence* that a replica has left is the position of a membership that lacks it. A
-//! replica's record is *active* until it has such evidence. Only then may the replica's node
-//! destroy the replica.
+//! The move, and a *record* for each replica, are stored in another Raft group: range 0, the
+//! cluster's metadata. The two groups cannot change atomically, and a leader may act on an outdated
+//! plan. So moves and records refer to a Raft membership by its *position*, its index in the
+//! range's log. A replica may be added only while the membership that it was *planned on* is
+//! current.
 //!
-//! A normal move passes through the rows 7, 10, 1, 5 and 9: add a learner, enter a joint
-//! membership, finish it, write the evidence, and delete the move. The first row that fits is
-//! taken:
+//! For example, a move that replaces replica 3 with replica 4 is planned on position 40:
+//! 1. The leader adds replica 4 as a learner (row 7 below).
+//! 2. It enters a joint membership (row 10), and finishes that at position 43 (row 1).
+//! 3. It *condemns* replica 3: it writes 43 to its record, as *evidence* that the replica has left
+//!    (row 5). Until then the record is *active*, and the replica's node must not destroy it.
+//! 4. It *ends* the move: it deletes it, and stores the new membership in range 0 (row 9).
+//!
+//! A *stray* replica has an active record, but is not a member, and no move adds it. It has just
+//! been removed, or its move was abandoned. The first row that fits is taken:
 //!
 //! |    | the leader sees | step |
 //! |----|---|---|
-//! | 1  | a joint membership whose new set has this replica | finish it |
-//! | 2  | one whose new set lacks it | transfer leadership to a replica of the new set |
+//! | 1  | a joint membership whose new voters include the leader | finish it |
+//! | 2  | a joint membership whose new voters do not | transfer leadership to one of them |
 //! | 3  | a learner that no planned move adds | remove it |
-//! | 4  | an active record of no member, planned on this position, that no move adds | fence |
-//! | 5  | the same, planned on an older position | write the evidence |
+//! | 4  | a stray replica, planned on the current position | fence (see below) |
+//! | 5  | a stray replica, planned on an older position | condemn it |
 //! | 6  | a move planned on a newer position | wait: this leader is deposed or behind |
-//! | 7  | a replica to add is not a member; the move was planned on this position | add a learner |
-//! | 8  | the same, planned on an older position | end the move |
-//! | 9  | all to add vote, none to remove is left | end the move: it is done |
-//! | 10 | all to add are learners, all to remove vote | change the voters, under conditions |
+//! | 7  | a replica to add is no member; the move is planned on this position | add a learner |
+//! | 8  | the same, but planned on an older position | end the move |
+//! | 9  | those to add are voters, and those to remove have left | end the move: it is done |
+//! | 10 | those to add are learners, those to remove are voters | change the voters, once safe |
 //! | 11 | anything else | end the move |
 //!
-//! To *fence* is to propose the same voters again. That changes the position, so the replica can
-//! never be added. A cached copy of range 0 is enough to execute a planned move, but never to act
-//! on its absence. Rows 3 to 5 therefore read the current records first.
+//! In row 4, a leader that still sees the abandoned move could yet add the replica. To *fence* is
+//! to propose the same voters again. That changes the position, so the replica can never be added.
 //!
-//! For example, a move that replaces replica 3 is planned on position 40. At position 43, replica 3
-//! has left the membership, and the leader *condemns* it: it writes 43 to its record as the
-//! evidence. To *publish* a membership is to store it in range 0. A *slot* is a node's capacity for
-//! one more snapshot transfer.
-//!
-//! Rows 4 and 5 clean up after an abandoned move: they concern a replica that has an active record,
-//! but is neither a member nor about to be added.
+//! A cached copy of range 0 is enough to execute a planned move, but never to act on its absence.
+//! Rows 3 to 5 therefore read the current records first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

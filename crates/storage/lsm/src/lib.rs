@@ -1,21 +1,28 @@
 //! The storage engine of one replica: a log-structured merge tree (LSM tree). It has no write-ahead
 //! log of its own, because the node's Raft log (the *journal*) serves as one.
 //!
+//! Keys are versioned by revision. Suppose that `a` is written at revisions 10, 20 and 30, and that
+//! the oldest revision that must stay readable, the *watermark*, is 25. A compaction may then drop
+//! version 10, but keeps version 20, which a read at 25 returns.
+//!
 //! Owns: memtable, tables, manifest, caches, compaction, snapshots.
 //! Must never know: Raft, transactions, network, tokio.
 //! Invariants:
-//! * Readers see exactly the state of some published read point, never a part of a batch.
-//! * Nothing becomes durable here before the journal is durable up to its gate.
+//! * Readers see the state after a whole batch of writes (a `ReadPoint`), never a part of a batch.
+//! * A memtable is flushed only once the journal is durable up to a position that the memtable
+//!   records, its *gate*. So the tables never get ahead of the log.
 //! * A version of a data key is dropped only if a newer one, or a range tombstone, at or below the
-//!   watermark shadows it; a tombstone only below the watermark, and only if nothing older is left
-//!   under it.
-//! * The watermark applies only to tables that cover the log entry which set it.
-//! * In a table that supports counting (`table/sum.rs`), the `existed` bit of a data record says
-//!   whether the next older record of its key has a value, unless the key is foreign or under a
-//!   range tombstone.
-//! * A file with a second link is unlinked, never shortened or overwritten.
-//! * No reader waits for a flush, a compaction or a manifest write: all of them end in one
-//!   pointer swap.
+//!   watermark shadows it. A tombstone is dropped only below the watermark, and only if nothing
+//!   older is left under it.
+//! * A watermark applies only to tables that include the log entry which set it. Earlier entries
+//!   may be applied again after a crash, and must read what they read before.
+//! * In a table that supports counting keys (`table/sum.rs`), each data record has a bit,
+//!   `existed`, which says whether the next older record of its key has a value. Keys that are
+//!   foreign or under a range tombstone are exempt.
+//! * A file with a second hard link, which another replica uses after a split, is only unlinked,
+//!   never shortened or overwritten.
+//! * No reader waits for a flush, a compaction or a manifest write: all of them end in one pointer
+//!   swap.
 //!
 //! Source: O'Neil et al., The Log-Structured Merge-Tree; formats drawn in `table` and `manifest`.
 //!
@@ -24,13 +31,15 @@
 //! * A *family* is a separate key space, like a column family of RocksDB. The *data* family holds
 //!   the keys of clients with their versions; the others keep only the latest record of a key.
 //! * A *read point* identifies the state after one applied batch: a revision and a log index.
-//! * A memtable is *sealed* when it becomes immutable. Its *gate* is the position up to which the
-//!   journal must be durable before the memtable may be flushed.
-//! * The *watermark* is the oldest revision that must stay readable. The *floor* is the highest
-//!   watermark with which history has actually been dropped.
+//! * A memtable is *sealed* when it becomes immutable.
+//! * The *floor* is the highest watermark with which history has actually been dropped.
 //! * A *version* of the tree is its set of tables at one moment. A *generation* is a directory of
-//!   tables with their manifest; installing a Raft snapshot replaces it.
-//! * After a range splits, both halves share the old files. Keys of the other half are *foreign*.
+//!   tables with their manifest; installing a Raft snapshot replaces it. `Staging` collects the
+//!   files of that snapshot.
+//! * After a shard splits, both halves share the old files. Keys of the other half are *foreign*,
+//!   and the callback `Owns` identifies a tree's own.
+//! * A `HeldState` is a long-lived consistent view of the tree. `Remains` are the files of a
+//!   destroyed engine, which are deleted gradually.
 
 mod blob;
 mod blob_map;

@@ -1,19 +1,23 @@
 //! Deletes expired *chains* (a full backup with its increments), and the objects of failed backups.
 //!
-//! A chain has expired when no time within the retention period needs it. Each schedule and scope
-//! (keyspaces and prefix) is pruned separately. A chain is deleted only after a newer full backup
-//! has been read back, even if that backup was verified before, and only if it lacks none of the
-//! chain's keyspaces. Salvages (backups taken without a quorum) are never deleted, nor is anything
-//! that cannot be read or has an unknown name.
+//! Every time within the retention period must stay restorable. For example, the period is 7 days,
+//! and full backups were taken 20, 10 and 3 days ago. The first chain has expired. The second has
+//! not, because the state of 7 days ago needs it.
 //!
-//! If a lifecycle rule of the bucket has archived that full backup, a later one must be intact
-//! instead. The retention period is counted back from the earlier of the local clock and the last
-//! *cut* (the last time that can be restored), so one clock that is ahead does not shorten it. When
-//! a backup schedule prunes, it also checks the cluster's clock.
+//! The rules:
+//! * Each *schedule* (a named series of backups) and *scope* (keyspaces and prefix) is pruned
+//!   separately.
+//! * A chain is deleted only if the full backup that replaces it has all its keyspaces, and has
+//!   just been read back, even if it was verified before. If a lifecycle rule of the bucket has
+//!   archived that backup, a later one must be intact instead.
+//! * The period is counted back from the earlier of the local clock and the last *cut* (the last
+//!   time that can be restored), so one clock that is ahead does not shorten it. When a schedule
+//!   prunes, it also checks the cluster's clock.
+//! * Salvages (backups taken without a quorum) are never deleted, nor is anything that cannot be
+//!   read or has an unknown name.
 //!
-//! The *store* is the directory or bucket of the backups, and the `Catalog` lists them. A
-//! *schedule* is a named series of backups. A backup's *manifest* lists its objects, and is written
-//! last.
+//! The *store* is the directory or bucket of the backups, and the `Catalog` lists them. A backup's
+//! *manifest* lists its objects. It is written last, so a failed backup has none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,12 +1,16 @@
 //! Plans how backups are used when a cluster recovers from the loss of a majority of its nodes.
 //!
-//! A *survivor* is the remaining replica from which a range (shard) is rebuilt, and the *store* is
-//! the directory or bucket with the backups. This module *offers* the cluster the revision that the
-//! store has for each *span* (the arc of the hash ring that a range owns). The cluster compares its
-//! survivors with the offer, and deletes the survivors that are older. Their ranges are then
-//! *filled*: their data is imported from the store. Range 0, the system range, holds the users and
-//! the keyspace settings. The `Catalog` lists the backups in the store. A *gap* is a description of
-//! missing or outdated data, and a `Verdict` lists the gaps.
+//! A recovery rebuilds each range (shard) from its best remaining replica, the *survivor*. But a
+//! range may have none, or the *store* (the directory or bucket with the backups) may have newer
+//! data. For example, the survivor of range 5 is at revision 80, and the last backup has 95:
+//! 1. This module *offers* revision 95 for the range's *span*, its interval of key hashes.
+//! 2. The cluster compares the offer with the survivor, and plans to delete the survivor.
+//! 3. The plan lists that backup as the source from which range 5 is *filled* (imported).
+//!
+//! With `Preference::Survivors`, the range stays at 80. The lost revisions 81 to 95 are then a
+//! *gap*: missing or outdated data, which the plan's `Verdict` reports to the operator.
+//!
+//! The `Catalog` lists the backups in the store. Range 0 holds the users and keyspace settings.
 //!
 //! Invariants:
 //! * A backup is offered only after it was *read back*: all its data for the span was read.

@@ -1,12 +1,18 @@
-//! Combines several backed-up states of one keyspace, taking each *span* (arc of the hash ring)
-//! from one of them. A restore needs this if a *salvage*, a backup taken without a quorum, has
-//! newer data of some ranges (shards).
+//! Combines several backed-up states of one keyspace, so that a restore gets the newest data of
+//! each shard.
 //!
-//! Each state, a [`Resolved`], is a list of *layers*: the keyspace's data in a full backup, and in
-//! each incremental backup after it. It also has *points*, which give the revision to restore for
-//! each span, and the reading of the clock by which its TTLs expire. Every layer is narrowed to the
-//! spans chosen from its state, so that all layers can be merged as if they were one full backup
-//! with increments.
+//! A shard owns a *span* of key hashes. A *salvage*, an emergency backup taken without a quorum,
+//! may be newer than the last regular backup in some spans and older in others. For example, a
+//! regular backup of 12:00 has the spans A and B at revisions 50 and 80. A salvage of 12:05 has
+//! them at 60 and 70. The result takes A from the salvage and B from the regular backup, and
+//! advances the clock of B by five minutes, so that its TTLs have kept running.
+//!
+//! A state (`Resolved`) consists of:
+//! * `layers`: the keyspace's data in a full backup, and in each incremental backup after it;
+//! * `points`: for each span, the revision to restore, and the time by which its TTLs expire.
+//!
+//! No data is copied. Each layer is *narrowed*, so that it appears empty outside the spans chosen
+//! from its state. All layers can then be read as if they were one full backup with increments.
 
 use holdfast_model::Span;
 

@@ -1,10 +1,14 @@
-//! The tenants in a backup, and what a restore does with them.
+//! Reads the tenants in a backup, and words the warnings about those that a restore cannot bring
+//! back completely.
 //!
-//! A *tenant* is an etcd keyspace with its own CA and server certificate. A backup has the tenants
-//! in its export of the cluster's users, with their private keys only if it is encrypted.
+//! A *tenant* is an etcd keyspace with its own CA and server certificate. The `Manifest`, the
+//! description of one backup, has the tenants in its export of the cluster's users. Their private
+//! keys are included only if the backup is encrypted. So after a restore from an unencrypted
+//! backup, the operator must supply a key before a tenant's clients can connect.
 //!
-//! The `Manifest` is the description of one backup, and contains that export. The *owner* of a
-//! keyspace identifies the tenant that its data belongs to, by its name and a hash of its first CA.
+//! A keyspace's `owner` is the ID of the tenant that its data belongs to: the tenant's name and a
+//! hash of its first CA. It keeps a later tenant of the same name from getting that data by
+//! accident.
 
 use bytes::{Buf, Bytes};
 use holdfast_wire::v1::{KeyspaceKind, Tenant};

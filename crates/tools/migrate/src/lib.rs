@@ -1,11 +1,15 @@
 //! Migration between etcd and a Holdfast keyspace that serves etcd's API.
 //!
-//! * `import` loads a snapshot file into the keyspace, and `export` writes one from it.
+//! * `import` loads an etcd snapshot file into the keyspace, and `export` writes one from it.
 //! * `follow` keeps the keyspace equal to a running etcd.
-//! * `cut-over` blocks etcd's writes with an alarm, copies the rest, and replaces etcd.
+//! * `cut-over` replaces that etcd. It blocks etcd's writes by raising an etcd *alarm*, and copies
+//!   the last changes. The operator's `Switch` then stops etcd and points its addresses at
+//!   Holdfast.
+//! * `abort` abandons a migration.
 //!
 //! While it is filled, the keyspace is called the *copy*. It is *suspended*, so it rejects clients,
-//! until it is *resumed*. Its *cursor* is a record in its range with the state of the migration.
+//! until it is *resumed*. The copy also stores the stage and progress of the migration, in a record
+//! called the *cursor*. `Etcd` is the interface to the source, and `Destination` to the keyspace.
 //!
 //! Owns: the client of etcd's API, the cursor of a copy, the checks against Holdfast's limits, and
 //! the order of the steps of a cut-over.
@@ -13,9 +17,11 @@
 //! Invariants:
 //! * A keyspace that holds data of its own is never changed, and a partial copy is never served.
 //! * Every change of a copy is a compare-and-swap on its cursor, so any process can continue.
-//! * A copy is resumed only while etcd's alarm blocks writes, and after no member responds.
-//! * A copy with leases is resumed only after etcd has exited, as far as that can be observed.
-//! * Only alarms that a cut-over to the same keyspace has raised are disarmed.
+//! * A copy is resumed only while the alarm blocks etcd's writes, and after no member of etcd
+//!   responds. So at most one side accepts writes.
+//! * A copy with leases is resumed only after etcd has exited, as far as that can be observed,
+//!   because etcd could otherwise still renew them.
+//! * An alarm is cleared only if a cut-over to the same keyspace has raised it.
 //! Source: `docs/internals/migration.md`.
 
 // The futures run on the thread of the command, so they need no `Send` bound.
@@ -41,10 +47,14 @@ mod survey;
 mod tests;
 mod undo;
 
+// `Existing` is the state of the keyspace before a command.
 pub use copy::{Existing, existing};
 pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_cut_over};
+// `Tenancy` says how clients reach a keyspace that has its own CA.
 pub use destination::{ClusterFacts, ClusterKeyspace, Destination, KeyspaceRef, Tenancy};
 pub use error::{Error, ErrorKind, Result};
+// `Presence` is the result of contacting one address, and `Reception` that of a trial connection to
+// Holdfast as a client of etcd.
 pub use etcd::{
     AuthState, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks, Presence, Reception,
     WatchStream,

@@ -1,13 +1,17 @@
-//! Legacy rules for transactions, from before apply version 4 allowed them to cross ranges
-//! (shards).
+//! Legacy rules for transactions, from before they could cross ranges (shards).
 //!
-//! The *apply version* of a range selects the semantics of its commands: until an upgrade is
-//! finalized, a replica must apply entries exactly as the previous release does. There, a
-//! transaction is *confined* to one range. A keyspace that may split imitates one with eight fixed
-//! ranges, each of which owns an *eighth* of the hash ring. A key's hash is its *position*, and the
-//! positions that a range owns are its *span*. If a key contains a `{tag}`, only the tag is hashed,
-//! so no split separates keys with the same tag. A client's *session* stores the results of its
-//! writes, so that a retry is not executed twice.
+//! Until an upgrade is finalized, a replica must apply entries exactly as the previous release
+//! does. A range's *apply version* selects the rules. Below version 4, a transaction is *confined*
+//! to one range, and a split must not change its result. So a keyspace that may split always
+//! behaves as if it had eight fixed ranges, each with an *eighth* of all key hashes.
+//!
+//! Example: a transaction writes `a`, whose hash is in eighth 7. It also scans the prefix `{b}/`.
+//! Of a key with a `{tag}` only the tag is hashed, so all those keys are in one eighth, say 2. With
+//! eight ranges, the scan runs in the range of `a` and finds nothing. So it must also find nothing
+//! while a single range still has both eighths.
+//!
+//! A key's hash is its *position*, and the positions that a range owns are its *span*. A client's
+//! *session* stores the results of its writes, so that a retry is not executed twice.
 //!
 //! This module can be deleted once every supported release has apply version 4.
 
@@ -20,12 +24,9 @@ use crate::loose::eighth;
 use crate::sessions::Verdict;
 use crate::{Outcome, Result};
 
-/// The eighths of the ring that contain the single keys of a transaction.
-///
-/// A keyspace of eight ranges accepts a transaction that also scans the keys of a `{tag}` in
-/// another eighth, and returns no keys for that scan, because they are in another range. A keyspace
-/// that may split does the same with any number of ranges, so that no split changes the result. Bit
-/// `i` is set if a key is in eighth `i`.
+/// The eighths that contain the keys that a transaction names individually, not by an interval. Bit
+/// `i` is set if a key is in eighth `i`. A scan within a `{tag}` of any other eighth returns no
+/// keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyEighths(u8);
 
@@ -68,8 +69,9 @@ impl Applier<'_> {
         if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
     }
 
-    /// Flags the eighth of `txn` if it is *loose*: a split could separate its keys. The flag blocks
-    /// automatic splits of that eighth.
+    /// Flags the eighth of `txn` if the transaction is *loose*: a split could put its keys into
+    /// different ranges, after which it could no longer run. The flag blocks automatic splits of
+    /// that eighth.
     pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
         // The visitor finds the `first` position of the transaction, and whether a split could
         // separate another from it. Without single keys, it uses the starts of the intervals.

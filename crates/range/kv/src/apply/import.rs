@@ -1,26 +1,28 @@
-//! Applies `Import`, with which a restore or a migration from etcd loads leases, versions of keys,
-//! and users into a range (one shard).
+//! Applies `Import`, the command that loads leases, versions of keys, and users into a range (one
+//! shard). It serves restores from a backup, and *migrations*, which copy the data of an etcd
+//! cluster.
 //!
-//! The range must be *suspended*, which means that it rejects clients. Each import carries the
-//! *cursor* (an opaque progress marker) of the previous one in `after`, and is ignored unless that
-//! matches the range's cursor. Retries are therefore harmless.
+//! The data arrives in many imports, any of which may be retried. So the range stores a *cursor*,
+//! an opaque progress marker. For example, an import with `after: A, cursor: B` is applied only if
+//! the range's cursor is `A`, and sets it to `B`. Its retry finds `B`, and changes nothing. Both
+//! return `restore_status`: the cursor, the revision, and whether the range is suspended. Its
+//! argument `is_empty` matters only for the command that suspends a range, and is `false` here.
 //!
-//! Versions keep their original revisions, so they may be older than the range's revision. The
-//! engine requires only that the versions of each key arrive in ascending order. That is checked
-//! against the key's newest version, which may be a deletion. Replicas drop deletions below the
-//! compacted revision at different times. A version that might be older than such a deletion is
-//! therefore rejected without reading the key.
+//! Rules:
+//! * The range must be *suspended*, which means that it rejects clients. That flag and the cursor
+//!   are in `self.backup`.
+//! * Versions keep their original revisions, but those of each key must ascend. A range at revision
+//!   90 accepts key `a` at revision 40, unless `a` was written or deleted at 40 or later.
+//! * Replicas drop deletions below the compacted revision at different times, and could disagree on
+//!   that check. So a version below that revision is rejected without reading the key, unless the
+//!   range has never stored a deletion.
+//! * The lease of a version must exist, even if etcd has revoked it since. A migration can later
+//!   remove a lease without keys, which creates no revision.
+//! * A migration can also raise the revision and the compacted revision.
 //!
-//! A batch with such old versions invalidates the storage engine's cache of records, and becomes
-//! visible record by record. No client sees that, because the range is suspended.
-//!
-//! For a migration, an import can also raise the revision and the compacted revision, and remove a
-//! lease without keys, which makes no revision. The lease of a version must exist, even if etcd has
-//! revoked it since.
-//!
-//! `self.backup` is the range's state for backups and restores. `restore_status` returns the
-//! outcome of an import: the cursor, the revision, and whether the range is suspended. Its argument
-//! `is_empty` matters only for the command that suspends a range.
+//! A batch with versions below the range's revision invalidates the storage engine's cache of
+//! records, and becomes visible record by record. No client sees that, because the range is
+//! suspended.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +56,8 @@ impl Applier<'_> {
         if !self.backup.is_suspended {
             return Err(Refusal::NotSuspended.into());
         }
-        // A prepared transaction across ranges still holds locks here, and may write.
+        // A transaction across ranges is prepared here (its `part`), holds locks, and may still
+        // write. `gives_way: false` tells the caller to retry once it has finished.
         if let Some(part) = self.transactions.parts.iter().next() {
             return Err(Refusal::Claimed { by: part.attempt.id, gives_way: false }.into());
         }

@@ -82,8 +82,9 @@ impl Applier<'_> {
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
-        // From `DELETION_TIMES_APPLY_VERSION` on, the range records when keys were deleted
-        // (`dates_deletions`). History from before that has no such times, and is *undated*.
+        // From `DELETION_TIMES_APPLY_VERSION` on, the range records when keys were deleted, for
+        // `holdfast undelete` (`dates_deletions`). Earlier history has no such times: it is
+        // *undated*.
         self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
         // `defect!` is true only if a test enables a seeded bug, in which prepared transactions
@@ -93,7 +94,9 @@ impl Applier<'_> {
             // Some of their keys may now belong to another range.
             self.abort_parts()?;
         }
-        // `loose` counts the keys and locks that a split could separate from their lease.
+        // A key or lock must stay in the range of its lease. It is *loose* if its hash differs from
+        // the lease's, so that a split could separate them. Only a range that may split counts
+        // those, and counts them again when it gets that permission or a new span.
         if !config.may_split {
             self.work.loose = Loose::default();
         } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {

@@ -1,19 +1,21 @@
 //! Determines, before an operation runs, whether its keys belong to this range (one shard).
 //!
-//! Keys are hashed to *positions* on a ring, and a range owns one interval of positions, its
-//! *span*. Anything outside the span is *foreign*. If a key contains a `{tag}`, only the tag is
-//! hashed. An interval of keys without a common tag is *wide*: its keys can be in any range. The
-//! range's *epoch* starts at 1, and increases with each split.
+//! Keys are hashed to *positions* on a ring, and a range owns one interval of them, its *span*.
+//! Anything outside is *foreign*. If a key contains a `{tag}`, only the tag is hashed. So the
+//! interval from `{u1}a` to `{u1}z` has one position, whereas that from `a` to `z` is *wide*: its
+//! keys can be in any range. The range's *epoch* starts at 1, and increases with each split.
 //!
-//! Execution notices a foreign key only when it reaches that key. After a split, that is not
-//! enough. A retried write would get its stored result without being executed, and an interval
-//! within a foreign `{tag}` would appear empty.
+//! Execution notices a foreign key only when it reaches that key, which is not enough after a
+//! split. If `{u1}` has moved to the other half, a read of its interval would appear empty here,
+//! and a retried write would get its stored result without being executed.
 //!
-//! Before transactions could cross ranges, a split was not to change their results. So a keyspace
-//! that may split imitated eight fixed ranges, each with an *eighth* of the ring. Under that legacy
-//! rule, a transaction ignores reads of a `{tag}` outside the eighths of its single keys, which
-//! `KeyEighths` lists. `KeyEighths::default()` ignores no read. The *apply version* is the version
-//! of the state machine's rules that the range follows.
+//! One legacy rule applies until the range's *apply version* (the version of its state machine)
+//! allows transactions across ranges. Such a range imitates a keyspace of eight fixed ranges, each
+//! with an *eighth* of the ring, so that splits change no result. Take a transaction that puts `k`
+//! in eighth 2, and reads the interval of `{u1}` in eighth 5. A fixed range would run it and find
+//! no keys of `{u1}`, so that read is skipped here and does not count as foreign. `KeyEighths` is
+//! the set of eighths of a transaction's individual keys, here only 2. The empty default skips no
+//! read.
 
 use holdfast_model::{LeaseId, Span, position};
 
@@ -77,7 +79,7 @@ pub(super) struct PositionVisitor {
     /// Whether the operation has only intervals, and no single key. Each interval then counts at
     /// the position of its start, because the request was routed by that.
     pub lacks_keys: bool,
-    /// The first position that it has met.
+    /// The first position that was visited.
     pub first: Option<u64>,
     /// Whether a split could separate another position from that one.
     pub is_loose: bool,

@@ -11,14 +11,18 @@
 //!
 //! A stored result contains no values. Those are read again from the history of the keys.
 //!
-//! In a split, the new range (the *child*) inherits all sessions of the *parent*, so whichever half
+//! # Splits
+//!
+//! The new range of a split (the *child*) inherits all sessions of the *parent*, so whichever half
 //! has the keys recognizes a retry. But older clients number their writes separately for each
-//! range. Such a client could send the child both retries that it numbered for the parent and new
-//! writes that it numbered for the child. The watermark of one sequence would then discard results
-//! that the other still needs. To prevent that, a *young* child, in its first five minutes, makes
-//! the client choose a new client ID, unless the inherited session has become idle or was opened
-//! after the split. If two sequences do meet, a write below the watermark is refused, and never
-//! runs twice.
+//! range, and two such sequences must not share a session. For example, a client retries at the
+//! child its write 40 for the parent, with watermark 40. It also sends its first write for the
+//! child, number 1, which is now below the watermark. Such a write is refused, and never runs
+//! twice.
+//!
+//! To keep the sequences apart, a *young* child (in its first five minutes) makes a client that
+//! opens an inherited session choose a new client ID. The client can keep its ID if the session was
+//! opened after the split, or if it sends one request at a time and the session has become idle.
 
 use std::time::Duration;
 

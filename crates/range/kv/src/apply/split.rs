@@ -12,11 +12,14 @@
 //! Only metadata records change, and no key is copied. Both halves still store all keys, and each
 //! skips those of the other.
 //!
-//! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit),
-//! or if it could separate a key or lock from its lease. A key or lock that belongs to a lease is
-//! an *attachment*. It is *loose* if its hash and the lease's differ in their upper 32 bits, so
-//! that a split could fall between them. `Loose` counts such attachments for each eighth of the
-//! ring.
+//! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit).
+//!
+//! It is also refused if it could separate a key or lock (an *attachment*) from its lease, because
+//! both must stay in one range. An attachment is *loose* if its hash and the lease's differ in
+//! their upper 32 bits, so that a split could fall between them. `Loose` counts these for each
+//! eighth of the ring. A loose attachment within one eighth does not block a split between two
+//! eighths, only a split of that eighth itself. One that is in another eighth than its lease blocks
+//! every split.
 //!
 //! *Range time* is the replicated clock that log entries carry. The `Lineage` records the split
 //! that created a range (its `Birth`) and its own latest split.
@@ -128,8 +131,8 @@ impl Applier<'_> {
         let Some((lower, upper)) = config.span.halves() else {
             return refused(SplitObstacle::TooNarrow);
         };
-        // A single-range transaction has run whose keys this split could separate. It would fail if
-        // a client sent it again, so only a manual split may proceed.
+        // Before transactions could cross ranges, one has used keys that this split could separate.
+        // Its client may still rely on a single range, so only a manual split may proceed.
         if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
             return refused(SplitObstacle::LooseTransactions);
         }

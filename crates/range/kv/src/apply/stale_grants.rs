@@ -6,20 +6,19 @@
 //! semaphore.
 //!
 //! One rule covers all of them. Each *grant* (acquisition) has a number, its *generation*: the one
-//! stored with its lease, or its fencing token if it has no lease. A restore sends the command
-//! `Advance`, which raises the revision, and can declare all generations below the new revision
-//! stale without rewriting any record.
+//! stored with its lease, or its fencing token if it has no lease. The range stores one threshold,
+//! `self.backup.stale_below`, and all lower generations are stale. For example, A's lock has the
+//! token 70. The restore raises the range's revision to 1,000, and the threshold with it. That
+//! makes A's grant stale without rewriting any record, while later grants are valid.
 //!
 //! A stale grant cannot be renewed, and writes that are conditional on it are refused. It is not
 //! revoked, because that would admit the next holder before the current one knows, and would delete
 //! restored keys early. It expires in the ordinary way.
 //!
-//! Leases that are known to be unchanged may continue. `DigestLeases` returns a hash of each lease,
-//! for comparison with its copy in another keyspace, and `ConfirmLeases` makes the matching ones
-//! renewable again.
-//!
-//! `self.backup` is the range's state for backups and restores, including the lowest generation
-//! that is not stale. A lease's *attachments* are the keys and locks that expire with it.
+//! If the restored keyspace replaces a live one, a lease that is the same in both may continue.
+//! `DigestLeases` returns a hash of each lease's *attachments*, the keys and locks that expire with
+//! it. The restore compares these hashes between the two keyspaces, and lists the leases that may
+//! continue in `ConfirmLeases`, which raises their generation to the threshold.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;

@@ -136,9 +136,10 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
-        // Until an upgrade allows transactions across ranges, each is *confined* to one range. The
-        // hash ring has eight equal arcs (*eighths*). If the range may split, its scans see only
-        // the eighths that contain its single keys, so that no split changes the result.
+        // Until an upgrade allows transactions across ranges, each is *confined* to one range. A
+        // range that may split then imitates a keyspace of eight fixed ranges, so that no split
+        // changes the result. For example, `put a, scan {t}` scans nothing unless `a` and `t` hash
+        // to the same eighth of the ring.
         let rules = self.rules(txn, !self.allows_cross_range());
         let mut live = LiveState::new(self);
         let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;

@@ -5,14 +5,19 @@
 //! "role/" ‖ name   AuthRoleRecord
 //! "user/" ‖ name   AuthUserRecord
 //! "~settings"      SavedSettings: absent if the keyspace never had users or roles
-//! ``` `‖` is concatenation. Contents are protobuf messages, encoded as in the storage engine. The
-//! settings sort last, because authentication can be enabled only once the user `root` exists. The
-//! key that signs tokens is never saved. The *revision* here counts the changes of users and roles.
-//! A user's login tokens are valid only from the revision `tokens_from` on.
+//! ```
 //!
-//! An `AuthStore` holds the users and roles of one etcd keyspace. It is *fresh* if it was never
-//! changed. A `Refusal` is an error for the client. The `"meta"` passed to `decode_record` only
-//! names a column family in its error.
+//! `‖` is concatenation. Contents are protobuf messages, encoded as in the storage engine. The
+//! settings sort last, because authentication can be enabled only once the user `root` exists. The
+//! key that signs tokens is never saved.
+//!
+//! An `AuthStore` holds the users and roles of one etcd keyspace. Its *revision* counts their
+//! changes, and it is *fresh* if there was none. Login tokens carry the revision at which they were
+//! issued: a user whose password changed at revision 9 has `tokens_from` 9, which revokes older
+//! ones.
+//!
+//! A `Refusal` is an error for the client. The `"meta"` passed to `decode_record` only names a
+//! column family in its error.
 
 use std::collections::BTreeSet;
 

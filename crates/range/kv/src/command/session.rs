@@ -1,16 +1,18 @@
-//! The log commands that open, keep alive and close a client *session*, the state with which a
-//! range (one shard) recognizes retried writes.
+//! The log commands that open, keep alive and close a client *session*.
 //!
-//! These commands carry the client's ID themselves, and do not run in a session.
+//! A client numbers its writes. A range (one shard) stores their results in the client's session,
+//! so that a retry gets the stored result and is not executed twice. The commands here carry the
+//! client's ID themselves, and do not run in a session.
 //!
-//! When a range splits, the new range (the *child*) inherits the sessions of its *parent*. For its
-//! first five minutes the child is *young*, and normally refuses to open an inherited session
-//! again. The reason is that older clients number their writes separately for each range, so the
-//! child would get two sequences of numbers in one session. `parent` and `takes_over` in
-//! `SessionOpen` request the exceptions.
+//! When range 7 (the *parent*) splits, the new range 12 (the *child*) inherits its sessions, so
+//! that it recognizes retries. But older clients number their writes separately for each range.
+//! Such a client could send range 12 both a retry with number 90, counted for range 7, and a new
+//! write with number 1, which one session cannot tell apart from an old one. So for its first five
+//! minutes the child is *young*, and refuses to open a session that it has inherited. The client
+//! then chooses a new ID. `parent` and `takes_over` in `SessionOpen` request two exceptions.
 //!
-//! `WrongSpan` is the refusal for a request that has reached the wrong range. *Range time* is the
-//! replicated clock that log entries carry.
+//! `WrongSpan` normally means that a request has reached the wrong range, and is used here because
+//! clients retry it. *Range time* is the replicated clock that log entries carry.
 
 use std::time::Duration;
 

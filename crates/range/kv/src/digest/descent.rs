@@ -1,17 +1,22 @@
-//! Searches the Merkle trees of several replicas for the records in which they differ.
+//! Searches the Merkle trees of several replicas for the records in which they differ, without
+//! transferring all their keys.
 //!
-//! The search starts at the *parts*, the top-level subtrees. In each round, all replicas compute
-//! the hashes of one [`Level`], and the search follows the subtrees that differ. That continues
-//! until none of them has more than one record on any replica. Only the last round requests keys,
-//! and so only those of records that differ.
+//! Each record is a leaf with a 64-bit *path*. The first 8 bits are the number of its *part* (a
+//! top-level subtree, such as all leases), and the other 56 are a hash of its key. A subtree
+//! consists of the records whose paths share a *prefix*. In each round, all replicas hash the
+//! subtrees of one [`Level`], and the search follows those that differ. A level has the children of
+//! some prefixes of `depth_bits` bits. The prefixes of the children are `step_bits` longer.
 //!
-//! At most [`DIFFERENCES_MAX`] subtrees are followed. So a round descends by at least 9 of the 56
-//! bits below a part, and there are at most eight rounds, including the last one.
+//! For example, one record differs, in part 3:
+//! 1. The replicas hash the 65,536 subtrees of part 3 (`depth_bits` 8, `step_bits` 16). One
+//!    differs.
+//! 2. If it has several records on any replica, they hash its subtrees (`depth_bits` 24), and so
+//!    on.
+//! 3. Once it has at most one, a level with `step_bits` 0 requests that record's key. Only this
+//!    last round transfers keys.
 //!
-//! Each record has a 64-bit *path* in the tree, which begins with the number of its part. A subtree
-//! is identified by a *prefix* of `depth_bits` bits. A `Level` requests the children of some
-//! subtrees, whose prefixes are `step_bits` longer. With 0 it requests the subtrees themselves,
-//! with their keys.
+//! A level has at most 65,536 subtrees, and at most [`DIFFERENCES_MAX`] (100) are followed. So a
+//! round descends by at least 9 of the 56 bits, and there are at most eight, including the last.
 
 use std::collections::BTreeSet;
 

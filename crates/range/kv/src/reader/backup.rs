@@ -1,10 +1,16 @@
 //! Reads a range (one shard) for a backup, in pages of key versions, leases or users.
 //!
 //! A full backup reads the newest version of each key at one revision. An incremental backup reads
-//! all versions between two revisions. A *kept mark* is a revision whose history the range retains
-//! for backups, even below the compacted revision. A *suspended* range rejects clients, for example
-//! while a restore fills it, or after a restored keyspace has taken the name of its keyspace. The
-//! *span* is the interval of key hashes that a range owns.
+//! all versions between two revisions. For example, a key was written at revisions 3, 6 and 9. A
+//! full backup at revision 7 gets version 6. The next incremental one, with `since` 7 and `upto`
+//! 10, gets version 9.
+//!
+//! Compaction must not remove those versions between the two backups. So a backup leaves a *kept
+//! mark* at its revision: the range retains the history from there on for backups, even after it is
+//! compacted for clients.
+//!
+//! A range can also be read while it is *suspended*, that is, rejects clients: for example while a
+//! restore loads data into it. A *span* is an interval of key hashes, and each range owns one.
 //!
 //! A page's cursor is a logical position, so it is valid at every replica:
 //! ```text

@@ -1,16 +1,20 @@
 //! Proposes commands that may conflict with *claims*, the key locks of transactions across ranges.
 //!
-//! Such a transaction uses two-phase commit, and an *attempt* is one run of that protocol.
-//! `Prepare` stores a *part*, the transaction's share of this range (shard), with its claims.
-//! `Decide` commits the attempt, and `Finish` applies or discards a part.
+//! The state machine cannot wait for a lock, because it must apply the following entries. It only
+//! refuses a write to a claimed key. So the leader makes such a write wait outside the log.
 //!
-//! An ordinary write waits outside the log until the *holder*, the attempt that has the claim,
-//! finishes. `Prepare` and `Decide` follow wait-die: an older attempt waits, and a younger one
-//! *gives way*, which aborts it.
+//! An *attempt* is one run of two-phase commit, and has three *steps*. `Prepare` stores a *part*
+//! (the transaction's work in this range, or shard), claims its keys, and returns a *vote*.
+//! `Decide` commits the attempt. `Finish` applies or discards the part, and releases the claims.
 //!
-//! A command is a batch of *items* (single operations). A `Waiter` is one request's place in the
-//! FIFO queue of a claim, and `in_order` keeps that order while the request joins its next queue. A
-//! *vote* is the outcome of a `Prepare`, and a *step* is any of the three commands.
+//! For example, attempt A has claimed the key `k`, and so is its *holder*:
+//! * `put k` waits for A's `Finish`. In a command of several *items* (single operations), only
+//!   those without a final outcome are proposed again.
+//! * A `Prepare` or `Decide` on `k` follows wait-die, which prevents deadlocks. It waits if its
+//!   attempt is older than A. Otherwise it *gives way*, which aborts its attempt.
+//!
+//! A `Waiter` is one request's place in the FIFO queue of a claim. Its `in_order` keeps that order
+//! while the request joins its next queue.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,17 +1,20 @@
-//! Pauses transactions across ranges, so that a consistent cut or a split finds none unfinished.
+//! Pauses transactions across ranges (shards), so that a backup or a split finds none unfinished.
 //!
-//! They use two-phase commit, and an *attempt* is one run of it. `Prepare` locks the keys in one
-//! range (shard), `Decide` stores the commit *decision*, and `Finish` applies it in a prepared
-//! range. A *hold* is a period in which one of these commands is not proposed.
+//! Such a transaction uses two-phase commit, and an *attempt* is one run of that, with its own ID.
+//! For example, it moves money from `alice` in range 1 to `bob` in range 2:
+//! 1. `Prepare`: range 2 locks `bob`, and stores the pending write as a *part*.
+//! 2. `Decide`: range 1 writes `alice`, and stores the *decision* that the attempt has committed.
+//! 3. `Finish`: range 2 writes `bob`, and deletes its part.
 //!
-//! * A *cut* (the consistent point of a backup) holds back `Decide`s, which commit transactions,
-//!   and waits until the committed ones have finished in all their ranges.
-//! * A split rejects `Prepare`s, and waits until the range stores no *part* (prepared share) of a
-//!   transaction.
+//! A *hold* is a period in which a leader does not propose one of these commands. There are two:
+//! * A *cut*, the point in time that a backup reads, must not fall between steps 2 and 3, where
+//!   only `alice` has changed. So it holds back new `Decide`s, and waits until the stored decisions
+//!   are finished in all their ranges. This is called *draining*.
+//! * A split must not divide a range that has a part. So it rejects new `Prepare`s, and waits until
+//!   the existing parts are gone.
 //!
-//! `Contention` tracks the requests of a replica that compete for keys. Its `State` lists the
-//! *activities* in progress, each until its `Ticket` is dropped: commands in flight, and holds.
-//! `Activity::Drain` is the hold of a cut.
+//! `Contention` is the replica's in-memory list of these holds and of the commands in flight. Each
+//! is an `Activity`, and stays listed until its `Ticket` is dropped.
 
 use std::time::Duration;
 

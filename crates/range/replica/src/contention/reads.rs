@@ -1,9 +1,15 @@
 //! Makes linearizable reads wait for transactions across ranges that may have changed their keys.
 //!
-//! Such a transaction uses two-phase commit, and takes effect when its *home*, the range (shard)
-//! that coordinates it, commits the decision. Every other range has a *part*, which `Prepare` has
-//! stored, and applies that part's writes only at `Finish`. In between, the keys on which the part
-//! has exclusive *claims* (locks) have outdated values.
+//! Such a transaction uses two-phase commit. `Prepare` stores its writes for this range (shard) as
+//! a *part*, which locks their keys with *claims*. The transaction takes effect when the range that
+//! coordinates it commits the decision, but this range applies the writes only later, at `Finish`.
+//!
+//! For example, a transaction sets `a` in range 1 and `b` in range 2. Range 1 commits, and a client
+//! reads the new `a`. If it now reads `b` before range 2 has applied `Finish`, it would get the old
+//! value. So that read waits until the claim on `b` is gone.
+//!
+//! New transactions could claim `b` again and again, and starve the read. So after two waits the
+//! read is *queued*: it must run at the leader, where it has priority over conflicting `Prepare`s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,6 +112,7 @@ impl Replica {
                 // Enters the holder's wait queue, with a payload of 0 bytes. If `is_queued`,
                 // `Prepare`s that conflict with `claims` are rejected in favour of this read.
                 waiter.join(holder, 0, is_queued.then(|| (claims.clone(), None)))?;
+                // `wait` returns true at the head of the queue, and false after a timeout.
                 while !waiter.wait().await? {}
             }
             rounds += 1;

@@ -1,15 +1,21 @@
 //! Tracks range time across changes of leader, and starts the clock of a new leader.
 //!
 //! *Range time* is the replicated clock by which the data of a range (shard) expires. The leader
-//! *stamps* each entry with it, and sends it in every message. The *agreed wall time* is the median
-//! of the nodes' wall clocks. The *lag* is how far range time is behind it, and every entry records
-//! that too.
+//! *stamps* each entry with it, and sends it in every message. A new leader must not start ahead of
+//! the old one's clock, or keys would expire early. So it does not use its own wall clock:
 //!
-//! A new leader continues from the last time that it received. If its process was stalled, its
-//! estimate may be ahead of the old leader's clock, so it accepts an earlier time that a voter
-//! reports. If it knows no time, it starts from its last entry and adds the downtime: the agreed
-//! wall time now, minus that entry's stamp and lag. So while the range holds anything that can
-//! expire, an idle leader writes an entry within five seconds if the lag has grown.
+//! * It normally continues from the last time that it received. If its process was stalled, its
+//!   estimate may be ahead of the old clock, so it accepts an earlier time that a voter reports.
+//! * If it knows no time, as after a restart of all nodes, it adds the downtime to the stamp of its
+//!   last entry. It measures that by the *agreed wall time*, the median of the nodes' wall clocks.
+//!   Each entry records its *lag*: how far range time was behind the agreed wall time.
+//!
+//! For example, the last entry has the stamp 100 s and a lag of 2 s, so it was written at wall time
+//! 102 s. If the wall time is now 162 s, the downtime was 60 s, and the clock starts at 160 s.
+//!
+//! Any lag that has built up since that entry would be mistaken for downtime. So while the range
+//! holds anything that can expire, an idle leader writes an entry within five seconds if the lag
+//! has grown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -2,24 +2,29 @@
 //! the time for which followers promise to elect no other leader, and a *replication session* is
 //! the stream of appends from a leader to one follower.
 //!
-//! The version of openraft is pinned, because this crate compensates for these details. Each has a
-//! test in `tests/long`.
-//! * It has separate switches for the heartbeat and election timers, so `timers.rs` owns both.
-//! * It counts a lease from the time at which a heartbeat was due. One that became due during a
-//!   slow round trip is therefore replaced with a new one.
-//! * It sends each member one heartbeat at a time. A read does not wait for the response to an
-//!   earlier one, unless the lease would expire without that response.
-//! * It responds to a heartbeat without waiting for earlier entries. A follower whose disk hangs
-//!   rejects heartbeats, so that it keeps no leader in office.
-//! * Its election timeout runs while votes are synced, so `votes.rs` holds back pre-votes.
-//! * It saves a vote again once its candidate has won, and sends nothing meanwhile. That record is
-//!   not awaited.
-//! * It reads a thousand committed entries ahead of apply, so a follower accepts no entries while
-//!   16 MiB are waiting to be applied.
-//! * It reads a replication session to the end after closing it, so the session is terminated when
-//!   its leader steps down or its member is removed.
-//! * It skips the joint membership if the old and new quorums intersect. This crate always uses
-//!   one.
+//! The version of openraft is pinned, because this crate compensates for the following details of
+//! its behavior. Each has a test in `tests/long`.
+//! * openraft has separate switches for the heartbeat and election timers, so `timers.rs` owns
+//!   both.
+//! * openraft counts a lease from the time at which a heartbeat was due, not sent. A heartbeat that
+//!   waited behind a slow round trip would give a shortened lease, so this crate replaces it with a
+//!   new one.
+//! * openraft sends each member one heartbeat at a time, so the heartbeat that confirms the leader
+//!   for a read would queue behind an earlier one. Here it does not wait for that response, unless
+//!   the lease would expire without it.
+//! * openraft responds to a heartbeat without waiting for earlier entries to reach the disk. A
+//!   follower whose disk hangs would thus support a leader that cannot commit, so here it rejects
+//!   heartbeats.
+//! * openraft's election timeout keeps running while votes are synced. On slow disks, a new
+//!   election would abort each one in progress, so `votes.rs` holds back pre-votes meanwhile.
+//! * openraft saves a vote a second time once its candidate has won, and sends nothing meanwhile.
+//!   That record promises nothing new, so this crate does not wait for its sync.
+//! * openraft reads a thousand committed entries ahead of apply. To bound their memory, a follower
+//!   accepts no entries while 16 MiB are waiting to be applied.
+//! * openraft reads a replication session to the end after closing it, so this crate terminates the
+//!   session when its leader steps down or its member is removed.
+//! * openraft skips the joint membership if the old and new quorums intersect. This crate always
+//!   uses one.
 
 pub(crate) mod acks;
 pub(crate) mod codec;

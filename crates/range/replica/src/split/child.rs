@@ -1,13 +1,21 @@
-//! The *child* of a split, the new range, from its creation to its first commit.
+//! Starts the new range of a split, from its creation to its first commit. A *range* is a shard
+//! with its own Raft group.
 //!
-//! The child is created empty on each node of its *parent*, the range that splits. It has no
-//! membership then, so it never campaigns, but it votes. It is later restarted with its *seed*: the
-//! parent's state just before the `Split` entry. The seed's log position is (term 0, leader 0,
-//! index of the `Split`), which precedes every entry of the child's own leaders.
+//! The new range (the *child*) gets its data locally from the range that splits (the *parent*),
+//! which avoids sending snapshots. For example, log entry 500 splits range 12 off range 7:
+//! 1. Beforehand, each node of range 7 creates an empty replica of range 12. It has no membership,
+//!    so it never campaigns, but it votes.
+//! 2. When a node's replica of range 7 reaches entry 500, the child there is restarted with that
+//!    replica's state after entry 499. This first state is its *seed*.
+//! 3. The child on the node of range 7's leader campaigns at once, and commits entry 501.
 //!
-//! A *range* is a shard with its own Raft group. The *journal* is the node's write-ahead log, and
-//! the *engine* stores the applied state. `network.tail` caches the last appended and committed log
-//! indexes, and `relatives` gives access to the node's other replicas.
+//! The seed's log position is (term 0, leader 0, index 500), which precedes every entry of the
+//! child's own leaders. A child that is still empty when its leader contacts it waits a while for
+//! its seed, before it accepts a snapshot instead.
+//!
+//! The *journal* is the node's write-ahead log, and the *engine* stores the applied state.
+//! `network.tail` caches the last appended and committed log indexes, and `relatives` gives access
+//! to the parent's replica on this node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -80,6 +88,7 @@ pub(crate) fn is_newborn(journal: &Journal, group: GroupId) -> bool {
 /// their seeds at about the same time, and openraft would pause after each failure to reach them.
 pub(crate) async fn lead_first(inner: Arc<Inner>) {
     let seed = *inner.progress.applied.borrow();
+    // A replica that may have promised a leader not to vote for another must not campaign yet.
     // `elect(true)` starts with a pre-vote, which avoids deposing a leader that was elected while
     // this node was seeding.
     if inner.may_have_granted_lease || inner.raft.trigger().elect(true).await.is_err() {

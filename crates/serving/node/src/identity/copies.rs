@@ -1,21 +1,24 @@
 //! Distinguishes the members of this cluster from clones, which run on copies of their data
 //! directories.
 //!
-//! A *start* is one run of a node's process. It has a sequence number (the *boot counter*) and a
-//! random *boot id*. Nodes record each other's starts as [`KnownNode`]s, and report their own as an
-//! [`Introduction`] in each handshake. A *witness* is a peer that knows a start of this node, and
-//! whose report can make this node stop as rolled back.
+//! A node stops if a peer remembers a newer run of it than its data directory has, because the
+//! directory was then *rolled back*. But a clone has all the IDs of its *original*, so each looks
+//! rolled back to the peers of the other. A cloned cluster must not stop the real one that way.
 //!
-//! A clone has all the IDs of its *original*, and each looks rolled back to the peers of the other.
-//! They differ only in their starts since the copy was made, and in the addresses of those starts.
-//! For example, node 2 is known at address A and introduces itself from address B. If another
-//! process still responds as node 2 at A, then the one at B is a clone. Otherwise node 2 has moved.
+//! A *start* is one run of a node's process, with a sequence number (the *boot counter*), a random
+//! *boot id* and an address. In each handshake, a node sends its own start (an [`Introduction`])
+//! and the starts that it knows of others ([`KnownNode`]s, called `heard` here). `check` fails if a
+//! start contradicts a known one. `Record` is this node's stored copy of both kinds.
 //!
-//! A node is *rolled back* if its data directory is older than its peers remember. `check` compares
-//! a reported start with the record of a known one, and fails if they contradict each other.
-//! `Record` is this node's stored identity, with its own starts and those that it knows of other
-//! nodes. A start is *elsewhere* if its address differs from a given one. A peer is a *stranger* if
-//! it is unknown, or known at another address.
+//! Two examples, in which the cluster knows node 2 at address A:
+//! * Node 2 introduces itself from address B. If another process still responds as node 2 at A, the
+//!   one at B is a clone. Otherwise node 2 has moved.
+//! * Node 2 is in its start 5, and a peer reports a start 6 of it. That is an *objection*, and
+//!   normally stops node 2. But if start 6 ran at B, and node 2 does not know the peer at the
+//!   peer's address (it is a *stranger*), the peer has met a clone. Node 2 ignores that peer.
+//!
+//! A node also ignores the objection of a peer that looks rolled back itself. A peer whose
+//! objections count is a *witness*.
 //!
 //! Invariants:
 //! * Nothing here admits a peer. If a node distrusts a witness, it exchanges nothing with it.
@@ -101,8 +104,8 @@ impl Identity {
         let Some(objection) = own.and_then(|own| latest.check(own).err()) else {
             return checked.map(|()| None);
         };
-        // The peer objects to this node. That does not count if the peer fails its own check, or if
-        // it is unknown at its address and has met a clone of this node.
+        // The objection does not count if the peer looks rolled back itself, or if it is a stranger
+        // that knows a start which this node never made, at another address.
         let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
         let is_own = |boot_id: u64| record.starts.iter().any(|start| start.boot_id == boot_id);
         let has_met_copy =

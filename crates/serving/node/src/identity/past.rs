@@ -1,12 +1,20 @@
 //! Detects a rolled-back node by comparing the starts that it reports with a stored record of it.
 //!
-//! A *start* is one run of a node's process. It has a boot counter, a random boot id, and the
-//! position at which the journal (the write-ahead log) ended when it began. A *line* is a sequence
-//! of starts whose journal positions are comparable. A new line begins when corruption has
-//! truncated the journal. The *store id* is a random number that identifies a data directory.
+//! A node whose data directory was replaced by an older copy has forgotten votes and log entries,
+//! and must not take part in Raft. It cannot see that itself, so its peers remember its *starts*,
+//! the runs of its process. A start has a boot counter, a random boot id, and the position at which
+//! the journal (the write-ahead log) ended when it began.
 //!
-//! An [`Introduction`] is a node's own report of its start. A [`KnownNode`] is another node's
-//! record of it.
+//! An [`Introduction`] is a node's own report of its latest starts, and a [`KnownNode`] is a peer's
+//! record of one. Suppose that a peer knows start 5 of a node, during which the journal reached
+//! position 900. The node is refused if it reports:
+//! * another *store id*, the random ID of its data directory (`Wiped`);
+//! * a boot counter of 4, or of 5 with another boot id (`RolledBack`);
+//! * a later start, but a history without that start 5 (`Forgot`);
+//! * a start 6 that began at position 700 (`Behind`).
+//!
+//! Corruption can truncate the journal too. The node then begins a new *line*: a sequence of starts
+//! whose journal positions can be compared with each other.
 //!
 //! Owns: the rules by which a start contradicts earlier ones.
 //! Must never know: files, locks, the caller.

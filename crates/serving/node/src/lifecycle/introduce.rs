@@ -1,15 +1,18 @@
 //! The checks with other nodes that must pass before a starting node serves requests.
 //!
-//! The node *introduces* itself: it sends each peer a handshake with its identity and the positions
-//! that its write-ahead log had reached at its recent starts. A peer refuses it if its data
-//! directory was wiped or rolled back, and the node then exits. A node whose address has changed
-//! also checks that it is not a clone of a node that still runs at the old address (the
-//! *original*), and that its peers can reach it at the new one.
+//! A node cannot tell by itself that its data directory was wiped, rolled back or copied. So it
+//! *introduces* itself: it sends each peer a handshake, which the peer compares with what it
+//! remembers. For example, a peer saw this node's write-ahead log reach position 900, but the node
+//! restarts at 850. The peer refuses it, and the node records that (`store_refusal`) and exits.
 //!
-//! The *map* is this node's cached copy of the cluster map, which lists the nodes and their
-//! addresses. The *seeds* are the peer addresses in its configuration. The *boot delay* is the time
-//! after a start during which its replicas do not vote. The *store id* identifies a data directory,
-//! so a clone has the same one. `store_refusal` records on disk that the node was refused.
+//! A node has *moved* if its address differs from that in its cached cluster map (`map`). It may
+//! then be a *clone*, which runs on a copy of the directory and so has the same *store id*. It
+//! checks:
+//! 1. Before it introduces itself, that the *original* is not still running at the old address.
+//! 2. Afterwards, that its peers can reach it at the new one.
+//!
+//! The *seeds* are the peer addresses in the configuration. The *boot delay* is the time after a
+//! start during which the node's replicas do not vote.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,10 +42,12 @@ impl Node {
         (has_moved && map.nodes.len() > 1).then(|| (own, known.clone()))
     }
 
-    /// Confirms the advertised address, unless the map has another one for this node. A node with a
-    /// confirmed address ignores the objections of unknown peers that have met it elsewhere, since
-    /// those have met a clone. A node that has moved must not ignore them: it may itself run on an
-    /// old copy, even if its map lists no peers.
+    /// Marks the advertised address as this node's true one, unless the map has another one.
+    ///
+    /// This protects an original from a cloned cluster. If an unknown peer refuses it because it
+    /// has seen this node's ID at another address, that peer has talked to a clone, and is ignored.
+    /// A node that has moved must obey such a refusal: it may itself run on an old copy, even if
+    /// its map lists no peers.
     pub(super) fn confirm_address_unless_moved(&self) {
         let map = self.map.load();
         let known = self.identity.membership().and_then(|(_, own)| map.nodes.get(&own));
@@ -66,8 +71,9 @@ impl Node {
                 return Err(StartError::Refused(self.store_refusal(copied.to_string()).await));
             }
             Some(found) if found.node == node => self.confirm_address(),
-            // No original responds. Asks the seeds first: once clones have met each other, they can
-            // no longer be mistaken for nodes that have moved.
+            // No original responds. The whole cluster may have been copied, so the seeds get to
+            // refuse this node first. Once clones have accepted each other, they can no longer be
+            // mistaken for nodes that have moved.
             _ => self.introduce_to_seeds().await,
         }
         Ok(())

@@ -1,6 +1,11 @@
 //! The second half of a node's start, after `prepare` has gathered its resources (`Prepared`). It
 //! builds the components, has the peers accept the node, and begins to serve clients.
 //!
+//! Two processes must never act as the same node. Suppose that the *cluster map* (the cached list
+//! of nodes) has node 2 at address A, and node 2 starts at address B. Either it has *moved*, or its
+//! data directory is a *clone* of one that is still in use. So it first checks that no original
+//! runs at A. Only then does it introduce itself to its peers, and check that they can reach B.
+//!
 //! The *registry* hosts the local replicas, the *gateway* routes client requests, and `system` has
 //! the cluster's control loops. *Reactors* are the threads that run replicas and connections. The
 //! `World` is the platform that the node runs on, real or simulated.
@@ -61,14 +66,13 @@ impl Node {
             Arc::new(self.system.clone()),
             Arc::new(self.gateway.clone()),
         );
-        // A node has *moved* if the cluster map has another address for it. Otherwise it ignores
-        // unknown peers that have met it at another address, because they have met a clone.
+        // A peer may object that it has seen this node at another address. If this node has not
+        // moved, that was a clone, so it ignores such objections from peers that it does not know.
         self.confirm_address_unless_moved();
         service.serve(peer, &self.tasks);
         // Frees the disk space of removed replicas in the background.
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
-        // A node that has moved must not be a clone of one that runs at the old address. The node
-        // then asks its peers to accept it and, if it has moved, checks that they can reach it.
+        // The three steps in the module's header. A node that has not moved only introduces itself.
         self.check_original().await?;
         self.introduce().await?;
         self.check_address().await?;

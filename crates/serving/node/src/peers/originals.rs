@@ -1,11 +1,14 @@
-//! Probes an address to detect a clone: a node that runs on a copy of another's data directory.
+//! Probes an address to detect a *clone*: a node that runs on a copy of another's data directory.
 //!
-//! A clone and a node that has moved send the same handshake. The difference is that a clone's
-//! *original* still responds at the previous address. Probes are anonymous, so the responder stores
-//! nothing and concludes nothing from them, whichever version it runs.
+//! For example, this node knows node 2 at 10.0.0.2, and a process at 10.0.0.9 claims to be node 2.
+//! Either node 2 has moved, or someone has started a copy of its disk. The handshake is the same in
+//! both cases, so this node probes 10.0.0.2. If the *original* still responds there, the newcomer
+//! is a clone. Probes are anonymous, so the responder stores nothing and concludes nothing from
+//! them, whichever version it runs.
 //!
-//! A *start* is one run of a node's process, and an [`Introduction`] is the identity that the node
-//! reports for it. [`Inner`] is the shared state of the [`Transport`].
+//! A *start* is one run of a node's process, and an `Introduction` is the identity that the node
+//! reports for it. Peers also pass on the starts of other nodes. An `UnverifiedStart` is a reported
+//! start that still needs the probe. `Inner` is the shared state of the `Transport` between nodes.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_model::{NodeId, StoreId};
@@ -65,8 +68,8 @@ impl Inner {
     /// Checks that `response` is not from another copy of the cluster.
     pub(super) fn check_responder(&self, response: &HandshakeResponse) -> Result<(), String> {
         let Some(responder) = self.responder(response) else { return Ok(()) };
-        // `check_witness` compares the starts of other nodes that the responder knows with this
-        // node's records; `Diverged` means that it belongs to a copy of the cluster.
+        // `check_witness` compares what the responder remembers of this node with this node's own
+        // history. `Diverged` means that the responder belongs to a copy of the cluster.
         // `check_responder` checks that it is not a second process of a known node.
         match self.identity.check_witness(&responder, &response.known) {
             Err(error @ IdentityError::Diverged { .. }) => Err(error.to_string()),

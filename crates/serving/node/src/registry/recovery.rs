@@ -9,20 +9,21 @@
 //! For example, a range had replicas on nodes 1, 2 and 3, and nodes 2 and 3 are lost. Node 1 holds
 //! its replica and then forces it. The replica elects itself, and the cluster adds new followers.
 //!
-//! The forced entries include `Configure` commands that set the survivor's *span* (its arc of the
-//! hash ring) and *epoch* (which each split raises). The survivor's log may contain unapplied
-//! splits that the recovery did not know when it made its plan. The commands must not take back a
-//! half that such a split has given away. So the first command has the epoch that the range would
-//! have reached by splitting down to the planned span, and a range that has split further rejects
-//! it. If the plan undoes a split, a second command raises the epoch above those of the children.
-//! It is conditional on the epoch of the first, and is rejected with it.
-//!
-//! An `Advance` command comes last. It raises the range's revision to a *floor*, so that revisions
-//! which clients have seen are not used again.
-//!
 //! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `Hosted` is a running
-//! one. The *plan* is the recovery's decision for each range, which arrives as a `ForcedRange` or
-//! an `EmptyRange`. A split gives the upper half of a span to a new range, its *child*.
+//! one. The recovery's *plan* for a range arrives as a `ForcedRange` or an `EmptyRange`.
+//!
+//! Forcing also appends commands. The last one, `Advance`, raises the range's revision to a
+//! *floor*, so that revisions which clients have seen are not used again. Before it, `Configure`
+//! sets the planned *span*, the range's interval of key hashes.
+//!
+//! A split gives the upper half of a span to a new range, its *child*, and raises the range's
+//! *epoch*. The survivor's log may contain unapplied splits that the plan does not know, and
+//! `Configure` must not take such a half back. For example, a survivor has applied epoch 1 with the
+//! hashes 0..100, and the plan gives it 0..50:
+//! * That takes one split, so `Configure` has epoch 2.
+//! * If the log has two splits, the range is at epoch 3 with 0..25 by then, and rejects it.
+//! * If the plan undoes a split, a second `Configure` raises the epoch above those of the children.
+//!   It requires epoch 2, so it is rejected together with the first.
 //!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and

@@ -1,15 +1,19 @@
 //! Imports exported users, roles and tenants into the `AuthRecord`, which holds all those of the
-//! cluster.
+//! cluster. A *tenant* is an etcd keyspace whose clients have their own CA.
 //!
-//! A *merge* adds them to the existing ones and reports conflicts. A *replacement* discards the
-//! existing ones. Without a mode, they are imported only into a cluster that has no users or
-//! tenants.
+//! The cluster may already use the same names, so the caller chooses a mode:
+//! * A *merge* adds to the existing ones, and reports what it skips as *conflicts*.
+//! * A *replacement* discards the existing ones.
+//! * Without a mode, they are imported only into a cluster that has no users or tenants.
 //!
-//! A *tenant* is an etcd keyspace with its own CA. Its *owner* is an identity that survives a
-//! change of that CA, and `has_owners` says whether the cluster version stores it. [`Drawn`] has
-//! that flag, the time, and a new random key for signing tokens. `portable` returns a user without
-//! `tokens_from`, the revision before which its tokens are invalid, because that has a meaning only
-//! within one cluster.
+//! For example, the export has the user anna with the role `ops`, and the cluster has an `ops` with
+//! other permissions. A merge keeps the cluster's role, reports it as a conflict, and adds anna
+//! without it.
+//!
+//! Tenants are matched by their `owner`, an ID made of the name and a hash of the first CA, which
+//! stays the same if the CA is rotated. `has_owners` is false while the cluster runs at a version
+//! that does not store that ID. [`Drawn`] has that flag, the time, and a new random key for signing
+//! tokens. Users are compared in their `portable` form, without the state of their tokens.
 //!
 //! Invariants:
 //! * A repeated import changes nothing. It has the same response, except that a replacement no

@@ -1,10 +1,13 @@
-//! Releases the marks of one *holder*, the name under which they were set, such as that of a backup
-//! schedule.
+//! Releases the marks of one *holder*, such as a backup schedule, in all ranges (shards).
 //!
-//! A *mark* is a revision from which on a range (shard) retains old versions for a backup. Each
-//! backup sets one in every range, at its *cut*: the consistent state that it copies. The release
-//! is tracked by span (arc of the hash ring), since ranges may split meanwhile. The ranges are
-//! listed in `Records`, a copy of the cluster's metadata in range 0.
+//! Each backup sets a *mark* in every range, at its *cut*: the consistent state that it copies. The
+//! range then retains all versions from that revision on, so that the next backup can be
+//! incremental. Releasing the mark lets the range compact them.
+//!
+//! Ranges may split during the release, so progress is tracked by *span*, an interval of key
+//! hashes. For example, `Records`, a copy of the cluster's metadata in range 0, lists range 7 with
+//! the hashes 0..100. Range 7 releases its marks, but responds that it owns only 0..50. A new range
+//! has inherited the marks of 50..100, and gets the request once range 0 lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

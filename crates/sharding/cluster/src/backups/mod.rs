@@ -1,14 +1,17 @@
-//! Backup schedules: their runners, their last successes, and the marks that they keep.
+//! Serves the requests about *backup schedules*, which are named series of backups.
 //!
-//! The cluster takes no backups itself. It records them in the system range (range 0), so that it
-//! can report a late one. The *runner* of a schedule is the client process that takes its backups.
-//! A process becomes the runner by *claiming* the schedule, and must keep renewing that claim. A
-//! *mark* is a revision whose data a range (shard) retains for a backup.
+//! The cluster takes no backups itself: a client process does, the schedule's *runner*. The cluster
+//! keeps two processes from running the same schedule, and records the backups so that it can
+//! report a late one.
 //!
-//! A schedule's *condition* is the status that its runner reports: the last failure, known damage
-//! of its backups, and the progress of on-demand backups. A backup's *cut* is the consistent state
-//! that it copies. `Records` is a decoded copy of range 0, and `Versioned` is one record with the
-//! revision of its last write.
+//! Example: a process *claims* the schedule `hourly`, which makes it the runner while it keeps
+//! renewing the claim. Each backup copies a *cut*, a consistent state of all ranges (shards). It
+//! leaves a *mark* in each range, which retains the later versions of keys for the next incremental
+//! backup. The runner then records its success. It also updates the schedule's *condition*: the
+//! last failure, known damage of its backups, and the progress of on-demand backups.
+//!
+//! The records are in the system range (range 0), the cluster's metadata. `Records` is a decoded
+//! copy of it, and `Versioned` is one record with the revision of its last write.
 //!
 //! Invariants:
 //! * A schedule has at most one runner. Its record is attached to a lease in range 0, so it expires
@@ -88,12 +91,13 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
-        // The *lineage* lists, for each recent recovery from a lost majority, the highest revision
-        // of range 0 that the recovery knew of.
+        // A recovery from a lost majority may lose writes. For each recent one, `lineage` has the
+        // highest revision of range 0 that it knew of. An earlier backup with a higher revision
+        // shows a client that the recovery has lost changes.
         let lineage = records.lineage.clone();
         let store = self.context.system_range.store()?;
-        // No backup of a deleted schedule is later than this time. So a client can tell such a
-        // backup from one whose record the cluster has lost.
+        // A backup that no schedule records may mean that the cluster was rolled back, or just that
+        // its schedule was deleted. No backup of a deleted schedule is later than this time.
         let deleted = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
             deleted_cut_wall_ms: deleted.map_or(0, |deleted| deleted.value),

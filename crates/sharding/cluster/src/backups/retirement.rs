@@ -1,13 +1,18 @@
-//! Chooses the idle backup schedules that are deleted ("forgotten") when another one is created.
+//! Chooses the unused backup schedules that are deleted ("forgotten") when another one is created.
 //!
-//! A job that backs up into a new directory on each run leaves one schedule behind per run. Without
-//! this cleanup, such a job would reach the limit of schedules.
+//! A *schedule* is the cluster's record of a series of backups. A cron job that backs up into a new
+//! directory every day creates one schedule per day, and would reach the limit of 32 in about a
+//! month without this cleanup.
 //!
-//! A *schedule* is a named series of backups, and its *runner* is the process that takes them. It
-//! is *idle* if it has no runner. With an `interval_ms` of 0, it expects no further backup. Its
-//! `owner` is the user who created it, or empty if that user may back up all keyspaces. Its *marks*
-//! are the revisions from which the shards retain history for its next incremental backup.
-//! `Records` is a copy of the cluster's metadata.
+//! Only an *idle* schedule is deleted: one for which no backup process (*runner*) is active. These
+//! also count:
+//! * `interval_ms` is the time after which its next backup is expected; 0 if none is.
+//! * Its *marks* keep the shards from compacting the history that its next incremental backup
+//!   needs. They expire `marks_kept_ms` after its last backup.
+//! * `owner` is the user who created it, or empty if that user may back up all keyspaces. Only such
+//!   a user can displace the schedules of others.
+//!
+//! `Records` is a copy of the cluster's metadata, which includes the schedules.
 
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::BackupScheduleRecord;

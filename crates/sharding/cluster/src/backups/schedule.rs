@@ -1,15 +1,18 @@
 //! The record of a backup schedule: how requests change it, and when its next backup is due or
 //! late.
 //!
-//! A *schedule* is a named series of backups. Its *runner*, the process that creates them, holds an
-//! expiring lock on it, the *claim*. The time of a backup is that of its *cut*, the consistent
-//! state that it copies. A *mark* makes a range retain its history from a cut on, so that the next
-//! backup can be incremental.
+//! A *schedule* is a named series of backups. A separate process, its *runner*, writes them to a
+//! *store* (a directory or bucket), and holds an expiring lock on the schedule, the *claim*. The
+//! cluster keeps the record, so it can report a late backup even if the runner has died.
 //!
-//! The schedule's *condition* is its detailed status: the last failure, known damage, and the
-//! numbered requests for an extra backup.
+//! The time of a backup is that of its *cut*, the consistent state that it copies. For example,
+//! with an interval of 10 minutes and a last cut at 12:00, the next backup is due at 12:10, and
+//! late after 12:20. A *mark* makes a range (shard) retain its history from a cut on, so that the
+//! next backup can be incremental.
 //!
-//! The *store* is the directory or bucket that holds the backups. A *range* is a shard.
+//! The record's *condition* has the last failure, known damage, and the requests for an extra
+//! backup, which are numbered. An operator's request raises `requested` to, say, 5. The runner
+//! reports `accepted` = 5 when it sees that, and `served` or `failed` = 5 after the backup.
 
 use std::time::Duration;
 

@@ -1,12 +1,18 @@
 //! Automatic bootstrap from `cluster.founders`, without `holdfast cluster init`.
 //!
-//! The founders are the initial nodes of the cluster. The seeds are the configured peers that an
-//! empty node probes for an existing cluster. The bootstrap *plan* fixes the cluster id, the node
-//! ids and the first ranges (shards). *Range 0* stores the cluster's metadata, and a node's cluster
-//! map has revision 0 until the node has read that range.
+//! The *founders* are the initial nodes of the cluster. All of them start *empty* (as members of no
+//! cluster) with the same list, and must create exactly one cluster. For `founders = [a, b, c]`:
 //!
-//! A node is *empty* until it is a member of a cluster. `Awaited` is the reason for waiting that
-//! it reports. A bootstrap is *stuck* if it cannot finish, so that the operator has to start over.
+//! 1. Each probes a, b, c and the *seeds*, other configured peers that may know an existing
+//!    cluster.
+//! 2. Once all respond and are empty, a stores a *plan*, which fixes the cluster id, the node ids
+//!    and the first ranges (shards). It then executes the plan, while b and c wait.
+//! 3. A node is done when it has read *range 0*, which stores the cluster's metadata. Until then,
+//!    its cluster map has revision 0, and its status shows why it waits (`Awaited`).
+//!
+//! A bootstrap is *incomplete* while all nodes respond, only some are members, and none has read
+//! range 0. That lasts if founders lose their disks during step 2. After 30 s it is reported as
+//! *stuck*: it cannot finish, and the operator has to start over.
 //!
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its

@@ -1,15 +1,20 @@
-//! The coordinator of consistent cuts, which runs on the leader of the system range (range 0).
+//! The coordinator of consistent cuts, which runs on the leader of range 0, the cluster's metadata.
 //!
-//! A *cut* is one revision of each range (shard), which together are the state at one instant.
-//! Backups and snapshot scans read at a cut.
+//! Backups and snapshot scans need the state of all ranges (shards) at one instant, but each range
+//! counts its own revisions. A *cut* is such a state, for example revision 40 of range 1 with
+//! revision 17 of range 2. To get one, the coordinator briefly pauses writes everywhere.
 //!
-//! The coordinator runs one attempt at a time, until one is *valid*: all its gates were closed at
-//! the same instant. An attempt closes a *gate* in every range, which holds back writes. Once all
-//! gates are closed, it opens them, and each range first commits a *mark* command, whose revision
-//! becomes that range's revision in the cut.
+//! An *attempt* sends three *steps* to the leaders of the ranges:
+//! 1. Prepare: each confirms its leadership, and *drains*: it delays new commit decisions of
+//!    cross-range transactions, and waits for the decided ones to finish.
+//! 2. Close: each holds back new writes at a barrier, its *gate*.
+//! 3. Open: once all gates are closed, each commits a *mark* command and resumes its writes. The
+//!    mark's revision is the range's revision in the cut.
 //!
-//! The *steps* of an attempt are the requests to the ranges' leaders that prepare, close and open
-//! the gates. `Context` gives access to this node's replicas and the cluster's metadata.
+//! A gate also opens by itself after a timeout, the *hold*. An attempt is *valid* only if all gates
+//! were closed at the same instant. Attempts run one at a time, until one is valid.
+//!
+//! `Context` gives access to this node's replicas and its copy of range 0.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

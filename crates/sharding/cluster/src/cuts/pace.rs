@@ -1,12 +1,19 @@
-//! The timers of a consistent cut, which adapt so that cuts also succeed in a slow cluster.
+//! The timeouts that limit how long a consistent cut pauses writes. They adapt, so that cuts also
+//! succeed in a slow cluster.
 //!
 //! A *cut* is one revision of each range (shard), which together are the state at one instant. To
-//! take one, a coordinator has the leader of each range hold back writes at a *gate*. A *valid* cut
-//! requires that all gates were closed at the same time. Two timers limit the pause, and each
-//! doubles if it proves too short:
-//! * The *hold* is the time after which a gate opens by itself, which fails the attempt.
-//! * The *drain* is the time for which the commit decisions of cross-range transactions are held
-//!   back, so that the cut has each transaction completely or not at all.
+//! take one, a coordinator has the leader of each range *close a gate*, that is, pause its writes.
+//! The cut is *valid* only if all gates were closed at the same time. A long timeout would stall
+//! clients if the coordinator fails, and a short one fails the attempt. There are two:
+//!
+//! * The *hold* is the time after which a gate opens by itself.
+//! * The *drain* is the time for which a leader delays the commits of cross-range transactions,
+//!   starting before its gate closes. Those that have already committed can then finish in all
+//!   their ranges, so that the cut does not have half of a transaction.
+//!
+//! Each doubles when it proves too short, and shrinks by 1/32 after a valid cut. For example, if
+//! closing all gates takes 100 ms, attempts with holds of 10, 20, 40 and 80 ms fail. The one with
+//! 160 ms succeeds, and the next cut starts with 155 ms.
 
 use std::time::Duration;
 

@@ -1,13 +1,19 @@
 //! One node's side of a consistent cut: executes the coordinator's steps on the ranges it leads.
 //!
-//! A *cut* is one revision of each range (shard), which together are the state at one instant. The
-//! coordinator is the leader of range 0, which stores the cluster's metadata. Its steps are:
+//! A *cut* is one revision of each range (shard), which together are the state at one instant.
+//! Asking each range for its revision is not enough: the cut could miss an order in range 1, and
+//! include the invoice that the client then writes to range 2. So all ranges briefly pause their
+//! writes at the same time.
 //!
-//! * *Prepare* drains each range: it holds back new commit decisions of cross-range transactions,
-//!   and waits for the decided transactions to finish.
-//! * *Close* queues a *mark* command behind a closed *gate*, so that all later commands wait.
-//! * *Open* commits the marks, and returns their revisions. A mark's revision is that of its range
-//!   in the cut, and the range can retain the data of that revision for a backup.
+//! The coordinator is the leader of range 0, which stores the cluster's metadata. Its steps are:
+//!
+//! 1. *Prepare* confirms each leader, and *drains* its range: it holds back new commit decisions of
+//!    cross-range transactions, and waits for the decided ones to finish. So the cut has no partial
+//!    transaction.
+//! 2. *Close* queues a *mark* command behind a closed *gate*, a barrier before the Raft log. All
+//!    later commands wait behind the mark.
+//! 3. *Open* follows once all gates are closed, and commits the marks. A mark's revision is that of
+//!    its range in the cut, and the range can retain the data of that revision for a backup.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

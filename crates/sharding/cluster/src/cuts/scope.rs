@@ -1,17 +1,24 @@
 //! The *scope* of a consistent cut: the keyspaces and ranges (shards) that it must cover, and the
 //! checks that it does.
 //!
-//! A *cut* is the state of all these ranges at one instant, for a backup or a snapshot scan. Range
-//! 0 stores the cluster's metadata, and always takes part. A range is *published* once range 0
-//! lists it. The *child* of a split, its new range, may already serve before that.
+//! A *cut* is the state of these ranges at one instant, for a backup or a snapshot scan. Ranges can
+//! split or lose their leaders while it is taken, so it could silently miss keys.
 //!
-//! Each range contributes a *mark*: a revision, with the *span* (arc of the hash ring) that the
-//! range owned at that revision. The marked spans must cover the ring of each keyspace exactly
-//! once. A range or keyspace is *suspended* while it rejects all clients.
+//! The scope is computed from `Records`, a copy of the cluster's metadata in range 0, which itself
+//! always takes part. Each range's leader then sends a *report* (`CutRange`) with its *mark*: its
+//! revision in the cut, and the *span* of key hashes that it owned at that revision.
 //!
-//! `Records` is a copy of range 0. A leader's *report* (`CutRange`) has its range's mark, and says
-//! whether the range is suspended. A keyspace is *replaced* when another one, usually restored from
-//! a backup, takes its name.
+//! For example, a keyspace has the hashes 0..100, all in range 7, which is planned to split. The
+//! scope has range 7 and its *child*, range 9, although range 0 does not list (*publish*) that yet.
+//! If range 7 reports 0..100, the cut is complete. If it reports 0..50, range 9 must report the
+//! rest.
+//!
+//! The rules:
+//! * Every published range has a leader.
+//! * The marked spans cover the hashes of each keyspace exactly once.
+//! * No range is *suspended* (rejects all clients) if its keyspace should be serving. A keyspace is
+//!   suspended during a restore, and once it is *replaced*: another one has taken its name.
+//! * With `all_available`, a request accepts that keyspaces which stay unavailable are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

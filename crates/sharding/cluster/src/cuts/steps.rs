@@ -1,9 +1,13 @@
 //! Sends the steps of one attempt at a consistent cut to the nodes, and collects their responses.
 //!
-//! A *cut* is one revision of each range (shard), which together are the state at one instant. Its
-//! *scope* is the set of ranges that it must cover. *Prepare* finds their leaders. *Close* has the
-//! leaders hold back writes at a barrier, the *gate*. *Open* has each commit a *mark* command,
-//! whose revision is the range's share of the cut, and resume the writes.
+//! A backup needs a *cut*: one revision of each range (shard), which together are the state at one
+//! instant. Asking each range in turn could miss an order in range 1, but include the later invoice
+//! in range 2. So all ranges of the cut, its *scope*, briefly pause their writes together:
+//!
+//! 1. *Prepare* finds the leaders of the ranges.
+//! 2. *Close* has each leader hold back new commands at a barrier, its *gate*.
+//! 3. *Open* follows once all gates are closed. Each range commits a *mark* command ahead of the
+//!    waiting writes. The mark's revision is the range's revision in the cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,14 +1,18 @@
 //! Computes the fault tolerance of the ranges (shards) that this node leads, and the tolerance that
-//! the cluster's machines would allow.
+//! the cluster's machines would allow. A range should be reported as lacking voters only if more
+//! voters are possible and would help.
 //!
-//! Terms:
-//! * The *margin* of a range is how many voters, and which zones, it can still lose without losing
-//!   its quorum. A range has *zone tolerance* if it survives the loss of any one zone.
-//! * A *zone* is a failure domain, such as a rack. A *machine* is a peer address, so a node and its
-//!   replacement at the same address count once.
-//! * `fitness.view()` is this node's view of all nodes' disks and connections.
-//! * A range is *unpublished* if a split has created it and the cluster map (the routing table)
-//!   does not list it yet.
+//! The *margin* of a range is how many voters, and which *zones* (failure domains, such as racks),
+//! it can lose without losing its quorum. It has *zone tolerance* if it survives the loss of any
+//! one zone. A *machine* is a peer address, so a node and its replacement at that address count
+//! once.
+//!
+//! For example, a keyspace requests five voters, and there are four machines, in the zones a, a, b
+//! and c. A range with voters in a, b and c has zone tolerance. A fourth voter would put half of
+//! the voters in a, whose loss would then stop the range. So the range counts as lacking no voter.
+//!
+//! `fitness` is this node's knowledge of all nodes' disks and connections. A range that a split has
+//! created is left out while it is *unpublished*: the cluster map does not list it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,9 +74,9 @@ impl Goals {
         self.factors.get(&keyspace.0).map_or(0, |factor| self.zones.len().min(*factor))
     }
 
-    /// Returns the same for a range with `present` voters. If it lacks exactly one voter, it stays
-    /// as it is whenever that voter would lower its margin: a second voter, or one that gives a
-    /// zone half of the voters.
+    /// Returns the target for a range that has `present` voters. It is that of `voters`, unless the
+    /// range is one short and the additional voter would do harm. A second voter does, because the
+    /// loss of either would stop the range. So does one that gives a zone half of the voters.
     fn voters_after(&self, keyspace: KeyspaceId, present: usize) -> usize {
         let wanted = self.voters(keyspace);
         let lacks_node = self.factors.get(&keyspace.0).is_some_and(|factor| *factor > wanted);

@@ -1,18 +1,22 @@
 //! Keeps a node unready until its replicas have caught up, so that it is safe to stop the next
 //! node.
 //!
-//! A rolling restart stops one node after another, each as soon as all are ready. So a node that
-//! has started must not be ready while any range still lacks the redundancy that its stop took
-//! away. Once no range does, the node has *settled*. The *margin* of a range is how many voters it
-//! can still lose.
+//! A rolling restart stops one node after another, each as soon as all are ready. Suppose that a
+//! range (shard) has voters on A, B and C, and A has just restarted, 10,000 entries behind. If B
+//! stopped now, the range could commit nothing until A had caught up. So A stays unready until no
+//! range lacks the redundancy that its stop took away. It has then *settled*.
 //!
-//! Later, a voter *lapses* if its log stalls, it is cut off from its range, or it is damaged. The
-//! node then waits in the same way, but only for that range.
+//! A settled node waits again if one of its voters *lapses*, but only for that range. A voter
+//! lapses in three cases:
+//! * No voter of this node can append to its log. `stall` returns the reason.
+//! * It is cut off: without the nodes that are *away* (unreachable for more than a moment), the
+//!   voters are no majority. `Margin` computes how many voters a range can still lose.
+//! * It is damaged, and so was taken out of service (*retired*).
 //!
-//! A *range* is a shard. `stall` returns the reason why no voter of this node can append to its
-//! log, if there is one. A *retired* replica is a damaged one, and a node is *away* if it has been
-//! unreachable for more than a moment. A *newcomer* is a node that has never been ready since it
-//! joined. The *map* is the cached list of ranges and their replicas, and *range 0* stores it.
+//! The node finds its ranges in the *map*, its cached list of ranges and their replicas. Range 0
+//! stores the original, and has to confirm that the copy is current. A *newcomer* is a node that
+//! has never been ready since it joined. It may be the replacement of a lost node, so it also waits
+//! until the replicas of unreachable nodes have been replaced.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds

@@ -1,13 +1,16 @@
-//! Reports operations that an operator has begun and that only another command finishes, such as an
-//! interrupted recovery or restore.
+//! Reports operations that an operator has begun and that only another command finishes.
 //!
-//! They leave ranges (shards) *suspended*, that is, rejecting all clients. A *recovery* rebuilds
-//! ranges that have lost their majority, and *fills* those that it has recreated with data from a
-//! backup. In a *replacement*, a restored keyspace takes the name of another. Range 0 stores the
-//! cluster's metadata.
+//! These operations *suspend* ranges (the shards of a keyspace), which then reject all clients. If
+//! the operator's command is interrupted, the ranges stay suspended, so the health report has to
+//! name the cause and the remedy:
+//! * A *recovery* from a lost majority recreates lost ranges, and *fills* them from a backup.
+//! * A *replacement* gives a keyspace's name to another one, its *successor*. For example, a
+//!   restored copy of `shop` becomes the new `shop`.
+//! * An *export* stops a keyspace so that etcd can take over its clients.
 //!
-//! A keyspace is a named collection of keys, divided into ranges. It is *in service* unless the
-//! cluster map marks it as suspended as a whole. `Hosted` is a replica on this node.
+//! A keyspace is *in service* unless the cluster's metadata marks all of it as suspended. That
+//! metadata is stored in range 0, and `map` and `system_range` are this node's copies of it.
+//! `Hosted` is a replica on this node.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
@@ -83,8 +86,8 @@ impl Health {
         let keyspace = map.keyspace_of_range(hosted.group.range).filter(|one| !one.suspended)?;
         let records = self.context.system_range.load();
         let record = &records.keyspaces.get(&keyspace.name)?.value;
-        // If a recovered keyspace replaces this one, this one is suspended until the other is
-        // filled.
+        // A recovery is checked first: it may also be filling this keyspace's successor, and this
+        // one stays suspended until then.
         Some(if self.awaits_fill() {
             Suspension::Recovery
         // It is taking another keyspace's name, or its successor is taking its own.

@@ -1,16 +1,16 @@
-//! Sends commands to all ranges (shards) of a keyspace, when it is created, or when another
-//! keyspace takes its name, as in a restore.
+//! Sends a command to all ranges (shards) of a keyspace, when the keyspace is created, or when
+//! another one takes its name, as in a restore.
 //!
-//! Terms:
-//! * *Suspend* makes a range reject all clients, and *resume* undoes that.
-//! * *Advance* raises its revision to a *floor*: a value derived from the wall time, above every
-//!   revision that clients may have seen under that name.
-//! * The *order* of a command is a fencing number, by which ranges ignore delayed commands. It is a
-//!   revision of range 0.
-//! * Range 0 stores the cluster's metadata, and `Records` is a copy of it. `SystemStore` is its
-//!   client, which also sends commands to other ranges.
-//! * `unfilled` lists the ranges that a disaster recovery has created empty, and has yet to
-//!   restore.
+//! There are three commands:
+//! * `Suspend` makes a range reject all clients.
+//! * `Advance` raises its revision to a minimum, the *floor*. The floor is derived from the wall
+//!   time, so that it exceeds every revision that clients may have seen under the keyspace's name.
+//! * `Resume` makes it serve clients again.
+//!
+//! Commands can be delayed, so each has a fencing token, its *order*. For example, a range that has
+//! executed a `Resume` of order 57 ignores a late `Suspend` of order 52. The order is a revision of
+//! range 0, which stores the cluster's metadata. `Records` is a copy of that metadata, and
+//! `SystemStore` is the client of range 0, which also sends commands to the other ranges.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;
@@ -40,7 +40,7 @@ pub(super) struct Summary {
     pub(super) revision: u64,
     /// Whether all are empty. Only a suspension examines this.
     pub(super) is_empty: bool,
-    /// The number of *parts*: prepared but unfinished shares of transactions across ranges.
+    /// The number of two-phase commits that are prepared but not finished, summed over the ranges.
     parts: u64,
 }
 
@@ -89,7 +89,8 @@ impl Commands<'_> {
         self.send(keyspace, advance.into(), None).await.map(drop)
     }
 
-    /// Sends `operation` to every range, which must then be `suspended` or not.
+    /// Sends `operation` to every range. `suspended` is the state that each must be in afterwards;
+    /// `None` accepts both.
     async fn send(
         &self,
         keyspace: &KeyspaceRecord,
@@ -98,6 +99,8 @@ impl Commands<'_> {
     ) -> Result<Summary, ApiError> {
         let mut commands = Vec::new();
         for range in ranges_of(self.records, keyspace)? {
+            // A `Resume` skips the `unfilled` ranges: a disaster recovery has created them empty,
+            // and their data is not restored yet.
             if suspended != Some(false) || !self.records.unfilled.contains(&range) {
                 commands.push(self.send_one(range, operation.clone(), suspended));
             }

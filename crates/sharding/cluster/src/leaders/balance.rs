@@ -1,16 +1,21 @@
-//! Balances leaders: each node transfers the leaderships that the [`LeaderRule`] assigns elsewhere.
+//! Spreads the Raft leaders of ranges (shards) over the nodes, without a central coordinator.
 //!
-//! All nodes compute the same *targets*, the desired leader of each range (shard). A target counts
-//! only after the nodes and the range's members have been stable for [`SETTLED`], so that all nodes
-//! have had time to reach the same result. A leader that an operator has placed by hand is
-//! *pinned*, and moves only if its node is being drained or has a fault.
+//! Every node computes the same *target*, the desired leader, for each range, and gives away the
+//! leaderships whose target is another node. For example, node 1 leads all 6 ranges after nodes 2
+//! and 3 have restarted. The `LeaderRule` assigns 2 to each node, so node 1 transfers 4, one in
+//! each *round* (call of `Balancer::balance`). It first waits until the nodes and the range's
+//! members have been stable for `SETTLED`, so that all nodes have had time to compute the same
+//! targets.
 //!
-//! An `Obstacle` is a reason why a node should rather not lead, such as a slow disk or an
-//! operator's preference. A node's *strain* is the set of its obstacles, by which the `Ranking`
-//! orders the nodes. A *round* is one call of [`Balancer::balance`]. `Hosted` is a replica on this
-//! node.
-//! `Records` is this node's copy of the cluster's metadata, and `fitness` is its knowledge of the
-//! disks and connections of all nodes.
+//! An `Obstacle` is a reason why a node should not lead: an operator's preference, a *drain* (its
+//! replicas are being moved away), or a fault such as a slow disk, in ascending severity. A node's
+//! *strain* is the set of its obstacles, and the `Ranking` compares nodes by it. A leader stays if:
+//! * its target has more strain;
+//! * `balance_leaders` is off, and it has no obstacle that the target lacks;
+//! * an operator has placed it by hand (*pinned* it), and no drain or fault forces it to move.
+//!
+//! `Hosted` is a replica on this node, and `Records` is this node's copy of the cluster's metadata.
+//! `fitness` is its knowledge of the disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,14 +1,18 @@
-//! The operator's influence on leader placement: the preferences of the cluster, and pins.
+//! Lets an operator influence which nodes lead the ranges (shards).
 //!
-//! *Preferences* name a zone for leaders, and nodes to avoid. They are a record of the system range
-//! (range 0). A *pin* keeps the *balancer*, which spreads leaders over the nodes, from undoing a
-//! manual transfer. Only a leader transfers its range, so the pin is kept in the leader's memory.
-//! It expires with the leader's term, or with the next change of the preferences.
+//! A background *balancer* spreads Raft leaders over the nodes, and would undo an operator's
+//! choices. There are two ways to prevent that:
+//! * *Preferences* name a zone for leaders, and nodes to avoid. They are stored in the *system
+//!   range* (range 0), which holds the cluster's metadata.
+//! * A *pin* protects one manual transfer. If the operator transfers range 7 to node 3, which wins
+//!   term 12, node 3 remembers that term and the current revision of the preferences. The balancer
+//!   leaves range 7 alone until either changes, unless node 3 is drained or has a fault. Only a
+//!   leader transfers its range, so the pin is kept in the leader's memory.
 //!
-//! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
-//! that transfers leaderships. `fitness` tracks the faults of all nodes' disks and connections, and
-//! its *ranking* orders the nodes by those and by the preferences. Range 0 stores the cluster's
-//! metadata.
+//! An `Obstacle` is a reason why a node should not lead. In ascending order, these are: outside the
+//! preferred zone, avoided, draining, and faults such as a full disk. `fitness.ranking()` knows the
+//! obstacles of all nodes. `Transfers` is the component that transfers leaderships, and `Hosted` is
+//! a replica on this node.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,13 @@
-//! A node that has not read range 0 yet does not mistake its cluster for one in an upgrade.
+//! Tests that a node acts on the cluster's real version, even if its own copy of it is outdated.
 //!
-//! Range 0 stores the cluster's metadata, including the *cluster version*, which enables features
-//! and is raised at the end of an upgrade. Each node keeps a *copy* of range 0, which may lag.
-//! `RangeZero` and `Files` are fakes of that range and of the node's files, and `System` is the
-//! node's control plane. `started` creates one whose background loops do not run. A `FoundRequest`
-//! asks an empty node to join the bootstrap of a cluster.
+//! The *cluster version* enables features, and is raised at the end of an upgrade. It is stored in
+//! range 0, the shard with the cluster's metadata, of which each node keeps a *copy*. That copy is
+//! empty at first and may lag. A node that trusted it would refuse a new feature, such as a quota,
+//! with "finish the upgrade first" although no upgrade is in progress.
+//!
+//! `RangeZero` is a fake range 0, and `Files` is a fake data directory that lists its writes.
+//! `started` creates a node's control plane (`System`) without running its background loops. A
+//! `FoundRequest` asks an empty node to become one of the first members of a new cluster.
 
 use std::sync::Arc;
 

@@ -1,12 +1,17 @@
-//! Destroys this node's replicas that were removed from their ranges.
+//! Destroys this node's replicas that were removed from their ranges (shards).
 //!
-//! After a replica's removal, its range's leader writes *evidence* to the replica's record in the
-//! system range (range 0): the log index of a membership without that replica.
+//! A removed replica may never receive the Raft entry that removes it, and destroying a replica
+//! that is still a member could lose data. So the node waits for *evidence*, which the range's
+//! leader writes to the replica's record in range 0, the shard with the cluster's metadata. The
+//! evidence is the log index of a membership without that replica.
 //!
-//! A *range* is a shard with its own Raft group, and a `GroupId` is a range ID with a replica ID.
-//! The `registry` holds this node's replicas, and `Records` is its cached copy of range 0. A
-//! *verdict* is `Keep`, `Destroy`, or `Alarm` if the evidence contradicts a newer membership. A
-//! replica with the verdict `Destroy` is *condemned*.
+//! For example, the record of replica 3 says that it was removed at index 43. The verdict is
+//! `Destroy`, and the replica is *condemned*: the node stores its ID as removed, deletes its data,
+//! and then deletes the record. Without evidence, the verdict is `Keep`. If the replica knows a
+//! committed membership after 43 that includes it, the verdict is `Alarm`, and it is kept too.
+//!
+//! The `registry` holds this node's replicas by `GroupId`, a range ID with a replica ID. `Records`
+//! is the node's cached copy of range 0.
 //!
 //! Invariants:
 //! * A replica is destroyed only on evidence that was read from range 0 itself. This node's cached

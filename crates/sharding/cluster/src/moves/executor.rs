@@ -1,13 +1,17 @@
 //! The executor of moves: adds and removes the replicas of the ranges (shards) that this node
 //! leads.
 //!
-//! A *move* is a planned change of a range's replicas. The planner stores it in the system range
-//! (range 0), which holds the cluster's metadata. [`holdfast_placement::step()`] compares it with
-//! the range's membership and chooses the next step, and this module executes that step on a
-//! [`LocalRange`]. The progress of a move is not stored: a step that fails is simply chosen again.
+//! A *move* is a planned change of a range's replicas, such as "add one on node 4, remove the one
+//! on node 1". The planner stores it in range 0, which holds the cluster's metadata. That move
+//! takes these steps: create an empty replica on node 4, add it as a learner, wait until it has
+//! caught up, change the voters, and record that the old replica may be destroyed.
 //!
-//! A range's *records* (`RangeRecords`) are its planned move, and the node and state of each of its
-//! replicas. The steps `Rest` (nothing to do) and `Wait` (blocked for now) change nothing.
+//! The progress of a move is not stored. [`holdfast_placement::step()`] chooses each step by
+//! comparing the range's Raft membership with its *records* in range 0 (`RangeRecords`): the move,
+//! and the node and state of each replica. So a step that fails is simply chosen again.
+//!
+//! This module executes the step on a [`LocalRange`], a range that is led here. The steps `Rest`
+//! (nothing to do) and `Wait` (blocked for now) change nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

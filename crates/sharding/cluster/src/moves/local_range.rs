@@ -1,19 +1,21 @@
-//! A range that this node leads, as the executor of moves sees it: its Raft group, the nodes that
-//! are to host new replicas, and its records in the system range (range 0).
+//! Executes the steps of a replica move for one range (shard) that this node leads.
 //!
-//! A write to range 0 is conditional on every record that it was derived from. What a leader
-//! remembers about its range ([`MoveMemory`]) is only a cache: the next leader asks the nodes
-//! again.
+//! A *move* adds and removes replicas of the range. It is planned in range 0, the shard that stores
+//! the cluster's metadata. A loop on the leader, the *executor*, runs it step by step. This module
+//! connects that loop to the Raft group, to the nodes of the new replicas, and to range 0.
 //!
-//! Terms:
-//! * A *range* is a shard. A *move* adds and removes its replicas, in *steps* such as adding a
-//!   learner. The *executor* is the loop that runs these steps.
-//! * The range's *records* (`RangeRecords`) are its planned move and one record for each replica.
-//!   Range 0 is the shard that stores the cluster's metadata. Variables called `copy` hold them as
-//!   of this node's cached copy of range 0.
-//! * Its *progress* (`ReplicaProgress`) is its leader and its last applied log index.
-//! * A `Reason` says why the move cannot take its next step yet, such as a node without disk space.
-//!   Reasons and failed steps are *reported* to the operator in the status of moves.
+//! For example, to move a replica from node 3 to node 4, the leader has node 4 create an empty
+//! replica, and adds that as a learner. Once it has caught up, the leader changes the voters. It
+//! then marks the old replica as removed in range 0, and deletes the move there. If node 4 lacks
+//! disk space, the move waits, and operators see that `Reason` in the status of moves.
+//!
+//! A range's *records* (`RangeRecords`) are its planned move, and for each replica its node and
+//! whether it was removed. A variable called `copy` has them from this node's cache of range 0,
+//! which may lag. So a write to range 0 is conditional on every record that it was derived from.
+//!
+//! [`MoveMemory`] is only a cache: the next leader asks the nodes again. It also lets a range with
+//! nothing to do *pause*, so that the executor skips it. The pause is shorter if the range makes
+//! *progress*, which means that its leader or its applied log index changes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};

@@ -1,18 +1,19 @@
-//! Counts the live data (current keys and values) of the replicas whose keyspaces have a quota.
+//! Measures the *live data* (current keys and values) of replicas, so that quotas can be enforced.
 //!
-//! A replica updates its count as it applies entries, but the initial count has to read all keys.
-//! Replicas are read one after another, at the read rate that also limits the comparison of
-//! replicas (`checks`). Long values are not read.
+//! A replica keeps this size up to date as it applies entries, but needs an initial value. For
+//! example, an operator sets a quota on a keyspace that already has a million keys. This background
+//! loop then scans each local replica (`Hosted`) of its *ranges* (shards), one after another. It
+//! skips long values, and reads at the rate that also limits consistency checks (`checks`). The two
+//! halves of a range that may split are counted separately, so that both know their size
+//! afterwards.
 //!
-//! A count keeps the files that it reads from being deleted. So it runs without pauses while disk
-//! space is scarce, and is abandoned once the node rejects writes that add data anyway.
+//! A scan keeps the files that it reads from being deleted, so it depends on the free disk space:
+//! * `Room::Unspecified`, enough: it pauses between steps.
+//! * `Room::Scarce`: it runs without pauses, to release the files soon.
+//! * `Room::None`, a full disk: it is abandoned, since writes that add data are rejected anyway.
 //!
-//! `Hosted` is a replica on this node of a *range* (shard). If the range may split, its halves are
-//! counted separately, so that both know their size afterwards. `Room` is the level of free disk
-//! space: `Unspecified` means enough, and `None` a full disk.
-//!
-//! `Trigger::Round` runs the loop's next step when the node's shared timer next wakes its control
-//! loops. `request_more` keeps that timer going on an idle node, for a retry.
+//! `Trigger::Round` runs the loop again when the node's shared timer next wakes its background
+//! loops. On an idle node that is rare, unless `request_more` asks for it.
 
 use std::sync::Arc;
 use std::time::Duration;

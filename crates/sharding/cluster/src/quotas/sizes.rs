@@ -1,12 +1,16 @@
-//! Adds up the size of a keyspace, counting every key once even during splits.
+//! Adds up the size of a keyspace for its quota, counting every key once even during splits.
 //!
-//! A *keyspace* is a named set of keys, sharded into *ranges*. A split halves a range. The cluster
-//! map (the list of ranges), this node's replicas and the reports of leaders learn of a split at
-//! different times. So sizes are kept by the *span* (arc of the hash ring) that was measured, not
-//! by range. The size of a span counts until both of its halves have a size, and they replace it
-//! together. A span that has no current measurement, as during an election, keeps its last size.
-//! `LiveData` is the number and bytes of the newest versions of keys, which count towards the
-//! quota.
+//! A *keyspace* is a named set of keys. It is sharded into *ranges*, each of which owns a *span* of
+//! key hashes, and a split halves a range. This node learns of a split at different times from its
+//! own replicas, the reports of other leaders, and the cluster's list of ranges. A sum by range
+//! could therefore miss a half, or count it twice. So sizes are kept by the span that was measured.
+//!
+//! For example, a span was measured with 100 keys, and splits. Its lower half then reports 48 keys,
+//! but the total stays 100. Once the upper half reports 53, the total is 101, and the size of the
+//! whole span is forgotten.
+//!
+//! A span that has no current measurement, as during an election, keeps its last size. A size
+//! (`LiveData`) is the number and bytes of the newest versions of keys.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +24,8 @@ use holdfast_wire::peer::v1::RangeSize;
 pub(super) struct Local {
     span: Span,
     size: LiveData,
-    /// Whether it leads or is a sound voter. Otherwise it may still lack most of the data, or its
-    /// range may have continued without it.
+    /// Whether it leads, or is a voter whose content is not known to differ from the others.
+    /// Otherwise it may still lack most of the data, or its range may have continued without it.
     is_whole: bool,
 }
 

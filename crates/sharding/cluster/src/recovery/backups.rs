@@ -1,28 +1,30 @@
-//! Decides whether a recovery keeps a range's *survivor* (its newest remaining replica) or restores
-//! the range from a backup that the caller offers.
+//! Decides whether a disaster recovery rebuilds a range (shard) from its *survivor*, the newest
+//! remaining replica, or from a backup that the operator supplies.
 //!
-//! A survivor's revision covers only the entries that it has applied. The rest of its log may have
-//! acknowledged writes, or the uncommitted ones of a deposed leader. Each backup is taken at a
-//! consistent *cut*, which leaves a *mark* entry in the log of each range. So the mark decides
-//! which is newer. A log with the mark has every write of the backup, and the survivor is kept. A
-//! log without it has no acknowledged write that the backup lacks, and the backup is preferred.
+//! The range has lost its majority, and the newer of the two should win. Revisions alone cannot
+//! tell: the survivor's covers only the entries that it has applied. The rest of its log may have
+//! acknowledged writes, or the uncommitted ones of a deposed leader. But every backup writes an
+//! entry with its ID (`cut_id`) into the log of each range, at the state that it copies (its
+//! *cut*).
 //!
-//! A recovery rebuilds the ranges (shards) that have lost their majority. It *forces* a range to
-//! continue from its survivor alone, or recreates it, for the caller to *fill* from a backup. Range
-//! 0 stores the cluster's metadata. `Surveys` has the nodes' reports on their replicas, and the
-//! offered backups. `Listed` is a keyspace with its ranges, and the `Inventory` lists all of those.
-//! `RangeRemains` are the remaining replicas of one range.
+//! For example, the backup has revision 500, and the survivor has applied only 480:
+//! * If the rest of its log has the backup's entry, it has every write of the backup. The range is
+//!   *forced*: it continues with the survivor as its only member (`Fate::Force`).
+//! * Otherwise it has no acknowledged write that the backup lacks. The range is recreated empty,
+//!   and the caller *fills* it from the backup.
 //!
-//! Terms:
-//! * `Records` is a decoded copy of range 0. That range is *rolled back* if this recovery forces
-//!   it, so it may have forgotten changes.
-//! * A range's `Fate` is `Force` if it is to continue from its survivor, which is *lossless* if its
-//!   log certainly has every acknowledged write.
-//! * A keyspace's `Source` is where the recovery has learned of it, such as a record of range 0 or
-//!   a backup. Its *owner* is the tenant (a group of etcd clients with their own CA) that it
-//!   belongs to. A *suspended* keyspace rejects all clients.
-//! * A *span* is an interval of key hashes. A `Sound` replica runs and is not known to be wrong,
-//!   and a `Retired` one is unusable.
+//! Range 0 stores the cluster's metadata, and `Records` is a copy of it. If it is forced
+//! (`is_rolled_back`), it may have forgotten changes, so newer users and keyspace settings are
+//! taken from the backup too.
+//!
+//! The inputs:
+//! * `Surveys` has the nodes' reports on their replicas, and the descriptions of the backups.
+//! * `RangeRemains` are the remaining replicas of one range. A `Sound` one runs and is not known to
+//!   be wrong, and a `Retired` one is unusable. A survivor is *lossless* if its log certainly has
+//!   every acknowledged write.
+//! * The `Inventory` has a `Listed` for each keyspace, with its ranges and their *spans* (intervals
+//!   of key hashes). Its `Source` is where the recovery has learned of it, such as range 0 or a
+//!   backup. A *suspended* keyspace rejects all clients.
 
 use std::collections::BTreeMap;
 
@@ -91,9 +93,11 @@ pub(super) fn newer_users(records: &Records, surveys: &Surveys) -> Option<Export
 }
 
 /// Replaces the settings in the record of a keyspace, which is at `revision`, with those of a newer
-/// backup if range 0 was rebuilt. It also records the owner, which older versions only inferred
-/// from the tenant of the same name. Tenants are stored with the users, which the recovery may
-/// replace.
+/// backup if range 0 was rebuilt.
+///
+/// Also records its *owner*, the tenant (a group of etcd clients with their own CA) that its data
+/// belongs to. Older versions only inferred that from the tenant of the same name. Tenants are
+/// stored with the users, which the recovery may replace.
 pub(super) fn fill_settings(
     records: &Records,
     surveys: &Surveys,
@@ -119,8 +123,9 @@ pub(super) fn fill_settings(
     }
 }
 
-/// Returns whether the caller will give the name of a keyspace to a newer one from a backup. The
-/// older one must not serve clients until then, since their writes would vanish with it.
+/// Returns whether a backup has a newer keyspace (one with a higher ID) of the same name, to which
+/// the caller will give that name. The older one must not serve clients until then, since their
+/// writes would vanish with it.
 pub(super) fn is_superseded(listed: &Listed, surveys: &Surveys, inventory: &Inventory) -> bool {
     let own = &listed.keyspace;
     // A recovery names a keyspace `NAME-ID` if its own name is taken.

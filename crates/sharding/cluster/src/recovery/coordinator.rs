@@ -9,9 +9,13 @@
 //! 3. *Discard* the other replicas, and *recreate* the ranges that have no survivor.
 //! 4. *Mend* (update) range 0 to match the result, and *release* the nodes from the fence.
 //!
-//! The *plan* lists the lost nodes, and what will happen to each affected range. A *decision* is a
-//! transaction that rewrites the cluster's own record in range 0. The coordinator stores no
-//! progress, so the same request to any node continues an interrupted recovery.
+//! For example, range 7 has voters on the nodes 1 to 5, of which 3, 4 and 5 are lost. The *plan*,
+//! which the operator must confirm, lists these three and says that node 1 has the survivor. Nodes
+//! 1 and 2 are fenced, node 1 forces the range, and node 2 discards its replica. The coordinator
+//! stores no progress, so the same request to any node continues an interrupted recovery.
+//!
+//! A *decision* is a write to range 0 that also rewrites the record `sys/cluster`, and succeeds
+//! only if that record is unchanged since it was read. Of two concurrent decisions, one thus fails.
 //!
 //! Invariants:
 //! * No step is taken while the plan may lose more than the one that the operator confirmed.

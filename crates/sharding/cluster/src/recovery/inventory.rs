@@ -1,18 +1,24 @@
-//! The keyspaces and ranges that the cluster should have after a recovery from a lost majority.
+//! Lists the keyspaces and ranges (shards) that the cluster should have after a recovery from a
+//! lost majority.
 //!
-//! A recovery may *force* the system range (range 0): rebuild it from one remaining replica, its
-//! *survivor*. Range 0 may then have lost the creation or the drop of a keyspace. So four sources
-//! are combined, in this order: its records, the newest cluster map from before it was forced, the
-//! descriptors of the remaining replicas, and the caller's backups. Keyspaces are matched by ID,
-//! since names can change. The ranges of a keyspace that has split follow from all sources
-//! (`splits.rs`).
+//! Range 0 normally has that list, in the cluster's metadata (`Records`). But the recovery may have
+//! to *force* range 0: rebuild it from one remaining replica, its *survivor*, which may lag. For
+//! example, the survivor knows keyspaces 1 to 4, while a remaining node already has replicas of
+//! keyspace 5. That keyspace must not be lost.
 //!
-//! `Surveys` has the remaining nodes' reports on their replicas and maps. In a split, a `Split` log
-//! entry gives half of a range's *span* (arc of the hash ring) to a new range, the *child*.
+//! So four sources are combined, in this order, by keyspace ID (names can change):
+//! 1. The records of range 0.
+//! 2. The newest *cluster map*, a node's cached list of keyspaces and ranges, from before the
+//!    force.
+//! 3. The *descriptors* of the remaining replicas: the settings that each was created with.
+//! 4. The caller's backups.
 //!
-//! A *range* is a shard. Range 0 stores the cluster's metadata (`Records`), and the *cluster map*
-//! is each node's cached list of keyspaces and ranges. A *descriptor* is the description of its
-//! range that a replica was created from. The *remains* of a range are its remaining replicas.
+//! `Surveys` has the remaining nodes' reports on their replicas and maps. The *remains* of a range
+//! are the replicas that they report.
+//!
+//! A split may have been interrupted too. It first creates an empty range, the *child*. A `Split`
+//! entry in the parent's log then gives the child half of the parent's *span* (interval of key
+//! hashes), with its data. `splits.rs` decides from all sources which splits have happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +68,8 @@ pub(super) struct Listed {
     /// The ranges with an empty child, which a `Split` entry in their logs may still fill with
     /// data.
     pub(super) splitting: BTreeSet<RangeId>,
-    /// The ranges whose survivor may have to drop a `Split`, because its child is corrupt.
+    /// The ranges whose child is corrupt, so that their survivor may have to discard the `Split`
+    /// entry. That may lose writes.
     pub(super) doubtful: BTreeSet<RangeId>,
 }
 
@@ -116,8 +123,8 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Adds the keyspaces whose IDs range 0 has not allocated. A keyspace with a lower ID and
-    /// without a record was dropped.
+    /// Adds the keyspaces whose creation range 0 has lost: their IDs are at or above its counter. A
+    /// keyspace with a lower ID and without a record was dropped.
     fn add_forgotten(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
         let Some(map) = surveys.best_map() else { return };

@@ -1,22 +1,23 @@
-//! The last step of a disaster recovery, *mending*: the writes that make the cluster's metadata
-//! agree with the remaining nodes and their replicas.
+//! *Mending*, the last step of a disaster recovery: makes the cluster's metadata agree with the
+//! remaining nodes and their replicas.
 //!
-//! Terms:
-//! * A *range* is a shard, and its *span* is the interval of key hashes that it owns. Range 0
-//!   stores the metadata, and `Records` is a copy of it. A *map* is a node's routing table.
-//! * A *survey* is a node's report on its replicas. The *remains* of a range are its replicas in
-//!   all surveys.
-//! * A *forced* range was rebuilt from a single replica, and may have lost writes. That can include
-//!   range 0 itself.
-//! * The *offered* backups are those that the operator has supplied to this recovery.
+//! By now, each range (shard) that lost its majority has been rebuilt. If that was done from a
+//! single replica, the range was *forced*, and may have lost writes. Range 0 stores the metadata
+//! (`Records` is a copy of it), so the metadata itself may be outdated.
+//!
+//! For example, nodes 1 and 2 are lost, and range 0 was forced on node 3, which had not yet
+//! received the record of the new node 4. Mending marks nodes 1 and 2 as removed, and adds node 4.
+//! It learns the actual state from *surveys*, the nodes' reports on their replicas. The *remains*
+//! of a range are its replicas in all surveys.
 //!
 //! The writes do not fit one transaction. The node that runs the recovery commits a prefix of them,
 //! and computes them again from a new read of range 0 and new surveys, until none is left. They
 //! have these effects:
 //!
-//! * The count of recoveries (the *lineage*) rises above that of all maps and offered backups,
-//!   once, however often the recovery is repeated. The revisions of new keyspaces start at a
-//!   minimum that follows from the time of the recovery.
+//! * The `Lineage` record counts the cluster's recoveries. That count rises once, however often the
+//!   recovery is repeated. It then exceeds the count in every node's *map* (routing table), and in
+//!   the backups that the operator has supplied. The revisions of new keyspaces start at a minimum
+//!   that follows from the time of the recovery.
 //! * A forced range 0 gets the users and the settings of a backup, unless its own are newer.
 //! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
 //! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
@@ -28,7 +29,8 @@
 //! Invariants:
 //! * After any prefix, the [`Inventory`] (the keyspaces and ranges that should exist) is the same.
 //! * The ranges of a keyspace are written before the keyspace, so no map shows a part of it.
-//! * The spans of existing keyspaces change after all else, in one transaction if they fit.
+//! * The *spans* (intervals of key hashes) of the ranges of existing keyspaces change after all
+//!   else, in one transaction if they fit.
 //! * The keyspace counter is raised last: a lower ID without a record means a dropped keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,8 +58,9 @@ use crate::system_range::store::{at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::versions::{BEGUN_BACKUPS, LINEAGE, RECOVERY};
 
-/// The number of recent recoveries whose highest known revision of range 0 is kept. A later backup
-/// from before such a recovery was not compared with the remaining replicas.
+/// The number of recent recoveries for which `Lineage` keeps the highest revision of range 0 that
+/// they knew of. If a backup predates a recovery but has a higher revision, that recovery has not
+/// compared it with the remaining replicas.
 const RECOVERED_REVISIONS_MAX: usize = 16;
 /// Operations of a transaction, besides the two for the cluster's own record.
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;

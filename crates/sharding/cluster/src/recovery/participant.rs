@@ -1,16 +1,19 @@
-//! This node's side of a recovery from a lost majority: executes the steps that the coordinator
-//! sends.
+//! This node's side of a *recovery*, which rebuilds the ranges (shards) that have permanently lost
+//! their Raft majority.
 //!
-//! The *fence* is a durable record with the number of the coordinator's attempt. While it is
-//! stored, the node rejects the *lost* nodes, which the operator has declared permanently gone, and
-//! *holds* the listed ranges, which then exchange no Raft messages. To *force* a replica is to make
-//! it the only member of its range. The *release* removes the fence, but the lost nodes stay
-//! rejected.
+//! Raft cannot change the members of such a range, so that is done outside the protocol, while the
+//! range is paused. One node, the *coordinator*, sends the steps to all remaining nodes. Each of
+//! its runs has a number, the *attempt*.
 //!
-//! The *coordinator* is the node that plans and directs the recovery. Each of its runs is a
-//! numbered *attempt*. A *survey* is this node's report to it on the local replicas. A *range* is a
-//! shard with its own Raft group. If none of its replicas remains, an *empty* one is created. To
-//! *discard* a replica is to destroy it.
+//! For example, a range has replicas on nodes 1 to 5, and the operator declares 3, 4 and 5 *lost*:
+//! 1. `Survey`: nodes 1 and 2 report the state of their replicas. Node 1 has the newer log.
+//! 2. `Fence`: both durably store a *fence*, a record of the attempt, the lost nodes and the ranges
+//!    to rebuild. They now reject the lost nodes, and *hold* the range: it exchanges no Raft
+//!    messages.
+//! 3. `Force`: node 1 makes its replica the only member of the range. If no replica had remained,
+//!    `CreateEmpty` would create one without data.
+//! 4. `Discard`: node 2 destroys its replica.
+//! 5. `Release`: both delete the fence, and the range runs again. The lost nodes stay rejected.
 //!
 //! Owns: the rules by which a fence is accepted and released.
 //! Must never know: how the plan is made.

@@ -1,19 +1,21 @@
-//! The plan of a recovery as operators see it, and its comparison with a confirmed one.
+//! Builds the plan of a disaster recovery, which an operator confirms before anything changes, and
+//! checks that a recomputed plan loses no more than the confirmed one.
 //!
-//! The plan lists each range (shard) that has lost its majority, and its action. The range is
-//! *forced* (rebuilt from its newest remaining replica, the *survivor*), or recreated and possibly
-//! *filled* from a backup. The plan is computed from *surveys*, the nodes' reports on their
-//! replicas.
+//! The plan has an action for each range (shard) that has lost its majority. For example, nodes 2
+//! and 3 are lost. Range 7 still has a replica on node 1, so it is *forced*: its newest remaining
+//! replica, the *survivor*, becomes its only member. Range 8 has none, so it is recreated empty,
+//! and can then be *filled* from a backup.
 //!
-//! Terms:
-//! * `Records` is a decoded copy of the cluster's metadata.
-//! * The `Inventory` has each keyspace with its ranges (`listed`), and the remaining replicas of
-//!   each range (`remains`).
-//! * A range's `Fate` follows from those replicas. It is `Healthy` (they have a quorum), `Force`
-//!   (still to be forced), `Forced` (already done), `NoSurvivor`, or `Undecided` (it depends on a
-//!   replica that is not running).
-//! * A survivor is *lossless* if its log certainly has every acknowledged write.
-//! * A *span* is a range's interval of key hashes.
+//! The action follows from the range's `Fate`:
+//! * `Force`: force it, or recreate it if a backup is newer than the survivor. The survivor is
+//!   *lossless* if its log certainly has every acknowledged write.
+//! * `Forced`: an unfinished recovery has already forced it, so that recovery is finished.
+//! * `NoSurvivor`: recreate it.
+//! * `Healthy` (it has a quorum) or `Undecided` (a replica that matters is not running): none.
+//!
+//! The inputs are `Records`, a copy of the cluster's metadata, and `Surveys`, the nodes' reports on
+//! their replicas. The `Inventory` lists each range with its keyspace (`listed`) and its remaining
+//! replicas (`remains`). A *span* is a range's interval of key hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +50,8 @@ pub(super) fn plan(
                 (RecoveryAction::Recreate, Some(survivor), false)
             }
             Fate::Force { survivor, is_lossless } => {
-                // Undoing a split, or dropping one whose new range is corrupt, may lose writes.
+                // Writes may be lost if the recovery undoes a split of the range (`rejoined`), or
+                // may have to drop one whose new range is corrupt (`doubtful`).
                 let is_in_doubt = listed.rejoined.contains(&id) || listed.doubtful.contains(&id);
                 (RecoveryAction::Force, Some(survivor), is_lossless && !is_in_doubt)
             }
@@ -56,6 +59,7 @@ pub(super) fn plan(
             Fate::Healthy | Fate::Undecided(_) => continue,
         };
         let survivor = survivor.map(|survivor| described(surveys, survivor));
+        // The number of revisions that some node has seen and the survivor has not applied.
         let unapplied = |kept: &v1::Survivor| Some(seen.get(&id)?.saturating_sub(kept.revision));
         ranges.push(v1::RangeRecovery {
             range_id: range.id,
@@ -75,6 +79,7 @@ pub(super) fn plan(
         });
     }
     ranges.sort_by_key(|range| range.range_id);
+    // The time since any node last heard from a lost one.
     let silence = surveys.shortest_silence().map(|(silence, ..)| silence).unwrap_or_default();
     v1::RecoveryPlan {
         cluster_id: surveys.best_map().map(|map| map.cluster_id.clone()).unwrap_or_default(),

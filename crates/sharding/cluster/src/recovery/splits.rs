@@ -1,24 +1,34 @@
-//! Determines which ranges (shards) a keyspace has after a disaster recovery, if they have split or
-//! were splitting when a majority of their nodes was lost.
+//! Determines which ranges (shards) a keyspace has after a disaster recovery, if some have split.
 //!
-//! The cluster's metadata (range 0, of which `Records` is a copy), the nodes' cached maps of it,
-//! and the replicas can each be at another step of a split. This module collects what they know,
-//! and [`divide_ring`] decides on the spans (the ranges' arcs of the hash ring).
+//! A split gives the upper half of a *parent's* *span* (its arc of the hash ring) to a new range,
+//! the *child*. When a majority of the nodes is lost, the remaining ones can disagree on whether
+//! that has happened. This module collects what they know, and [`divide_ring`] decides on the
+//! spans.
 //!
-//! A split's *child* is the new range. It is empty until the parent's `Split` entry *seeds* it with
-//! data. To *force* a range is to make its newest replica, the *survivor*, the only member.
+//! A split has three steps:
+//! 1. It is *planned* in range 0, the cluster's metadata, and the child gets empty replicas.
+//! 2. The parent's log entry `Split` *seeds* the child with data, and raises the *epoch* of both.
+//! 3. The child is *published*: range 0 lists it, and so do the nodes' cached maps.
 //!
-//! Before anything is discarded, created or written to range 0, a survivor that is already the only
-//! member is forced again in three cases: its span or epoch differs from the result, it is
-//! replaying its log, or it has an empty child and the node that now coordinates the recovery has
-//! not forced it. Otherwise a `Split` could seed a child that is about to be removed.
+//! For example, range 7 has split off range 12, and only node 1 remains. If its replica of 12 has
+//! data, the keyspace keeps both ranges. If it has none, and node 1's log of 7 ends before the
+//! `Split`, the split is undone: 7 is *rejoined* (takes its whole span back), and 12 is a
+//! *leftover*, which is removed.
 //!
-//! A range's *epoch* increases with each split. A child is *published* once range 0 or a map lists
-//! it. The *remains* of a range are its replicas on the remaining nodes. To *hold* a range is to
-//! have the nodes drop its Raft messages, after which it is always forced. A *survey* is a node's
-//! report of its replicas, and a range's `Holding` says how much of its data remains: nothing,
-//! everything, or a survivor's. `Listed` is a keyspace with its ranges. Its *leftovers* are the
-//! children that the recovery removes, and a *rejoined* range takes back the span of such a child.
+//! To rebuild a range, the recovery *forces* it: its newest replica, the *survivor*, becomes the
+//! only member. To *hold* a range is to have the nodes drop its Raft messages, after which it is
+//! always forced.
+//!
+//! A pending `Split` must not seed a child that is about to be removed. So before anything is
+//! discarded, created or written to range 0, even a survivor that is already the only member is
+//! forced if:
+//! * its span or epoch differs from the result,
+//! * it is still replaying its log, or
+//! * it has an empty child, and the node that now coordinates the recovery has not forced it.
+//!
+//! The inputs are `Records` (a copy of range 0), `Surveys` (each node's report of its replicas) and
+//! `Remains` (each range's replicas on the remaining nodes). The output is `Listed`, a keyspace
+//! with its ranges. A `Holding` says how much of a range's data remains.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.

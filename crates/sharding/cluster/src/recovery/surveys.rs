@@ -1,12 +1,18 @@
-//! The *surveys* of a recovery: each remaining node's report on its replicas, its cluster map and
-//! its fence. Also checks whether they allow a recovery.
+//! Combines the reports (*surveys*) of the remaining nodes in a recovery, and checks whether they
+//! allow it.
 //!
-//! A *fence* is the record that a node stores during a recovery. It lists the lost nodes, and the
-//! ranges that are *held* (paused) in order to be *forced*, that is, rebuilt from one replica.
+//! A *recovery* rebuilds the ranges (shards) that have lost their majority, after the operator has
+//! declared some nodes permanently *lost*. Range 0, which stores the cluster's metadata, may be one
+//! of them. So the state of the cluster has to be derived from each node's survey, which has its
+//! replicas, its cached *map* of nodes and ranges, and its fence.
 //!
-//! A recovery rebuilds the ranges (shards) that have lost their majority, after the operator has
-//! declared some nodes permanently *lost*. Range 0 stores the cluster's metadata, from which each
-//! node derives its *cluster map* of nodes and ranges.
+//! A *fence* is the record that a node stores until the recovery has finished. It lists the lost
+//! nodes, and the ranges that are *held* (paused) in order to be *forced* (rebuilt from one
+//! replica). With the fences, a second run can continue a recovery that was interrupted.
+//!
+//! For example, the newest map has revision 90, but the remaining replica of range 0 has only
+//! reached 80. Once that replica is forced, it yields a map with a revision above 90 that lacks the
+//! last changes. So the map of revision 90 is saved in the fences, and is preferred to newer ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

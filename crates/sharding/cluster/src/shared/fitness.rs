@@ -1,13 +1,19 @@
-//! The fitness of nodes to lead ranges and to store data: the state of their disks and connections.
+//! Tracks how fit each node is to lead ranges (shards) and to store data, from the state of its
+//! disk and its connections.
 //!
-//! [`Room`] is a node's level of free disk space, where `None` is a full disk. An `Obstacle` is a
-//! reason why a node should rather not lead, and its [`Strain`] is the set of its obstacles. A
-//! node's *delays* are the times of its disk syncs and of its round trips to the other nodes.
+//! Raft keeps a leader whose disk is full or slow, although another voter would serve clients
+//! better. So every node reports its own state, and ranks all nodes. Each reason to prefer another
+//! leader is an `Obstacle`, and a node's [`Strain`] is the set of its obstacles. For example, node
+//! 1 has a full disk, node 2 is outside the operator's preferred zone, and node 3 has no obstacle.
+//! Node 3 ranks first. Node 2 is next, because a fault outweighs a preference.
 //!
-//! A *range* is a shard, and `system_range` holds this node's copy of the cluster's metadata (its
-//! `records`). In `deps`, the `registry` holds the local replicas and monitors their disk: `room()`
-//! returns only the level, and `space()` also has the disk's faults. The `transport` has what the
-//! other nodes report, including the *reach*: which nodes each of them cannot connect to.
+//! The inputs, in `deps`:
+//! * The `registry` holds the local replicas and monitors their disk. `room()` returns the level of
+//!   free space, a [`Room`], where `None` is a full disk. `space()` also has the disk's faults.
+//! * The `transport` has the other nodes' reports: the same disk state, their *delays* (times of
+//!   disk syncs and of round trips), and their *reach* (the nodes that each cannot connect to).
+//!
+//! `system_range` is this node's copy of the cluster's metadata, with the operator's preferences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,8 +141,9 @@ impl Fitness {
         }
     }
 
-    /// Whether this node has to refuse leadership transfers. Nodes of an older version cannot see
-    /// some of its faults, and would keep giving it leaderships that it transfers away again.
+    /// Whether this node has to refuse leadership transfers during a rolling upgrade. Nodes of an
+    /// older version cannot see some of its faults, such as being slow. They would keep making it a
+    /// leader, and it would transfer each leadership away again.
     pub(crate) fn repels_leaderships(&self) -> bool {
         let ranking = self.ranking();
         let strain = ranking.strain(self.own.id(), &ranking.nodes);

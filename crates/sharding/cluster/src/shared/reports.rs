@@ -1,12 +1,16 @@
-//! The reports in which nodes describe their disks, connections, load and the ranges that they
-//! lead.
+//! Builds this node's status report, and gathers those of the other nodes.
 //!
-//! The planners of moves and splits gather them from all nodes. A table is *foreign* if a replica
-//! shares it with the other half of a split, and has yet to rewrite it.
+//! One node plans the replica moves and range (shard) splits of the whole cluster, but only each
+//! node knows its own state. So the planner polls them. A report might say: "I can write 80 GB more
+//! (`room_bytes`), am connected to nodes 2 and 3, can receive two more snapshots (`Slots`), and
+//! lead range 7, which has 5 GB and whose learner has caught up."
 //!
-//! A range is a shard, and its *epoch* increases with each split. `Hosted` is a replica on this
-//! node. *Room* is free disk space, a *slot* is the capacity for one more snapshot transfer, and a
-//! *reactor* is a thread that runs replicas. Fields in `_milli` are thousandths.
+//! A split increases the range's *epoch*, and copies no data: both halves share the old LSM tables.
+//! These tables are *foreign* until a half has *rewritten* them without the other's keys. Reports
+//! list them, because moves wait for that rewrite.
+//!
+//! `Hosted` is a replica on this node, and a *reactor* is a thread that runs replicas. Fields in
+//! `_milli` are thousandths.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -108,7 +112,8 @@ impl Reporter {
         let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
         // A split that is planned on other members than the current ones could never be applied.
         let is_published = || {
-            // The log index of the membership that the cluster's metadata shows.
+            // The log index of the membership that the cluster's metadata shows. It is *published*
+            // if that is the current one.
             let copy =
                 self.deps.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
             copy == membership.position.map(|position| position.index.0)
@@ -120,8 +125,8 @@ impl Reporter {
                 epoch: config.epoch.0,
                 stored_bytes: hosted.stored_bytes(),
                 behind_node_ids: status.behind_node_ids.clone(),
-                // A key or lock is *loose* if a split could separate it from its lease, and a
-                // transaction if a split could separate its keys.
+                // A key or lock is *loose* if its hash is so far from that of its lease that a
+                // split could separate them. A transaction is loose if the same holds for its keys.
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
                 // The shares of sampled keys and requests that the smaller half would get.

@@ -1,10 +1,12 @@
-//! Cancels splits that can never happen, which are called *void*.
+//! Cancels planned splits that can never happen, which are called *void*.
 //!
-//! The *parent* is the range (shard) that was to split, and the *child* the new range that was
-//! planned.
+//! Before a range (shard) splits, the cluster's metadata gets a record of the plan, and nodes
+//! create empty replicas for the new range. The old range is the *parent*, and the new one the
+//! *child*. If the split cannot happen any more, for example because the parent's members have
+//! changed, those replicas would wait for their data forever.
 //!
-//! These functions add writes to a transaction on the cluster's metadata, of which `Records` is a
-//! copy. A node destroys a replica whose record is marked as removed.
+//! These functions mark the child's replicas as removed, so that their nodes destroy them. They
+//! only add writes to a transaction on the metadata, of which `Records` is a copy.
 
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaRecord, replica_record};

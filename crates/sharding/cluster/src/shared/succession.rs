@@ -1,20 +1,23 @@
-//! Tracks *successors*: new nodes that joined at the peer address of an existing member, as happens
-//! when a machine loses its data directory.
+//! Detects that a new node has replaced an old one at the same address, so that the old node's
+//! replicas are repaired without the usual wait.
 //!
-//! The old node is then unlikely to return, so its replicas are repaired without the usual wait.
-//! The *admission* is the transaction that makes the new node a member.
+//! For example, the machine of node 3 loses its data directory, restarts, and joins as node 4 with
+//! the same peer address. Node 4 is then recorded as the *successor* of node 3. Once node 4
+//! responds and no node reaches node 3, node 3 is *superseded*: it counts as lost at once.
 //!
-//! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it. *Placement*
-//! decides which nodes hold replicas.
+//! `Records` is a copy of the cluster's metadata, and a `Transaction` changes it. The *admission*
+//! is the transaction that makes a new node a member. A succession *counts* (is valid) while both
+//! nodes are members with the same peer address.
 //!
 //! Invariants:
 //! * A succession is recorded only with the admission of the new node, which has just responded at
-//!   the address. A member that takes over an address is never a successor.
-//! * It counts only while both nodes are members with the same peer address, and is deleted
-//!   afterwards. So a node that returns at another address is an ordinary member again.
-//! * It shortens the wait for an unreachable node. All other rules for lost nodes still apply.
-//! * While it counts, placement does not rely on the successor, and moves no healthy replica to it.
-//! * Older versions ignore the record, so it is written at any cluster version.
+//!   the address. An existing member that moves to another's address is never a successor.
+//! * A succession that no longer counts is deleted. So if node 3 returns at another address, it is
+//!   an ordinary member again.
+//! * It only shortens the wait for an unreachable node. All other rules for lost nodes still apply.
+//! * While it counts, the placement of replicas does not rely on the successor, and moves no
+//!   healthy replica to it.
+//! * Older releases ignore the record, so it may be written before all nodes are upgraded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,13 +1,17 @@
-//! Delays splits that could separate keys which clients rely on being in one range.
+//! Delays a split that could separate a lease from its keys, or the keys of a transaction.
 //!
-//! Keys and leases are hashed to a ring, and a split halves the arc of a range (shard). The first
-//! three levels of splits divide the ring into *eighths*. In a keyspace that may split, a key can
-//! be attached only to a lease in its own eighth, so these splits never separate the two. A further
-//! split could.
+//! An *attachment*, a key or lock that expires with a lease, must be in the same range (shard) as
+//! that lease. Each range owns an interval of 64-bit hashes, and a split halves it. For example, a
+//! lease with the hash `0x21…` has a key with the hash `0x3a…`. A split at `0x30…` would separate
+//! the two, so it waits until the key or the lease is gone.
 //!
-//! An *attachment* is a key or lock that expires with a lease. It is *loose* if its hash and the
-//! lease's differ in their upper 32 bits. A transaction is loose if the hashes of its keys differ
-//! in that way. Both matter only if the next split would divide their eighth.
+//! An attachment is *loose* if its hash and the lease's differ in the upper 32 bits, as these do.
+//! No split separates hashes that agree there. A transaction is loose if its keys differ in that
+//! way.
+//!
+//! In a keyspace that may split, clients can attach a key only to a lease in the same *eighth* of
+//! all hashes (with the same top three bits). So the first three levels of splits separate neither,
+//! and an eighth's loose attachments and transactions count only for a split within that eighth.
 
 use holdfast_kv::Reader;
 use holdfast_placement::split::SplitWait;

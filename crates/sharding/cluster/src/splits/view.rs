@@ -1,17 +1,18 @@
-//! Builds the input of [`plan_splits`] from one copy of the system range (range 0), and from the
-//! node reports that were gathered after it.
+//! Builds the input of [`plan_splits`], which decides which ranges (shards) are divided in two,
+//! because of their size, their load or an operator's request.
 //!
-//! `plan_splits` decides which ranges (shards) are divided in two, because of their size, their
-//! load or an operator's request.
+//! There are two sources. `Records` is a copy of the cluster's metadata in range 0. `heard` has
+//! each node's report on its disk and on the ranges that it leads, and was gathered after that
+//! copy.
 //!
-//! Terms:
-//! * Range 0 stores the cluster's metadata (`Records`).
-//! * `heard` has each node's report on its disk and on the ranges that it leads.
-//! * A range's *span* is the interval of key hashes that it owns. Its *epoch* rises with each
-//!   split.
-//! * A keyspace is *unsettled* while it is created, rejects clients (`suspended`), or swaps names
-//!   with another. After `was_replaced`, it has lost its name, and stays suspended.
-//! * A *reactor* is a thread that runs replicas. Names that end in `_milli` are in thousandths.
+//! The two can disagree. For example, the copy has range 7 at *epoch* (split counter) 2, and its
+//! leader reports epoch 3 with 1 GiB. The range has split since, so the report is about half of the
+//! *span* (interval of key hashes) in the copy. It cannot justify another split, and the range
+//! counts as 2 GiB on its nodes' disks.
+//!
+//! A keyspace is *unsettled* while it is created, rejects clients (`suspended`), or swaps names
+//! with another. After `was_replaced`, it has lost its name, and stays suspended. A *reactor* is a
+//! thread that runs replicas. Names that end in `_milli` are in thousandths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,7 +105,7 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         // separate keys that transactions have used together.
         loose_attachments: report.loose_attachments,
         has_loose_transactions: report.has_loose_transactions,
-        // The share of one half of the split in a sample of keys, and in one of requests.
+        // The share that the smaller half would get of a sample of keys, and of one of requests.
         parted_keys_milli: report.upper_keys_milli,
         parted_requests_milli: report.upper_requests_milli,
         reactor_busy_milli: report.reactor_busy_milli,

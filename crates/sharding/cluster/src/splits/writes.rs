@@ -1,22 +1,25 @@
-//! The transactions on the system range (range 0) that plan, publish and cancel splits.
+//! Builds the transactions that record the progress of a split in range 0, the shard with the
+//! cluster's metadata.
 //!
-//! A plan gives the *parent*, the range that splits, a *child* for the upper half of its span.
-//! Publishing puts both halves into the *cluster map*, the list of ranges by which nodes route
-//! requests. A *keyspace* is a named set of keys, which is divided into ranges.
+//! A *range* is a shard of a keyspace, and owns a *span* of key hashes. In a split, this *parent*
+//! gives the upper half of its span to a new range, its *child*. For example, range 7 owns the
+//! hashes 0 to 99, and its *epoch* (split counter) is 1:
 //!
-//! Each transaction is conditional on every record that it was derived from. So it is safe to build
-//! it from an old copy of range 0, on a node that no longer leads, and to send it repeatedly.
+//! 1. **Plan.** The split record of range 7 gets the child: range 12, with 50 to 99 and epoch 2.
+//!    The new range and replica IDs come from counters in the *cluster's record*. `planned_on`
+//!    notes the log index of the parent's current Raft membership.
+//! 2. The parent applies the split through its own Raft log, which is not done here.
+//! 3. **Publish.** Both halves enter the *cluster map*, the list of ranges by which nodes route
+//!    requests, and the split record is deleted.
 //!
-//! Terms:
-//! * A *range* is a shard that owns a *span* of key hashes. Its *epoch* increases with each split.
-//! * Range 0 stores the cluster's metadata as *records*, and `Records` is a copy of it. The
-//!   *cluster's record* holds the next range and replica IDs.
-//! * `planned_on` is the log index of the parent's Raft membership for which the split is planned.
-//! * A split is *void* if it can never be applied, as after a change of those members.
-//!   `condemn_child` marks the replicas of its child as removed, and `void` also deletes its
-//!   record.
-//! * `require` makes a transaction conditional on the revision of a record; 0 means that it is
-//!   absent.
+//! If the parent's membership changes before step 2, the split is *void*: it can never be applied.
+//! `condemn_child` then marks the child's replicas as removed, and `void` also deletes the split
+//! record.
+//!
+//! Each transaction is conditional on every record that it was derived from: `put`, `delete` and
+//! `require` take the revision that the record must still have, or 0 if it must be absent. So it is
+//! safe to build it from an old copy of range 0 (`Records`), on a node that no longer leads, and to
+//! send it repeatedly.
 
 use std::collections::BTreeSet;
 

@@ -27,16 +27,22 @@
 //! ```
 //! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
 //!
-//! `sys/auth` either has all users and roles, or is a *head*: only the settings, with a separate
-//! key for each user, role and tenant. A *tenant* is an etcd keyspace with its own CA. The
-//! *published copy* of a range is its key hashes and members, as its leader last reported them. A
-//! *store id* identifies a node's data directory. To *fill* a range is to restore its data from a
-//! backup, and a backup's *cut* is the consistent state that it copies.
-//!
-//! A *range* is a shard, and *placement* decides which nodes hold its replicas. A *recovery*
-//! rebuilds ranges that have lost their majority. A *check* compares the data of a range's
-//! replicas, and records a *divergence* if they differ. The *evidence* of a removal is the log
-//! position of a membership without that replica.
+//! The records, by subject:
+//! * Ranges (shards). A range's leader *publishes* its key hashes and members here. *Placement*
+//!   decides which nodes hold its replicas. A removed replica's record has the log position of a
+//!   membership without it, as *evidence* that its node may destroy it.
+//! * Nodes. A *store id* identifies a data directory. If node 4 joins at the address of node 2,
+//!   `sys/successors/2` is 4.
+//! * Users. `sys/auth` either has all users and roles, or is a *head*: only the settings, with a
+//!   separate key for each user, role and *tenant* (an etcd keyspace with its own CA).
+//! * Keyspaces. In a *replacement*, one takes the name of another, as in a restore.
+//!   `sys/replacement` is unrelated: it belongs to the checks.
+//! * Checks. A *check* compares the data of a range's replicas, and records a *divergence* if they
+//!   differ.
+//! * Backups. A *schedule* is a named series of backups, and a backup's *cut* is the consistent
+//!   state that it copies.
+//! * Recoveries. A *recovery* rebuilds ranges that have lost their majority. One that it has to
+//!   recreate empty is then *filled*: its data is restored from a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

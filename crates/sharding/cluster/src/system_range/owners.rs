@@ -1,12 +1,15 @@
 //! Records which tenant owns the data of each etcd keyspace.
 //!
-//! A *tenant* is a CA whose clients can access only the keyspace of the tenant's name. A name can
-//! be reused, so the keyspace also records its *owner*, a string that identifies one tenant
-//! (`Tenant::as_owner`). A later tenant of that name then does not get the data by accident.
+//! A *tenant* is a CA whose clients can access only the keyspace of the tenant's name. Names can be
+//! reused, so the keyspace also records its *owner*, a string that identifies one tenant
+//! (`Tenant::as_owner`). For example, tenant `shop` is deleted, and another customer is added as
+//! `shop`. The keyspace `shop` still has the first one as its owner, so the second does not get its
+//! data by accident.
 //!
-//! Version 0.3.0 recorded no owners. A keyspace without one has an *implied* owner, the tenant of
-//! its name. That owner is recorded as soon as the cluster version allows, and before the keyspace
-//! is renamed or the tenant is removed.
+//! Version 0.3.0 recorded no owners. For a keyspace without one, the tenant of the same name is the
+//! *implied* owner. That link would be lost if the keyspace were renamed or the tenant removed. So
+//! the implied owner is recorded before either, and otherwise as soon as the cluster version
+//! allows.
 //!
 //! `Records` is a decoded copy of the cluster's metadata, and `Versioned` is one record with the
 //! revision of its last write. A `Transaction` writes a record only if it still has that revision.
@@ -41,8 +44,9 @@ impl Records {
         [&*keyspace.name].into_iter().chain(earlier).find_map(|name| self.tenant(name))
     }
 
-    /// Returns `record` with the owner that it will have once it is called `name`. That is the
-    /// tenant of that name, if there is one. With `keeps`, an existing owner stays.
+    /// Returns `record` with the owner that it will have once it is renamed to `name`. An etcd
+    /// keyspace passes to the tenant called `name`, if there is one. With `keeps`, it does so only
+    /// if it has no owner yet.
     pub(crate) fn with_owner(
         &self,
         record: &KeyspaceRecord,

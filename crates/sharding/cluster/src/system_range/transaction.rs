@@ -1,14 +1,18 @@
-//! Builds the transactions that change the system range (range 0).
+//! Builds the transactions that change the cluster's metadata, which range 0 stores as *records*.
 //!
-//! A transaction is derived from one copy of range 0, and applies only if the records that it uses
-//! have not changed since. One that is committed as a *decision* also rewrites the cluster's own
-//! record. So of all decisions that are derived from the same copy, only the first applies.
+//! A change is computed from `Records`, a copy of range 0 that may be outdated. So its transaction
+//! applies only if the records that it uses still have the revisions in that copy.
 //!
-//! Range 0 stores the cluster's metadata as *records*, and `Records` is a decoded copy of all of
-//! them. The *cluster's own record* allocates the IDs of nodes, ranges (shards) and replicas. The
-//! type `Decision` is the change that the *planner* of replica moves wants:  `Move` writes a
-//! planned move, `Withdraw` deletes one, and `Forget` deletes the record of a replica whose node
-//! was removed. A *planned move* lists the replicas to add to a range and to remove from it.
+//! A transaction that is committed as a *decision* also rewrites the *cluster's own record*, which
+//! has the next free IDs of nodes, ranges (shards) and replicas. For example, two decisions are
+//! computed from the same copy, and both allocate replica ID 1007. The first applies. The second
+//! fails, and has to be computed again.
+//!
+//! The type `Decision` is one source of such changes: the output of the *planner*, which places
+//! replicas on nodes.
+//! * `Move` writes a *planned move*: the replicas to add to a range and to remove from it.
+//! * `Withdraw` deletes a planned move.
+//! * `Forget` deletes the record of a replica whose node was removed.
 
 use bytes::Bytes;
 use holdfast_kv::command::{Compare, TxnStep};

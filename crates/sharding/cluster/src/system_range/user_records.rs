@@ -10,16 +10,20 @@
 //!
 //! From version 6 on, each tenant is stored beside the head too, as `sys/auth/tenants/<name>`.
 //!
-//! The migration copies users and roles to their own keys in several transactions. Its last step
-//! replaces the single record by the head. An interrupted migration therefore changes nothing that
-//! a reader sees, and any node can continue it. An import of users, as in a restore, works in the
-//! same way, from a single record without users. A change of more records than one transaction
-//! holds is written as a single record, and migrated again.
+//! The versions are cluster versions, which rise once all nodes are upgraded. The *head* is the
+//! record `sys/auth` once it has `is_head` set and holds only the settings. A *tenant* is a CA
+//! whose clients can access one etcd keyspace. `Records` is a decoded copy of range 0, which stores
+//! the cluster's metadata.
 //!
-//! The *head* is the record `sys/auth` with `is_head` set, which has only the settings. The
-//! versions are cluster versions, which rise once all nodes are upgraded. A *tenant* is a CA whose
-//! clients can access one etcd keyspace. Range 0 stores the cluster's metadata, and `Records` is a
-//! decoded copy of it.
+//! All users may not fit into one transaction, yet a reader must never see only some of them. So
+//! the *migration* to separate records has two phases. For 1,000 users:
+//! 1. Several transactions copy them to `sys/auth/users/…`. Readers ignore these keys, because
+//!    `sys/auth` is still a single record. After an interruption, any node can continue.
+//! 2. The last transaction replaces `sys/auth` by the head. Readers now use the 1,000 keys.
+//!
+//! An *import* of users, as in a restore, has the same phases, and starts from a single record
+//! without users. A change of more records than one transaction holds is written as a single
+//! record, and migrated again.
 //!
 //! Invariants:
 //! * Every write to these keys compares the revision of `sys/auth`, and every change of the users

@@ -1,12 +1,13 @@
-//! Migrates the users from a single record of the system range (range 0) to one record each.
+//! A background task that updates two kinds of cluster metadata after an upgrade. Both are stored
+//! in the *system range* (range 0), a dedicated shard.
 //!
-//! It also records the owners of etcd keyspaces. Older versions only implied them: a keyspace
-//! belonged to the tenant of the same name. Both steps become due after an upgrade.
+//! 1. Older versions keep all users in a single record. This task gives each user its own.
+//! 2. A *tenant* is a group of etcd clients with its own CA. Older versions assume that the
+//!    keyspace `red` belongs to whichever tenant is called `red`. This task stores that tenant's
+//!    identity in the keyspace's record, as its *owner*. The identity survives a change of the CA.
 //!
-//! Range 0 is the shard with the cluster's metadata. A *tenant* is a group of etcd clients with a
-//! CA of its own, and an *owner* is a tenant's identity, which survives a change of that CA. The
-//! node runs its background loops in periodic *rounds*, and `Trigger::Round` schedules a step for
-//! the next one.
+//! The node runs its background tasks in periodic *rounds*. A `step` that returns `Trigger::Round`
+//! is called again in the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl UserMigration {
         if has_users && self.users.allows_separate_users() {
             return self.users.separate_users(&records, deadline).await;
         }
-        // A transaction that stores the owners that are still only implied.
+        // A transaction that stores the owner of each tenant's keyspace that has none recorded.
         let owners = records.writes_of_implied_owners();
         if !owners.is_empty() {
             // Run again soon: one transaction may not fit all owners.

@@ -1,12 +1,18 @@
-//! Authorizes an administrative change of the cluster, a node, a range or a keyspace.
+//! Authorizes an administrative change of the cluster, a node, a range (shard) or a keyspace.
 //!
-//! A *range* is a shard of a keyspace, and range 0 stores the cluster's metadata. An etcd keyspace
-//! can have its own users. A *tenant* is an etcd keyspace with its own CA, and is recorded as the
-//! keyspace's *owner*. A *suspended* keyspace rejects all clients, for example during a restore.
+//! There are two sets of users: those of the cluster, and those that an etcd keyspace manages
+//! itself through etcd's API. Changes of the cluster or a node need an administrator of the cluster
+//! (`authorizer.administer`). A keyspace may also be changed by its own etcd administrator.
 //!
-//! `authorizer.administer` requires an administrator of the cluster. `own_keyspace` checks that a
-//! name is valid and not that of the system keyspace. `require_backups` checks that the cluster is
-//! upgraded far enough to support backup and restore.
+//! The exception is a *tenant*: a customer who has an etcd keyspace, and whose clients authenticate
+//! with the customer's own CA. The keyspace records the tenant as its *owner*. For example, the
+//! user `root` of tenant `acme` may transfer the leadership of its keyspace, as in etcd, but may
+//! not raise its quota or drop it. Only the cluster's roles permit that.
+//!
+//! A *suspended* keyspace rejects all clients, for example while a restore imports into it.
+//! `require_backups` checks that the cluster is upgraded far enough for that. `own_keyspace`
+//! rejects invalid names and the system keyspace, whose range 0 stores the cluster's metadata and
+//! users.
 
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 

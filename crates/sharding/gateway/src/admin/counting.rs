@@ -1,8 +1,13 @@
 //! Counts the keys of a keyspace on demand, over all its ranges (shards) and from any node.
 //!
-//! Each range is read in pages, called *parts* here, linearizably and at the revision of its first
-//! part. Nothing is kept between counts, so they add no cost to writes. The imported type [`Part`]
-//! is something else: a range with its span of the hash ring.
+//! Nothing is kept between counts, so they add no cost to writes. Instead, a count reads each range
+//! page by page, linearizably and at the revision of its first page. It adds up the pages of four
+//! ranges at a time, and streams the totals to the caller as they grow.
+//!
+//! The methods `part` and `parts`, and `part_timeout`, refer to such pages (*parts*). The imported
+//! type [`Part`] is something else: a range with the interval of key hashes that it owns. A `Call`
+//! is the identity and the deadline of a request, and `Access::Observe` is the permission to view
+//! the cluster's status.
 //!
 //! Invariants:
 //! * Callers get only totals. The keys at which parts begin never leave the nodes, so any user who

@@ -6,8 +6,13 @@
 //! 3. `Advance` raises the revision to a *floor*, above every revision that clients may have seen.
 //! 4. `Resume` admits clients again.
 //!
-//! A keyspace that serves the etcd API is also *marked* as suspended in the cluster map (the list
-//! of nodes, keyspaces and ranges), so that backups omit it.
+//! `Suspend` changes only the state of the range. For backups to omit a half-filled keyspace, it
+//! must also be *marked* as suspended in the cluster map (the list of nodes, keyspaces and ranges).
+//! This file sets and clears that mark for keyspaces that serve the etcd API.
+//!
+//! For example, a migration suspends the empty keyspace `etcd`, which gets the mark. A backup
+//! during the import omits the half-copied keyspace. If etcd was at revision 900, `Advance` raises
+//! the range above 900. The mark is then cleared, and the range resumes.
 
 use std::time::Duration;
 

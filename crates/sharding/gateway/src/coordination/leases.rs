@@ -1,12 +1,18 @@
 //! Grants, renews, revokes and reads leases. A *lease* is a renewable TTL that several keys share.
 //!
-//! The upper 32 bits of a lease ID are a *position* on the hash ring, which determines its range.
-//! They are taken from the key in the request, so that the lease and that key are in the same
-//! range. A request may have a *session*, with which the range recognizes a retry.
+//! A lease must be in the same *range* (shard) as its keys, but later requests have only its ID. So
+//! the ID contains the lease's *position*, the hash that selects a range. For example, a grant for
+//! the key `{job7}/owner` gets an ID whose upper 32 bits are those of the hash of `job7`. Its lower
+//! 32 bits are *drawn* (chosen pseudo-randomly), unless the client supplies the ID.
 //!
-//! A *range* is a shard, its *span* is its arc of the ring, and its *epoch* starts at 1 and
-//! increases with each split. To *draw* an ID is to choose one pseudo-randomly. A `Call` has the
-//! caller and the deadline of a request, and a `Locator` tells the router how to find the range.
+//! Rules:
+//! * A grant may omit the key only if its keyspace has a single range, and does not allow splits.
+//! * A request may have a *session*: a client ID and a sequence number, under which the range
+//!   stores the result. A retry then gets that result instead of a second lease.
+//!
+//! A range's *span* is the interval of positions that it owns. Its *epoch* starts at 1 and
+//! increases with each split. A `Call` has the caller and the deadline of a request, and a
+//! `Locator` tells the router how to find the range.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -72,14 +78,16 @@ impl CoordinationService {
         Err(ApiError::Internal("no free lease id was found".into()))
     }
 
-    /// Returns the stored result if `request` has no key and is a retry. Such a request was valid
-    /// while the keyspace had one range that could not split.
+    /// Returns the stored result if `request` has no key and is a retry. The first attempt may have
+    /// succeeded while the keyspace had one range that could not split. If splits were allowed
+    /// since, the retry must still get that lease, and not an error about the missing key.
     async fn earlier_grant(
         &self,
         call: &Call,
         request: &LeaseGrant,
     ) -> Result<Option<ApiResponse<kv::LeaseOutcome>>, ApiError> {
-        // Clients choose the range of the session by the empty key.
+        // Without a key, clients use their session in the range that owns the hash of the empty
+        // key.
         let (keyspace, at) = (request.keyspace.as_str(), position(&request.key));
         // The range may once have been the keyspace's only one: it still is, or it has split.
         let was_whole = self

@@ -1,13 +1,17 @@
-//! Acquires, renews, releases and reads locks. A lock is in the range (shard) that its name hashes
-//! to.
+//! Serves the requests that acquire, renew, release and read distributed locks. Each is authorized
+//! here, and sent to the range (shard) that the lock's name hashes to.
+//!
+//! The *owner* is a secret with which a client renews and releases its lock. A client must be able
+//! to recognize its own lock, but other users must not learn the secret. So the secret is stored
+//! with a *mark*, a hash of the user's name. For example, if anna acquires `jobs` with the owner
+//! `s3`, the range stores `s3` and the hash of "anna". When the lock is read, `shown` reveals `s3`
+//! to anna, and hides it from bob.
 //!
 //! Terms:
-//! * The *owner* is a secret with which the holder renews and releases a lock. It is stored with a
-//!   *mark*, a hash of the user's name. `shown` hides the secret from all other users; see
-//!   [`crate::lock_owners`].
-//! * A *locator* is the address from which the router finds the range: the keyspace, and the hash
+//! * A `Call` has the caller's identity and deadline.
+//! * A `Locator` is the address from which the router finds the range: the keyspace, and the hash
 //!   (*position*) of the lock's name.
-//! * A lock's *standing* says whether this owner holds it, waits for it, or neither.
+//! * A lock's `standing` says whether this owner holds it, waits for it, or neither.
 //! * A `token` is a fencing token, which grows each time the lock is acquired.
 
 use bytes::Bytes;

@@ -1,12 +1,16 @@
-//! Logs in etcd clients, as users of an etcd keyspace or of the cluster.
+//! Logs in etcd clients: checks a name and a password, and returns a token.
 //!
-//! An etcd keyspace can have its own users, which its replicas store. A *tenant* is an etcd
-//! keyspace with its own CA, and its clients cannot log in as users of the cluster.
+//! An *etcd keyspace* is a named set of keys that its clients see as one etcd cluster. It has a
+//! single shard, whose address `etcd_range` returns. Users can exist in that keyspace, whose
+//! replicas store them, and in the cluster as a whole. A login as `alice` is checked as follows:
+//! * If the keyspace has enabled authentication, its replica checks the password of its own
+//!   `alice`.
+//! * Otherwise the cluster's `alice` is checked, if the cluster has users. That is never done for
+//!   the client of a *tenant*, an etcd keyspace with its own CA.
 //!
-//! A *keyspace* is a named set of keys, which etcd clients see as one etcd cluster. It has a single
-//! shard, whose address `etcd_range` returns. `check_access` checks that a keyspace exists and that
-//! the caller may use it. An error `is_about_caller` if the caller was rejected, and `is_elsewhere`
-//! if the replica did nothing and another one might serve the request.
+//! `check_access` checks that a keyspace exists and that the caller may use it. An error
+//! `is_about_caller` if the caller was rejected, and `is_elsewhere` if the replica did nothing and
+//! another one might serve the request.
 
 use std::time::Duration;
 

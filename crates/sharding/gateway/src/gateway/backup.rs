@@ -1,16 +1,19 @@
-//! The backup and restore methods of [`Gateway`], which routes a node's requests to replicas.
+//! The backup and restore methods of [`Gateway`], the node's request router. Each passes its
+//! request to the backup service, and records it in the audit log.
 //!
-//! A backup reads each *range* (shard) in pages. It addresses one by its *span*, the interval of
-//! key hashes (*positions*) that it owns. A restore *fills* a range in these steps:
-//! * *Suspend*: the range rejects all clients.
-//! * *Import*: it stores the data.
-//! * *Advance*: it raises its revision above all that clients may have seen.
-//! * *Resume*: it serves clients again.
+//! A backup reads each *range* (shard) in pages. It addresses a range by its *span*, the interval
+//! of key hashes (*positions*) that it owns. A restore *fills* a range with these requests:
+//! * `Suspend`: the range rejects all clients.
+//! * `Import`: it stores the data.
+//! * `Advance`: it raises its revision above all that clients may have seen.
+//! * `Resume`: it serves clients again.
 //!
-//! `auditor.note` prepares an audit record from `Steps`: `Whole` is one action with its audit
-//! class, name and target, and `Scoped` adds an interval of keys. `recorded` writes the record when
-//! the request completes, with the outcome that its last argument derives from the response. There,
-//! `has_changed: true` logs the outcome as OK, also for a read.
+//! All methods audit in the same way. For example, to suspend range 7:
+//! 1. `Steps::Whole` describes the request: an administrative action (`Class::Admin`) with the name
+//!    "suspend_range" and the target "range 7". `Steps::Scoped` also has an interval of keys.
+//! 2. `note` combines that with the caller, which it takes from the `Call`.
+//! 3. `recorded` awaits the response and writes the record. Its last argument, here `filled`,
+//!    extracts the outcome (`Ended`) from a successful response.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};
@@ -78,6 +81,7 @@ impl Gateway {
     ) -> AuditContext<'a> {
         match keyspace {
             Some(keyspace) => self.shared.auditor.note(call, &keyspace, describe),
+            // Audited as a request about the whole cluster.
             None => self.shared.auditor.note_change(call, describe),
         }
     }
@@ -99,6 +103,8 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
     }
 }
 
+/// Returns the audited outcome of a page. `upto` is the revision up to which it was read.
+/// `has_changed: true` logs the outcome as OK, also for a read.
 fn read(read: &BackupPage) -> Ended<'_> {
     Ended::Done { revision: read.page.upto, has_changed: true }
 }

@@ -1,13 +1,17 @@
-//! The methods of [`Gateway`] that coordinate backups.
+//! The backup requests of the `Gateway`, the node's request router. Each method passes its request
+//! to the admin service, and a change is also recorded in the audit log.
 //!
-//! A *cut* is a revision for each range (shard), which together form a consistent state. A *mark*
-//! makes a range retain the data of that revision, under the name of a *holder*. A *schedule*
-//! describes recurring backups. One process, its *runner*, takes them, while *standbys* wait to
-//! take over.
+//! For example, a process takes the recurring backups of the *schedule* `nightly`:
+//! 1. `claim_schedule` gives it an expiring lock, which makes it the schedule's *runner*. Other
+//!    processes (*standbys*) keep trying to get that lock.
+//! 2. `cut` returns a consistent state to back up, such as revision 40 of range (shard) 1 and
+//!    revision 75 of range 2. Each range stores its revision as a *mark*, and retains the history
+//!    from there on. The mark is labeled with its owner, the *holder*.
+//! 3. `release_marks` lets the ranges compact that history again.
 //!
-//! `auditor.note…` describes a request for the audit log, and `recorded` writes the records, with
-//! the outcome `done` after a success. A request of `Class::Check` is recorded only if it is
-//! denied. The `Gateway` is the node's request router.
+//! `auditor.note…` describes a request before it runs. `.recorded(noted, done)` writes the audit
+//! record afterwards, with the outcome `done` after a success. A request of `Class::Admin` is a
+//! change, whereas one of `Class::Check` is recorded only if it is denied.
 
 use holdfast_wire::v1;
 

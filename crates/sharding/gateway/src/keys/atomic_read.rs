@@ -1,14 +1,19 @@
-//! Runs read-only transactions across ranges without two-phase commit.
+//! Runs read-only transactions across ranges (shards) without two-phase commit, and so without a
+//! log entry or a lock.
 //!
-//! Round 1 reads every range. Round 2 checks that none of the keys has changed since, so that all
-//! values existed at one moment; see [`super::snapshot`]. This needs no log entry and no lock.
+//! Example: a transaction reads `a` in range 1 and `b` in range 2. Round 1 reads `a` at revision 40
+//! and `b` at revision 17. Round 2 then asks both ranges whether these keys have changed since. If
+//! not, both values existed at one *moment* between the rounds, and this node evaluates the
+//! transaction on them. Otherwise it starts again; see [`super::snapshot`].
 //!
-//! A transaction that meets repeated changes, or the limit on the size of results, falls back to
-//! two-phase commit. So only the state machine, which runs that, reports the limit as an error.
+//! After three attempts, it falls back to two-phase commit. It also does if the results are too
+//! large, so that only the state machine reports that limit as an error.
 //!
-//! A *range* is a shard, and a [`Part`] is a range with its *span*, the interval of key hashes
-//! (*positions*) that it owns. Of a key with a `{tag}`, only the tag is hashed. The *home* is the
-//! range of the first key. A *point* is the revision and time at which a range was read.
+//! Terms:
+//! * A key's *position* is its hash. If it contains a `{tag}` in braces, only the tag is hashed.
+//! * A [`Part`] is a range with its *span*, the interval of positions that it owns.
+//! * The *home* is the range of the transaction's first key.
+//! * A *point* is the revision and time at which a range was read.
 
 use std::collections::BTreeMap;
 
@@ -89,8 +94,9 @@ impl KvService {
         is_admitted: bool,
     ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
-        // The reads of all ranges share the size budget in `spec`. With `is_one_of_many`, each
-        // waits only for the transactions that have locked its keys when it begins.
+        // The reads of all ranges share the size budget in `spec`. With `is_one_of_many`, a read
+        // waits for the transactions that hold locks on its keys when it begins, but not for later
+        // ones.
         let spec = &ReadSpec { is_one_of_many: true, ..ReadSpec::default() };
         let read = |(part, keys): (Part, kv::KeySet)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.

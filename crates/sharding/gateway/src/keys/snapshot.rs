@@ -1,19 +1,23 @@
-//! Finds *read points* (a revision and a time for each range, or shard) that together show one
-//! moment.
+//! Makes a scan of several ranges (shards) show a single moment.
 //!
-//! Round 1 reads every range and *pins* its point: all later pages are read there. Round 2 begins
-//! when round 1 is complete, and checks linearizably in every range whether the keys have changed
-//! since. If none has, the points show the moment between the rounds. A transaction that committed
-//! before that moment has either finished in a range, or holds a *claim* (a lock) there, for which
-//! round 2 waits.
+//! Each range counts its own revisions, and the ranges are read at slightly different times. A scan
+//! could thus see a transfer's debit in one range, and miss its credit in another. So it looks for
+//! one *read point* (a revision and a time) per range, such that together they are consistent:
 //!
-//! A scan whose keys keep changing uses a *cut* instead: consistent points that the cluster obtains
-//! by briefly holding back the commands of all ranges.
+//! 1. Round 1 reads every range and *pins* its point, say revision 40 in range 1 and 75 in range 2.
+//!    All later pages are read at these points.
+//! 2. Round 2 begins when round 1 is complete. It checks linearizably that the scanned keys have
+//!    not changed since 40 and 75. If so, the points show the moment between the rounds.
+//! 3. Otherwise the scan starts again. After two failed attempts it takes a *cut*: the cluster
+//!    briefly holds back the commands of all ranges, and reports their points.
+//!
+//! A transaction that committed before that moment cannot be missed. In each range it has either
+//! written its keys, or still holds locks on them, for which round 2 waits.
 //!
 //! A `Merge` combines one `Cursor` per range in key order. A cursor's `part` is its range with the
-//! interval of key hashes (*span*) that it owns, and `pinned` is its read point. A `Filling` is a
-//! page of results. `is_admitted`, the last argument of `pin` and `fill`, means that the request
-//! has passed its rate limit and is not rejected again.
+//! interval of key hashes (*span*) that it owns, and `pinned` is its read point. `Merge::pin` is
+//! round 1, and `Merge::fill` returns a page of results (a `Filling`). Their last argument,
+//! `is_admitted`, means that the request has passed its rate limit and is not rejected again.
 
 use holdfast_access::Interval;
 use holdfast_env::{defect, sometimes};

@@ -30,7 +30,9 @@ impl KvService {
             self.topology.require_version(TRANSACTIONS_VERSION, what)?;
         }
         // The other paths are boxed, so that the state of a transaction in one range stays small.
-        // Older cluster versions require all keys to lie in one eighth of the hash ring.
+        // Before that version, a transaction must fit into one range. If its keyspace may split,
+        // the keys must also lie in the same eighth of the ring, as if there were already eight
+        // ranges. Otherwise it could work only while the keyspace is small.
         if self.topology.local.version() < TRANSACTIONS_VERSION {
             return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
         }
@@ -63,7 +65,7 @@ impl KvService {
         // A retry in a session must return the same results, and only two-phase commit stores them.
         if session.is_none() {
             // A direct request must not be forwarded, so this node has to lead the range of `home`.
-            // `term_of` fails if it does not.
+            // `term_of` returns the Raft term in which it leads, and fails if it does not.
             if call.direct {
                 let target =
                     self.topology.resolve(Locator::Position { keyspace, position: home })?;

@@ -1,11 +1,17 @@
 //! Serves single writes, deletions by prefix, and batches of writes.
 //!
-//! The last two send a command to each range that is involved, and are not atomic across ranges.
+//! A key's hash, its *position*, determines its *range* (shard). So a batch or a prefix usually
+//! involves many ranges. Each of them gets its own command, and the request is not atomic.
 //!
-//! Keys are hashed to a *position*, which determines their *range* (shard). A `Locator` addresses a
-//! range, and a `Part` is one range's share of a request. A *session* is a client's ID and sequence
-//! numbers, by which a range recognizes a retried write. `fan_out` runs requests concurrently, and
-//! `sum_up` combines their responses.
+//! A large deletion must not keep all ranges busy at once. For example, a prefix has 60,000 keys in
+//! each of 8 ranges. A request empties one range after another, stops after the second because it
+//! has passed 100,000 keys, and responds with `more`. The client repeats it, and that request
+//! continues with the third range. If the ranges have only few keys, all delete concurrently
+//! (`fan_out`).
+//!
+//! A `Locator` tells the router which range to use, and a `Part` is a range with the positions that
+//! it owned at the lookup. A *session* is a client's ID and sequence numbers, by which a range
+//! recognizes a retried write.
 //!
 //! In `KvService`, `admission` checks that the caller may use the keyspace, `authorizer` checks its
 //! permissions for the keys, and `validator` checks sizes. `topology` is this node's view of the

@@ -1,12 +1,17 @@
-//! Backup and restore on a replica of this node.
+//! Serves the reads of a backup and the writes of a restore at a replica of this node. `Executor`
+//! runs requests on these replicas.
 //!
-//! A backup reads a range in *pages*. A restore *fills* a range: it suspends the range so that
-//! clients are rejected, imports the data, *advances* (raises) the revision so that none is used
-//! twice, and resumes the range.
+//! A backup reads a range (shard) in *pages*. For example, an incremental backup requests the key
+//! versions after revision 100 (`since`) up to 250 (`upto`). Compaction may have passed 100 by
+//! then, so the previous backup has left a *kept mark* there, which retains the history from 100
+//! on. Only callers with the backup permission may read what a kept mark alone retains.
 //!
-//! A *range* is a shard, and `Executor` runs requests on this node's replicas. A *kept mark*
-//! retains a range's history from one revision on for a backup, even below the compacted revision.
-//! A *time mark* is unrelated: it bounds the wall times of the deletions around a revision.
+//! A page can also carry the *timeline*, by which a client finds the keys that were deleted since a
+//! given time. Its entries, `time_marks`, are unrelated to kept marks: each bounds the wall times
+//! of the deletions around one revision.
+//!
+//! A restore *fills* a range with four commands. `Suspend` makes it reject clients, `Import` loads
+//! the data, `Advance` raises the revision so that none is used twice, and `Resume` admits clients.
 
 use std::time::Duration;
 

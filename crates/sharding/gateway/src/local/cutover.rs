@@ -1,13 +1,21 @@
-//! Serves requests during the *cut-over* of a migration from etcd, when clients switch to the copy.
+//! Serves requests during the *cut-over*, the last step of a migration from etcd, in which clients
+//! switch to Holdfast.
 //!
-//! The copy is the keyspace (named set of keys) into which etcd's data is imported. It is
-//! *suspended*, and normally rejects all clients, until the migration *resumes* it. But clients
-//! arrive before that, and some give up at the first error. So during the cut-over they can log in,
-//! and their reads and writes wait. While etcd is shutting down, they can also renew leases.
+//! The migration copies etcd's data into a keyspace (a named set of keys) that has a single *range*
+//! (Raft group). That range is *suspended*: it rejects all clients until the migration *resumes*
+//! it. But clients arrive before that, and some give up at the first error. So they are treated as
+//! follows:
 //!
-//! An etcd keyspace has one *range* (Raft group), whose replicated clock is *range time*. The
-//! `Executor` runs operations on this node's replicas, and `Proposed` is the result of a command. A
-//! `Switch` exists during a cut-over, and has the time until which leases can be renewed.
+//! | phase | logins | reads and writes | lease renewals |
+//! |---|---|---|---|
+//! | data is being copied | rejected | rejected | rejected |
+//! | etcd rejects writes, but a rollback to it is possible | served | wait | wait |
+//! | etcd no longer responds, until `renews_until_ms` | served | wait | confirmed |
+//! | the range is resumed | served | served | served |
+//!
+//! The two middle phases are the cut-over, and `switch` returns `Some` during them. Times are in
+//! *range time*, the range's replicated clock. The `Executor` runs operations on this node's
+//! replicas, and `Proposed` is the result of a write command.
 
 use std::time::Duration;
 
@@ -65,7 +73,8 @@ impl Executor {
             let renewal = |id: &LeaseId| {
                 let ttl_ms = reader.lease(*id)?.map_or(0, |lease| lease.ttl_ms);
                 let expires_at_ms = if ttl_ms == 0 { 0 } else { clock_ms.saturating_add(ttl_ms) };
-                // A TTL of 0 reports a missing lease. A *foreign* one belongs to another range.
+                // A TTL of 0 reports a missing lease. `is_foreign` would mean that another range
+                // owns the lease.
                 Ok(kv::Renewal { id: *id, ttl_ms, expires_at_ms, is_foreign: false })
             };
             leases.iter().map(renewal).collect()
@@ -80,6 +89,8 @@ impl Executor {
 /// Whether the range rejects `query` because it is suspended.
 pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
     let may_log_in = || matches!(query, Query::Authenticate { .. }) && switch(replica).is_some();
+    // Some queries ignore the suspension, so that operators can still count, alter and drop the
+    // keyspace.
     replica.reader().is_suspended() && !query.ignores_suspension() && !may_log_in()
 }
 

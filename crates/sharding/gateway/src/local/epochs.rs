@@ -1,9 +1,12 @@
 //! Checks that a replica serves a request only at the epoch that it was planned for.
 //!
-//! A *range* is a shard. Its *epoch* increases when it splits, and a new *child* range takes its
-//! upper half. A request for an interval is *planned* for the ranges and epochs in the cluster map,
-//! this node's cached list of ranges. At a later epoch, the response would lack the upper half. At
-//! an earlier one, it would include keys that the request also gets from the child.
+//! A range (shard) starts at *epoch* 1. Each split raises that, and gives the upper half of its key
+//! hashes to a new *child* range. A request for an interval, such as a scan, is *planned* with this
+//! node's cached list of ranges: it goes to each of them, with the epoch in that list.
+//!
+//! For example, range 7 splits, and reaches epoch 2. A scan that was planned for epoch 1 does not
+//! ask the child, so a replica at epoch 2 would leave out the upper half. One that was planned for
+//! epoch 2 does ask the child, so a replica still at epoch 1 would return those keys a second time.
 
 use std::time::Duration;
 

@@ -1,12 +1,14 @@
 //! Enforces the rate limits of keyspaces, in operations and bytes per second.
 //!
-//! An operation is *admitted* before it runs, unless the keyspace's *budget* is used up. It is
-//! *charged* afterwards, when its size is known. The budgets are in `access` (`rates.rs`).
+//! The size of a response is known only after the operation has run. So an operation is *admitted*
+//! unless the keyspace's *budget* (a token bucket) is used up, and is *charged* afterwards. For
+//! example, a large scan is admitted, returns more bytes than the budget has, and leaves a debt.
+//! Later requests are rejected until that is paid off. The budgets are in `access` (`rates.rs`).
 //!
-//! A *command* is a write, and a *query* is a read, with its requirements in a `ReadSpec`. There,
-//! `is_admitted` means that the read continues a request that has already passed the limit, so it
-//! is charged but not rejected. A *range* is a shard of a keyspace. A *session* is the state with
-//! which a range deduplicates a client's retries.
+//! A *command* is a write, and a *query* is a read. A query with `ReadSpec::is_admitted` continues
+//! a request that has already passed the limit, so it is charged but not rejected. A *range* is a
+//! shard of a keyspace. A *session* is the state with which a range deduplicates a client's
+//! retries.
 //!
 //! Invariants:
 //! * Deletions, releases of locks, renewals of locks and leases, and session operations are
@@ -38,7 +40,8 @@ use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 
 /// An etcd range read with at most this `limit` is admitted like reads of single keys. Larger ones
-/// are *lists*, which wait until the keyspace's earlier lists are charged.
+/// are *lists*. A list waits until the keyspace's earlier lists are charged, so that many cannot be
+/// admitted on the same budget.
 const FEW_KEYS_MAX: i64 = 8;
 
 /// Applies the rates of keyspaces to the operations that this node serves.

@@ -1,18 +1,18 @@
-//! Serves reads on a replica of this node.
+//! Serves a read on this node's replica of a *range* (shard), which may lag or split meanwhile.
 //!
-//! The replica first *confirms* that it is as current as the read level requires. The read is then
-//! authorized, and waits for the *claims* (locks of transactions across ranges) on its keys. It
-//! runs at one *point*, a revision and a time. Cached keys are returned at once, and everything
-//! else is read on a thread that may block on the disk.
+//! Take a linearizable get of `alice`. Its `Query` has the key, and its `ReadSpec` the required
+//! freshness and perhaps the expected *epoch*, the range's split counter. The `Executor`:
+//! 1. Admits it under the rate limit (`budget`) of its keyspace.
+//! 2. Waits until the replica has applied all that the leader had committed (the *confirmation*).
+//! 3. Checks the epoch, the permissions, and that the range is not *suspended* (`check_served`): a
+//!    range rejects clients while data is imported into it. At the end of an import from etcd
+//!    (`cutover`), the read first waits for the suspension to end.
+//! 4. Waits while a transaction across ranges has a lock (*claim*) on `alice`.
+//! 5. Reads at one *point*, a revision and a time: from the cache, or else on a disk thread.
+//! 6. Repeats the checks of epoch and suspension, and charges the response to the budget.
 //!
-//! The `Executor` runs requests on this node's replicas. A `Query` says what to read, and a
-//! `ReadSpec` how fresh it must be. The spec may require an *epoch*, the split counter of the range
-//! (shard). A *suspended* range rejects clients, and `check_served` then fails. If it is about to
-//! take over the clients of an etcd (a *cut-over*), the read first waits for it to be resumed.
-//!
-//! A `budget` is the rate limit of a keyspace. A *list* is an etcd read that may return many keys,
-//! and a *walk* is any read that iterates over keys. A *tenant* is an etcd keyspace with its own
-//! CA, whose concurrent walks are limited. `stages` times a request for the log of slow requests.
+//! A *walk* is a read that iterates over keys, and a *list* is an etcd read of many. Concurrent
+//! walks are limited per *tenant*, an etcd keyspace with its own CA. `stages` times slow requests.
 
 use std::time::Duration;
 

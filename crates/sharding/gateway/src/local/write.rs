@@ -1,12 +1,16 @@
 //! Proposes commands to the Raft log of a local replica, and converts their errors for the client.
 //!
-//! A command is first authorized, and checked against its keyspace's rate limit. A range that is
-//! *suspended*, for example during a restore, rejects it before it reaches the log.
+//! A *command* is one write request to one *range* (shard), with one *item* per operation. The
+//! `Executor`, which runs requests on this node's replicas, takes it through these steps:
 //!
-//! A *range* is a shard, and the `Executor` runs requests on this node's replicas. A *command* is
-//! one write request, with one *item* per operation. A *fill* is a command of a backup or restore.
-//! A range's *epoch* counts its splits. A key is *claimed* while a transaction across ranges has
-//! locked it.
+//! 1. A command of a backup or restore (a *fill*) takes a separate path.
+//! 2. A *suspended* range, such as one that is being restored, rejects clients before their
+//!    commands reach the log.
+//! 3. The command is authorized, and checked against its keyspace's rate limit.
+//! 4. It is proposed. If a transaction across ranges has locked (*claimed*) one of its keys, it
+//!    waits for that transaction, and is authorized again.
+//! 5. If the keyspace's users changed between steps 3 and 4, the state machine refuses it as
+//!    *outdated*. It then starts again at step 3, a limited number of times.
 
 use std::time::Duration;
 
@@ -46,8 +50,8 @@ impl Executor {
             return Box::pin(self.fill(replica, who, command, deadline)).await;
         }
         // The state machine would reject it too, but every retry of every client would grow the
-        // log. During a migration from etcd, `while_suspended` instead waits for the range to
-        // resume, or confirms lease renewals.
+        // log. While data is being copied in from an etcd cluster (a migration), `while_suspended`
+        // instead waits for the range to resume, or responds to lease renewals itself.
         if replica.reader().is_suspended()
             && replica.is_leader()
             && !passes_suspension(command)
@@ -56,7 +60,9 @@ impl Executor {
         {
             return Ok(renewed);
         }
-        // Nodes before this version cannot check a command's epoch when they apply it.
+        // `epoch` is the range's split counter as the sender knew it, so that replicas can reject
+        // the command after a split. Nodes before this version cannot check it when they apply the
+        // command, so `logged_epoch` returns 0 (no check) while any may be left.
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
             command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
         }
@@ -68,7 +74,6 @@ impl Executor {
             let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
             authorizations += 1;
             let mut proposed = self.propose_or_renew(replica, who, command, deadline).await?;
-            // A command is outdated if the keyspace's users changed after it was authorized.
             if authorizations >= AUTHORIZATIONS_MAX || !proposed.is_outdated() {
                 self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
                 if let Some(budget) = &budget {

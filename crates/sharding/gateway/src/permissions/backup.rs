@@ -1,17 +1,20 @@
-//! Authorizes backups and restores, at the replica that reads a page or is *filled* with data.
+//! Decides whether a caller may back up or restore a range (shard). The check runs at the replica.
 //!
-//! If the cluster has users, their roles decide, even in an etcd keyspace that has its own users.
-//! If it has none, anyone may back up and restore, except in such a keyspace, which then requires
-//! its own administrator. Users that an unfinished import has added to the keyspace do not count,
-//! or they would lock out the client that is running the import.
+//! There can be two sets of users: those of the cluster, and those that an *etcd keyspace* (one
+//! that serves etcd's API) has of its own. They apply as follows:
 //!
-//! Terms:
-//! * A *page* is one batch of the records of a range (shard).
-//! * A restore *suspends* a range, so that it rejects clients, *imports* the data, *advances*
-//!   (raises) its revision and *resumes* it. The *cursor* is the stored progress of the import.
-//! * A *salvage* is a backup taken without a quorum.
-//! * `rules_of_cluster` returns the cluster's users and roles, or `None` if they do not restrict
-//!   the caller.
+//! | the cluster has users | the keyspace has users | allowed callers |
+//! |---|---|---|
+//! | yes | yes or no | the cluster's users with the `backup` permission, or `admin` to restore |
+//! | no | yes | the keyspace's administrator, or a caller with a node's or root's certificate |
+//! | no | no | anyone |
+//!
+//! Users that an unfinished restore has imported into the keyspace do not count, or they would lock
+//! out the client that is running the restore.
+//!
+//! A backup reads a range in batches of records, called *pages*. A restore *fills* a range: it
+//! *suspends* it (blocks its clients), *imports* the data, *advances* (raises) its revision, and
+//! *resumes* it. The range stores the position of the last imported record as its *cursor*.
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
@@ -48,6 +51,8 @@ impl Authorizer {
         who: &Identity,
         query: &PageQuery,
     ) -> Result<PageAccess, ApiError> {
+        // Whether the page has only versions of keys, and is not for a *salvage*, a backup that is
+        // taken without a quorum.
         let is_history =
             query.request.part == kv::BackupPart::Versions && query.salvaged_from().is_none();
         match self.allow_whole(replica, who, Verb::Backup) {
@@ -72,13 +77,15 @@ impl Authorizer {
         who: &Identity,
         command: &kv::Command,
     ) -> Result<(), ApiError> {
-        // An empty import stores nothing, and only returns the cursor of the import in progress.
+        // A client queries the cursor by sending an import without records (`is_blank`).
         let asks_for_cursor = |item: &kv::Item| match &item.operation {
-            // `after` is the cursor that the range must have. If it is set, the request cannot
-            // start an import either, since a range without one has no cursor.
+            // `after` is the cursor that the request expects. Only an import in progress can
+            // match a non-empty one, so this request cannot start a new import.
             Some(kv::Operation::Import(import)) => !import.after.is_empty() && import.is_blank(),
             _ => false,
         };
+        // `rules_of_cluster` returns the cluster's users and roles, or `None` if they do not
+        // restrict the caller. In that case, the caller may query the cursor.
         if self.rules_of_cluster(who)?.is_none() && command.items.iter().all(asks_for_cursor) {
             return Ok(());
         }

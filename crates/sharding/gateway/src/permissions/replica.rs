@@ -1,22 +1,24 @@
 //! Authorizes a request at the replica that serves it.
 //!
-//! Every operation that reaches a replica through the gateway (the node's request router), from any
-//! API, local or forwarded, is authorized in this file. The node that received the request has
-//! checked most of it already, but knows neither a keyspace's own users nor the keys of a lease.
+//! Every *command* (write) and `Query` (read) that reaches a replica through the node's request
+//! router is authorized here, from any API, local or forwarded. The node that received it has
+//! checked most of it already. But only a replica knows which keys are attached to a lease, and
+//! which users its *keyspace* (a named set of keys) has.
 //!
-//! A *keyspace* is a named set of keys. An *etcd keyspace* emulates one etcd cluster, and can have
-//! its own users. If it does, the users in the replica's state decide. The exception is an
-//! *orphan*: a keyspace that belonged to a tenant (a customer with its own CA) and no longer does.
-//! There and in all other keyspaces, the cluster's users and roles decide, if it has any.
+//! The first of these rules that fits decides:
+//! 1. The cluster's own requests (`is_system`) are allowed.
+//! 2. A keyspace that emulates an etcd cluster can have its own users, and then they decide. They
+//!    are ignored in an *orphan*: a keyspace whose tenant (a customer with its own CA) no longer
+//!    owns it.
+//! 3. The cluster's users and roles decide, if it has any.
 //!
-//! A command is authorized against the current state but applied to a later one. So it is stamped
-//! with its user, and with the revision of the keyspace's users that it was checked against. The
-//! state machine rejects it if that revision is outdated. The state machine also checks what only
-//! it can know: which keys are attached to a lease that is revoked. The result of a read is
-//! withheld if the users changed during the read.
+//! Permissions can change between this check and the apply of a command. For example, Alice's put
+//! is allowed at revision 5 of the keyspace's users, and revision 6 revokes her role. So the
+//! command is *stamped* with "Alice, 5", and the state machine rejects the outdated stamp. The
+//! state machine also checks the keys of a lease that is revoked, which only it knows by then. The
+//! result of a read is withheld if the users changed during the read.
 //!
-//! A *command* is a write for the Raft log, and a `Query` is a read. A *range* is a shard. The
-//! cluster's own requests (`is_system`) are always allowed.
+//! A *range* is one shard of a keyspace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,12 +1,19 @@
-//! Routes a transaction across ranges to its *coordinator*, which runs the two-phase commit.
+//! Routes a transaction across ranges (shards) to its *coordinator*, which runs the two-phase
+//! commit.
 //!
-//! The coordinator is the leader of the transaction's *home*, the range of its first key. Requests
-//! for the outcome of a transaction take the same path.
+//! Any node accepts a transaction, but the coordinator is the leader of its *home*, the range of
+//! its first key. For example, node 1 receives a transaction whose home is led by node 3.
+//! `ask_coordinator` on node 1 forwards it, and `serve_coordinated` on node 3 runs it. If node 3
+//! responds that node 2 leads now, node 1 sends it there. If the response is lost, node 1 does not
+//! retry, because the transaction may have committed. Requests for the outcome of a transaction
+//! take the same path.
 //!
-//! A `Locator` is an address that resolves to a range (shard). A `Call` has the caller's identity
-//! and deadline. A *session* is the state with which a range deduplicates a client's writes.
-//! `note_refusal` records a split that an error reports, and `note_seen` the revision of a
-//! response, so that later reads here return nothing older. A range's `epoch` counts its splits.
+//! A `Locator` is an address that resolves to a range, and a `Call` has the caller's identity and
+//! deadline. A *session* is the state with which a range deduplicates a client's writes. A range's
+//! `epoch` increases with each split.
+//!
+//! The router learns from the responses: `note_refusal` records a split that an error reports, and
+//! `note_seen` the revision of a response, so that later reads here return nothing older.
 
 use std::time::Duration;
 

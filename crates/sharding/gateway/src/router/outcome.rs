@@ -1,22 +1,25 @@
-//! The messages in which the outcomes of commands are sent between nodes.
+//! Converts the result of a write (`kv::Outcome`) to and from protobuf.
 //!
-//! The `kv` crate has no encoding for outcomes, since it never stores a complete one. Most variants
-//! are converted field by field: the lists below pair each type with its message, and `a as b`
-//! pairs the message's field `a` with the type's field `b`. See [`crate::wire_form`].
+//! A node forwards a write to the leader of its *range* (shard), which must send the result back.
+//! The `kv` crate has no encoding for outcomes, since it never stores a complete one. This file
+//! only copies fields, and interprets none. The macros `structs!` and `enums!` generate both
+//! directions from one list of fields: `member_id as member` pairs the message's `member_id` with
+//! the Rust type's `member`. See [`crate::wire_form`].
 //!
-//! Terms in the outcomes:
-//! * A *range* is a shard, and its *span* is the interval of key hashes that it owns.
-//! * `parts` are the prepared transactions of two-phase commit, and `decisions` the stored commit
-//!   decisions. A part is *overdue* if the TTL of a key has passed since the part read it.
-//! * `branch` is the result of a transaction's compares; none means that it was aborted.
-//! * `across` has the revisions at which a transaction took effect in each of its ranges.
-//! * `results_lost` is set for a retry of a transaction that was already applied, if the old
-//!   versions that it read have been compacted since.
-//! * A *session* is the record with which a range deduplicates a client's retries.
-//! * A *lease digest* has a hash of the lease's keys (`attached`), to compare two copies of it. A
-//!   *stale* lease was brought back by a restore or a recovery, and cannot be renewed.
-//! * During a restore, a range is `suspended` (rejects clients), and its `cursor` is the position
-//!   of the last imported record.
+//! The less obvious outcomes are:
+//! * `Txn`: a transaction. `across` has its revision in each range, if it had several.
+//!   `results_lost` is set for a retry if the old versions that it read have been compacted since.
+//! * `Resolved`: the decision of a two-phase commit. `branch` says whether the transaction's
+//!   compares held, and is absent if it was aborted.
+//! * `Session`: the range has opened or renewed the state that deduplicates a client's retries.
+//! * `Marked`: the revision at which a backup will read the range, and the key hashes (`span`) that
+//!   the range owns. The other fields let the caller check that the backup has only whole
+//!   transactions. `parts` and `decisions` identify those that are prepared and decided here.
+//!   `has_overdue_part` is set if a prepared one has read a key whose TTL has since passed.
+//! * `Filled`: the progress of a restore. The range is `suspended` while it rejects clients,
+//!   `cursor` is how far the import has got, and `parts` counts its prepared transactions.
+//! * `LeaseDigests`: a hash of each lease's keys (`attached`), to compare two copies of it. A lease
+//!   `is_stale` if a restore or a recovery has brought it back, so that it cannot be renewed.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

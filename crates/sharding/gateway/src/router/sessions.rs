@@ -1,16 +1,20 @@
 //! Keeps client sessions working when their range splits.
 //!
-//! A *session* is the state with which a range recognizes a retried write. In a split, the *parent*
-//! keeps the lower half, and the new *child* inherits its sessions. Some clients open sessions by
-//! range ID, and learn of a split only from their own copy of the *map*, the list of all ranges.
-//! Such a client may open a session at a parent that has already split, or at a child that has
-//! inherited it. Earlier SDKs cannot retry every request under a new session ID, so both cases must
-//! work.
+//! A *session* is the state with which a range (shard) recognizes a retried write. In a split, the
+//! *parent* keeps the lower half of its keys, and the new *child* gets the upper half and a copy of
+//! the sessions. Some clients open sessions by range ID, and learn of a split only from their own
+//! copy of the *map*, the list of all ranges. Earlier SDKs cannot retry every request under a new
+//! session ID, so two cases must work. Suppose that range 7 has split, with range 9 as its child:
 //!
-//! A range's *epoch* is 1 at first, and increases with each split. A client *takes over* an
-//! inherited session by opening it again at the child. `Proposed` is the result of a command, with
-//! one outcome for each operation (*item*). The `routes` are this node's view of recent splits. A
-//! child is *new* until the map has listed it for 2 s. A session's `watermark` is the lowest
+//! * A client with the old map opens session S at range 7, and writes a key of range 9, which has
+//!   never had S. This node finds S open at range 7, opens it at range 9, and repeats the write.
+//! * A client opened S before the split. It gets the new map, and opens S at range 9, which already
+//!   has a copy. That *takeover* succeeds only once the copy has been unused for 200 ms, the
+//!   longest pause between two attempts of a write.
+//!
+//! A range's *epoch* is 1 at first, and increases with each split. The `routes` know the recent
+//! splits, and call a child *new* until the map has listed it for 2 s. `Proposed` is the result of
+//! a command, with one outcome for each operation (*item*). A session's `watermark` is the lowest
 //! sequence number that its client may still retry.
 //!
 //! Invariants:

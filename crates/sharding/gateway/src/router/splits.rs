@@ -1,16 +1,19 @@
-//! Handles requests whose range has split: learns of the split, and continues in both halves.
+//! Handles requests whose range (shard) has split: learns of the split, and continues in both
+//! halves.
 //!
-//! A *range* is a shard, and each split increases its *epoch*. Replicas report their epoch in
-//! responses, often before the cluster map (the published list of ranges) has the split. A *part*
-//! is a range with the *span* of the hash ring for which the request was planned. If the range
-//! rejects the request because it has split, the part is replaced by its halves.
+//! A node routes by its copy of the *cluster map*, the list of all ranges, which lags behind
+//! splits. Each range owns a *span* of the key hashes, and has an *epoch* that increases with each
+//! split. Replicas report their epoch in responses, so a node often learns of a split from them
+//! first. Its *routes* are the map plus the splits learned in this way.
 //!
-//! The *routes* are this node's copy of the cluster map, plus the splits that it has learned early.
-//! A `Locator` addresses a request, and resolves to a `Target`: a range with its known epoch. The
-//! `Subject` of a part is what the request is about: the whole span, one key hash, or a range that
-//! the client has named. That decides in which halves it continues. The *borders* of a span are its
-//! two ends, and `range_across` finds a range that extends across one in the routes. `again` backs
-//! off before a retry, or returns the error if there must be none.
+//! For example, a scan is sent to range 1 for the hashes 0..100, at epoch 1. That range has just
+//! given 50..100 to range 2, and rejects the request with epoch 2. The router records that epoch,
+//! and repeats the request for 0..50 in range 1 and for 50..100 in range 2.
+//!
+//! Each such pair of a range and a span is a [`Part`]. Its `Subject` says which hashes the request
+//! needs: with `Position`, a single hash, it continues only in the half that has it. A `Locator` is
+//! the address of a request, and resolves to a `Target`: a range with its known epoch. `again`
+//! backs off before a retry, or returns the error if there must be none.
 //!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
@@ -90,9 +93,10 @@ impl Router {
         }
     }
 
-    /// Returns the parts of a scan or watch: those of the range `named`. If that is 0, they are
-    /// those of the range that owns the key hash `position`, or without a hash, those of all
-    /// ranges. With a token, a named range stands for the spans in the token.
+    /// Returns the parts that a scan or watch has to read:
+    /// * if the client has `named` a range (not 0), those that cover its span, or the spans in
+    ///   `token` if there is one;
+    /// * otherwise, the range that owns the key hash `position`, or all ranges if that is `None`.
     pub(crate) async fn plan(
         &self,
         call: &Call,
@@ -108,8 +112,9 @@ impl Router {
             spans.push(self.topology.span_of(keyspace, named)?);
             subject = Subject::Range(named);
         }
-        // The token may be from after a split that this node's map lacks. Only a seeded bug, which
-        // tests enable, skips the wait.
+        // The token may be from after a split that this node's map lacks: it has 0..50, and
+        // `range_across` finds a range with 0..100. Only a seeded bug, which tests enable, skips
+        // the wait.
         if self.topology.range_across(keyspace, &spans).is_some() && !defect!(TOKEN_FITTED_TO_MAP) {
             // In a box, because it is rare.
             Box::pin(self.await_borders(call, keyspace, &spans)).await?;
@@ -127,8 +132,9 @@ impl Router {
         Ok(parts)
     }
 
-    /// Waits until this node's map has all borders of `spans`, or a range confirms that it has not
-    /// split there. The latter holds for the token of a keyspace that was replaced or restored.
+    /// Waits until no range in this node's routes extends across an end (*border*) of one of
+    /// `spans`, or that range confirms that it has not split. The latter happens if the token is
+    /// from a keyspace that has since been replaced by another of its name, as in a restore.
     async fn await_borders(
         &self,
         call: &Call,

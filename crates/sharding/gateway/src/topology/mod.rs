@@ -1,15 +1,18 @@
-//! Locates ranges: lookups in the cluster map, and among the replicas of this node.
+//! Finds the range (shard) that a request belongs to, its leader, and its replica on this node.
 //!
-//! All lookups are in memory. The map is only a routing hint: a range itself checks that it owns a
-//! key.
+//! A key hashes to a *position* on a ring. Each range owns an arc of the ring, its *span*, and its
+//! *epoch* increases when it splits. The *cluster map* lists the ranges with their replicas.
+//! Lookups use the *routes*: this node's copy of the map, plus the splits that it has seen since.
+//! They are all in memory, and only a hint: a range itself checks that it owns a key.
 //!
-//! Terms:
-//! * A key hashes to a *position* on a ring. A *range* is a shard that owns an arc of the ring, its
-//!   *span*. Its *epoch* increases when it splits.
-//! * The *cluster map* lists the ranges with their replicas. The *routes* are the map plus the
-//!   splits that it does not show yet.
-//! * A request for several ranges is *planned* by dividing it into one `Part` per range: the range
-//!   with its current span. A later split outdates that division, and the range then rejects it.
+//! That check is not enough for a request that covers many keys. For example, a scan is divided
+//! into one `Part` (a range with its span) per range, and one part is range 7 with the positions 0
+//! to 99. If range 7 splits before the scan arrives, it would silently leave out 50 to 99. Such a
+//! request is therefore *planned*: it carries the epoch that was looked up, and the range rejects
+//! it at any other.
+//!
+//! A *keyspace* is a named set of keys with its own ring. An *etcd keyspace* serves etcd's API, and
+//! has one range that never splits. Neither does range 0, which stores the cluster's metadata.
 
 mod intervals;
 mod keyspaces;

@@ -1,10 +1,16 @@
-//! *Parts*: the pieces of a scan, watch or other request for many keys, one for each range (shard).
+//! Divides a scan, watch or other request for many keys into *parts*, one for each range (shard).
 //!
-//! A part is a range with its *span*, the arc of the hash ring that it owned when the request was
-//! planned. It is sent with the *epoch* (split counter) at which the range has exactly that span,
-//! so a replica never serves more or less than was planned. After a split, the part is replaced by
-//! its halves. A *position* is the hash of a key, and the *routes* are this node's cluster map plus
-//! the splits that it has seen since.
+//! Keys hash to *positions* on a ring, and each range owns an arc of it, its *span*. A range can
+//! split while a request is running. The request must still cover every position exactly once.
+//!
+//! For example, a scan has a part for range 7 with the positions 0..100. Range 7 then gives 50..100
+//! to the new range 12. The part fails with a split error, and `divide` replaces it with two parts:
+//! range 7 with 0..50, and range 12 with 50..100.
+//!
+//! A part is sent with the *epoch* (split counter) at which its range has exactly that span, so a
+//! replica never serves more or less than was planned. Parts are planned from the *routes*: this
+//! node's cached map of all ranges, plus the splits that it has seen since. A *border* is the start
+//! or end of a span.
 
 use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
 
@@ -36,7 +42,8 @@ impl Part {
         Self { keyspace: range.keyspace, range: range.id, span: range.span, subject }
     }
 
-    /// Returns the part after its range has responded. From then on it keeps its whole span.
+    /// Returns the part after its range has first responded. If a range that was requested by ID
+    /// splits before that, only the half with this ID is served. Afterwards both halves are.
     pub(crate) fn begun(self) -> Self {
         match self.subject {
             Subject::Range(_) => Self { subject: Subject::Span, ..self },

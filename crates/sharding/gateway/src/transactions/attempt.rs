@@ -1,20 +1,24 @@
-//! One *attempt*: a single run of two-phase commit for a transaction across ranges.
+//! One *attempt*: a single run of two-phase commit for a transaction across ranges (shards).
 //!
-//! It runs at the leader of the *home*, the range of the first key. A *share* is what one range
-//! executes, and the shares of the other ranges are the *parts*.
-//! 1. `Prepare` makes each other range lock its keys, store its part and *vote*: report whether its
-//!    compares hold, and the errors that each branch would have.
-//! 2. `Decide` runs the home's share and stores the decision, which commits the transaction.
-//! 3. `Finish` makes each part run the chosen branch. Without a branch, it aborts the part.
+//! The transaction is divided into one *share* for each range: the compares and steps on its keys.
+//! The range of the first key is the *home*, and its leader runs the attempt. The shares of the
+//! other ranges are the *parts*.
 //!
-//! An attempt *gives way* if it aborts in favor of a conflicting request that has priority. A
-//! background task of each range, the *resolver*, cleans up what an attempt leaves behind.
+//! For example, `if bob = 5 then put alice 1, put bob 4` has `alice` in range 1, the home, and
+//! `bob` in range 2:
+//! 1. `Prepare`: range 2 locks `bob`, stores its part and *votes*. It reports whether its compare
+//!    holds, and the errors that each *branch* (`then` or `else`) would have.
+//! 2. `Decide`: range 1 chooses the branch, writes `alice` and stores the decision. This commits
+//!    the transaction.
+//! 3. `Finish`: range 2 runs that branch, and unlocks `bob`. A `Finish` without a branch aborts.
 //!
-//! A *range* is a shard, and a *position* is a key hash, which identifies the range that owns it. A
-//! `PlacedShare` is a share with its range. The type `Part` is only a range with its interval of
-//! positions. The *branch* is the success or the failure steps of the transaction. A `Registration`
-//! lists the attempt as running on this node, so that a part that asks for the outcome is not told
-//! to abort.
+//! If a request with priority conflicts on `bob`, the attempt *gives way*: it aborts, and the
+//! transaction needs another attempt. If the home's leader crashes, range 2's *resolver*, a
+//! background task, asks for the outcome and finishes or aborts the part. A `Registration` lists
+//! the attempt as running on this node, so that a resolver is not told to abort it.
+//!
+//! A `PlacedShare` is a share with its range. The type `Part` has no steps: it is only a range with
+//! its interval of *positions* (key hashes).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,15 +1,20 @@
-//! The *coordinator* of a transaction across ranges, which retries two-phase commit until it
-//! decides.
+//! The *coordinator* of a transaction whose keys are in several ranges (shards). It retries
+//! two-phase commit until the transaction is decided.
 //!
-//! Terms:
-//! * A *range* is a shard. The coordinator runs at the leader of the *home*, the range of the first
-//!   key.
-//! * A *share* is the compares and steps that belong to one range. The ranges other than the home
-//!   store theirs as prepared *parts*, which *claim* (lock) their keys.
-//! * An *attempt* is one run of the protocol. Another follows after a split, after a range was
-//!   unavailable, or after the attempt *gave way*: it aborted in favor of a conflicting request.
-//! * A *session* deduplicates the retries of a client.
-//! * The *cluster version* is the feature level of all nodes, and is raised after an upgrade.
+//! Take a transfer from `alice` in range 1 to `bob` in range 2. The range of the first key is the
+//! *home*, so the coordinator runs at the leader of range 1. One *attempt* has these steps:
+//! 1. The compares and writes are divided into one *share* per range.
+//! 2. Range 2 stores its share as a prepared *part*, locks (*claims*) `bob`, and *votes*: it
+//!    reports whether its compares hold.
+//! 3. The home runs its own share and stores the decision, which commits the transaction.
+//! 4. Range 2 *finishes* its part: it writes `bob` and releases the lock.
+//!
+//! Another attempt follows after a split, after a range was unavailable, or after the attempt *gave
+//! way*: it aborted in favor of a conflicting request. Retries by the client itself are
+//! deduplicated by its *session*, in which the home stores the result.
+//!
+//! The protocol needs a recent *cluster version*, the feature level that is raised once all nodes
+//! are upgraded. Each range then adopts it by raising its `apply_version`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,8 +93,9 @@ impl TxnService {
         // The range still applies commands as the previous cluster version did, which requires all
         // keys in one range.
         if config.apply_version < TRANSACTIONS_APPLY_VERSION {
-            // Until all nodes have the new version, such a transaction runs in its one range.
-            // `run_in_eighth` is named for the old rule that its keys share an eighth of the ring.
+            // During an upgrade, a transaction that the previous version accepts runs without
+            // two-phase commit, in the one range that has all its keys. `run_in_eighth` is named
+            // for that version's rule that their hashes share an eighth of the hash ring.
             if self.runs_as_before(&keyspace.name, &txn) {
                 // `direct: true` forbids forwarding to other nodes.
                 let call = Call { direct: true, ..call };

@@ -1,17 +1,19 @@
-//! Builds the response to a committed transaction by merging the results of its *shares*, the steps
-//! that each range ran.
+//! Builds the response to a committed transaction across ranges (shards). Each range has run only
+//! its *share* of the steps, so their results have to be merged in the client's order.
 //!
-//! The results of a share are missing if an earlier attempt or a background task finished it. They
-//! are then *replayed*: rebuilt from the range's history at the share's *base*, the revision and
-//! time on which it ran. The *home* is the range that decided the transaction, and the shares of
-//! the other ranges are the *parts*. An *attempt* is one run of two-phase commit.
+//! For example, a transaction has the steps "get a, get b, put c". Range 1 holds `a` and `c`, and
+//! returns the results of steps 0 and 2. Range 2 holds `b`, and returns that of step 1. Range 1 has
+//! the first key, so it is the *home*: it stores the commit decision of two-phase commit. The
+//! shares of the other ranges are called *parts*.
 //!
-//! A *range* is a shard, and owns a *span* of the key hashes. A `PlacedShare` is a share with its
-//! range and span, which its field `part` holds, even for the home. A *branch* is the steps that
-//! run if the compares succeed, or those that run otherwise. `results_lost` means that the
-//! transaction has committed, but its results can no longer be rebuilt. An outcome's `across` has
-//! what only transactions across ranges report: the bases, the revision of each step, and each
-//! range's revision and time (`points`) afterwards.
+//! If an earlier attempt to commit or a background task has finished range 2's part, its results
+//! are missing. They are then *replayed*: range 2 rebuilds them from its history, at the revision
+//! and time on which the part ran, its *base*. If that is no longer possible, the response says
+//! that the transaction has committed, and sets `results_lost`.
+//!
+//! As in etcd, a transaction has two *branches* of steps, and its compares select one. A range owns
+//! a *span* of key hashes. A `PlacedShare` is a share with its range and span, which are in its
+//! field `part`, even for the home.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -45,6 +47,8 @@ impl TxnService {
     pub(super) async fn respond(&self, request: &Request, decided: Decided) -> CoordinatorResult {
         let Decided { plan, header, home, parts } = decided;
         let kv::TxnOutcome { succeeded, revision, .. } = home;
+        // `across` has what only transactions across ranges report: the bases, the revision of each
+        // step, and each range's revision and time afterwards (`points`).
         let bases = home.across.as_ref().map(|across| across.bases.clone()).unwrap_or_default();
         let mut shares = vec![ShareOutcome::new(&plan.home.share, home)];
         let mut replays = Vec::new();
@@ -79,7 +83,8 @@ impl TxnService {
         merge(&mut outcome, request.txn.branch(succeeded).len(), shares);
         let mut steps = request.txn.branch(succeeded).iter();
         let reads = steps.any(|step| matches!(step.operation, Some(TxnOperation::Range(_))));
-        // Intervals that span all ranges were only locked during the commit, and are read now.
+        // A step that reads an interval with keys in all ranges has only locked it during the
+        // commit. `read_wide` reads it now, at the bases.
         if reads && request.reads_all_ranges && !outcome.results_lost {
             match Box::pin(self.read_wide(request, &bases, &mut outcome)).await {
                 Err(ApiError::Compacted { .. }) => outcome.results_lost = true,

@@ -1,14 +1,18 @@
-//! Supports SDKs that open the session of a transaction in the wrong range.
+//! Supports SDKs that open the session of a transaction in the wrong range (shard).
 //!
-//! A *session* lets a range recognize a retried write. A transaction needs it at its *home*, the
-//! range of its first key. Up to 0.2.0, the Python SDK opens it at the first written key, and the
-//! Go SDK at the last. The *coordinator*, the node that runs the transaction, then opens it at the
-//! home too. Choosing the session's range as the home would be unsafe, since a retry could find
-//! another home and run again.
+//! A *session* is a range's record of a client's recent writes, by which it recognizes a retry. A
+//! client opens one in each range that it writes to. A transaction needs the one at its *home*, the
+//! range of its first key. But up to version 0.2.0, the Python SDK opens it at the first *written*
+//! key, and the Go SDK at the last.
 //!
-//! A *range* is a shard, and a *position* is the hash of a key, which determines its range. A
-//! keep-alive with `watermark: 0` only tests and renews a session, and discards no stored result.
-//! `not_committed` converts an error so that the client knows that the transaction has not run.
+//! For example, a transaction compares `a` in range 1 and writes `b` in range 2. Its home is range
+//! 1, but these SDKs have a session only in range 2. The node that runs the transaction finds that
+//! session, and opens the same one in range 1. Making range 2 the home instead would be unsafe: a
+//! retry could find another home, and run again.
+//!
+//! A *position* is the hash of a key, which determines its range. A keep-alive with `watermark: 0`
+//! only tests and renews a session, and discards no stored result. `not_committed` converts an
+//! error so that the client knows that the transaction has not run.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -26,7 +30,7 @@ impl TxnService {
     /// from, or in the range of a written key.
     ///
     /// # Errors
-    /// [`ApiError::SessionExpired`] if none has, or if it has ended at the home.
+    /// [`ApiError::SessionExpired`] if it is open in none of those, or has ended at the home.
     pub(super) async fn provide_session(&self, request: &Request) -> Result<(), ApiError> {
         let call = &request.call;
         let session = request.session.ok_or(ApiError::SessionExpired)?;
@@ -53,8 +57,9 @@ impl TxnService {
         let home = request.at(request.home);
         let mut opened = self.execute(call, home, SessionOpen::new(client.clone()).into()).await;
         if opened == Err(ApiError::SessionExpired) {
-            // A range that a split has just created also refuses to open a session that it has
-            // inherited. A keep-alive tells the two cases apart.
+            // The home refuses to open a session that has ended there. Just after a split has
+            // created the home, it also refuses one that it got from the range that split. That one
+            // is still open, so a keep-alive succeeds.
             let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
             opened = self.execute(call, home, keep.into()).await;
         }

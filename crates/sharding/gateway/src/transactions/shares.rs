@@ -1,13 +1,20 @@
-//! Divides a transaction into *shares*: the compares and steps that concern each range.
+//! Divides a transaction into *shares*, one for each range (shard) that it touches, for a two-phase
+//! commit.
 //!
-//! Each key hashes to a *position* on the ring, which determines its range. An interval has one
-//! position only if it lies within one hash tag (`{tag}`). The *home* is the position of the first
-//! key, and its range coordinates the commit. A `Part` is a range (shard) with its *span*, the arc
-//! of the ring that it owns.
+//! A key's *position* is its 64-bit hash, and each range owns a *span* of the *ring* of all
+//! positions. A `Part` is a range with its span. For example, a transaction compares `alice` in
+//! range 1, and writes `alice`, and `bob` in range 2. Range 1 gets the compare and the first write,
+//! and range 2 gets the second write. The position of the first key, `alice`, is the *home*, and
+//! its range coordinates the commit.
 //!
-//! A read of an interval without a `{tag}` covers all ranges if `reads_all_ranges`, and otherwise
-//! only the home range. The flag is set if the keyspace may split, or the client asks for it. A
-//! *flat* transaction has no nested transaction, and compares no interval.
+//! The keys of an interval are usually scattered over all ranges. The rules for intervals are:
+//! * If a key contains a `{tag}`, only the tag is hashed. So the keys with the prefix `{user7}/`
+//!   have one position, and their interval goes to one range.
+//! * The deletion of any other interval goes to all ranges.
+//! * So does its read if `reads_all_ranges`, which is set if the keyspace may split or the client
+//!   asks for it. Otherwise the read returns only the keys in the home's range.
+//!
+//! Only a *flat* transaction can be divided: one that nests no other, and compares no interval.
 
 use std::collections::BTreeMap;
 

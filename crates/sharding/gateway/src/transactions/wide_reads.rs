@@ -1,13 +1,18 @@
-//! *Wide reads*: the steps of a transaction that read an interval with keys in all ranges.
+//! Executes *wide reads*: the steps of a transaction that read a key interval from all ranges
+//! (shards). Keys are assigned to ranges by hash, so any range may have keys of the interval.
 //!
-//! During the commit, the ranges only lock such an interval, since each could return enough to fill
-//! the whole response. The coordinator reads it afterwards at the *bases*, the revision and time on
-//! which each range ran its steps. It then overlays what the earlier steps of the same branch have
-//! written.
+//! Each range could return enough to fill the whole response. So during two-phase commit the ranges
+//! only lock the interval, and the coordinator reads it afterwards from their history. It reads
+//! each range at its *base*: the revision and time on which that range ran its steps, before their
+//! writes.
 //!
-//! Keys are hashed to *ranges* (shards), each of which owns a *span* of the hashes. The
-//! *coordinator* runs the transaction's two-phase commit. A *branch* is the steps that run if its
-//! compares succeed, or those that run otherwise.
+//! A read must also see the earlier steps of its own transaction, which an [`Overlay`] collects.
+//! For example, `a/1` and `a/2` exist, and the steps delete `a/1`, put `a/3`, and read the prefix
+//! `a/`. The bases have `a/1` and `a/2`. The overlay removes `a/1` and adds `a/3`, which is read at
+//! the revision of its put.
+//!
+//! A *branch* is the steps that run if the transaction's compares succeed, or those that run
+//! otherwise. A *span* is the interval of key hashes that a range owns.
 
 use std::collections::BTreeSet;
 

@@ -2,14 +2,17 @@
 //! is raised at the end of an upgrade, and version 6 added transactions across ranges. This module
 //! can be deleted once no older version is supported.
 //!
-//! A keyspace that may split accepts only transactions whose keys lie in one *eighth* of the hash
-//! ring, even while it has fewer than eight ranges. Otherwise a transaction could work only as long
-//! as the keyspace is small.
+//! A key's *position* is its hash, or that of its `{tag}` if it has one. A range (shard) owns a
+//! *span* of positions, and a split halves it and raises the range's *epoch* from 1. A transaction
+//! on unrelated keys would work while its keyspace has one range, and begin to fail after a split.
 //!
-//! A *position* is the hash of a key, or of its `{tag}` if it has one. A range (shard) owns a
-//! *span* of positions, and its *epoch* starts at 1 and increases with each split. A `Locator` is
-//! the address by which the router finds the range. A *session* stores the results of a client's
-//! writes, so that a retry is not executed twice.
+//! So a keyspace that may split behaves from the start as if it had the default of eight ranges:
+//! all keys of a transaction must lie in the same *eighth* of all positions. For example,
+//! `{u1}/name` and `{u1}/mail` have one position, and are always accepted together. `a` and `b` are
+//! refused if their hashes differ in the top three bits, even if one range holds both.
+//!
+//! A `Locator` is the address by which the router finds the range. A *session* stores the results
+//! of a client's writes, so that a retry is not executed twice.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation, tag_position};
@@ -149,8 +152,8 @@ impl TxnService {
 /// The keys that a transaction names.
 #[derive(Default)]
 struct Named<'a> {
-    /// The eighths of the ring that hold the keys. Reads that these exclude need no range, and are
-    /// left out.
+    /// The eighths that hold the single keys. A scan of a `{tag}` in any other eighth returns no
+    /// keys, so it needs no range and is left out below.
     eighths: kv::KeyEighths,
     keys: Vec<&'a [u8]>,
     /// The first keys of intervals.

@@ -1,8 +1,9 @@
-//! The types of backup requests: a page of a range's data, and the steps that *fill* a range with
-//! restored data.
+//! The types of backup and restore requests.
 //!
-//! A *range* is one shard of a keyspace, and numbers its changes with *revisions*. A restore runs
-//! the steps of [`Fill`] in order. A *mark* is a revision whose data a range retains for a backup.
+//! A backup reads each *range* (shard) in pages. A restore *fills* a range with the steps of
+//! [`Fill`], in order: it suspends the range, imports the records, advances its revision, and
+//! resumes it. For example, clients have seen revision 900, and the backup has only 700. The range
+//! then continues above 900, so that no revision number gets a second meaning.
 
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
@@ -41,6 +42,7 @@ pub enum Fill {
 pub struct RangeRequest {
     /// The range. Its keyspace need not be in the cluster map yet.
     pub range: RangeId,
-    /// The operation, such as `Suspend`, `Advance`, `Resume` or `ReleaseMarks`.
+    /// The operation: a step of a restore, or `ReleaseMarks`, which lets the range discard the old
+    /// versions of keys that it has retained for backups.
     pub operation: kv::Operation,
 }

@@ -1,14 +1,16 @@
-//! Both ends of a *remote source*: the stream that carries a range's events from a node that hosts
-//! the range (the serving node) to the node that the client is connected to.
+//! Forwards a watch to another node, if the client's node has no suitable replica of the range
+//! (shard). This file has both ends of the stream: [`Remote`] receives on the client's node, and
+//! the *serving node* sends from its replica.
 //!
 //! The first response confirms the start revision. Each later one has events, or none if it is a
-//! progress report. A large revision is sent in several responses, with `more` set in all but the
-//! last.
+//! *progress report*, which states that everything up to its revision was delivered. A large
+//! revision is sent in several responses, with `more` set in all but the last.
 //!
-//! A *range* is a shard. A *progress report* states that everything up to its revision was
-//! delivered. An `ArmItem` is what a watch receives from one range, such as events or a progress
-//! report. The *backlog* is the past events that a watch still has to receive after it has
-//! *resumed* from an earlier revision.
+//! For example, a watch *resumes* from revision 90 while the range is at 100. It receives the
+//! events up to 100 (its *backlog*), then a progress report, and then new events as they happen.
+//!
+//! An *arm* is the part of a watch that follows one range. It consumes these responses as
+//! `ArmItem`s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,15 +54,16 @@ pub(super) struct Remote {
     _charge: WatchCharge,
 }
 
-/// Whether the serving node has older events left to send. That node cannot be asked. It sends a
-/// progress report only when a resumed watch has caught up, or when it has no events.
+/// Whether the serving node still has past events to send. The receiver has no way to ask it, and
+/// must wait for a progress report. That is sent only when a resumed watch has caught up, or when
+/// the range has no events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backlog {
     None,
     /// The watch began at an earlier revision. A progress report will mark the end of the backlog.
     Resumed,
-    /// The stream was not read for a while, so there may be a backlog. A busy range never sends the
-    /// report that would mark its end.
+    /// The receiver did not read the stream for a while, so events may have piled up. A busy range
+    /// sends no progress report, so the arm reopens the stream when it needs one.
     Unknown,
 }
 

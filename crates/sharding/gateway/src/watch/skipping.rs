@@ -5,14 +5,16 @@
 //! range that has passed the revision since the client chose it, cannot be detected.
 //!
 //! There is one exception, for `holdfast watch KEY`, which requests a prefix with the revision of
-//! one key. Such a watch is accepted if the prefix is itself a key with a retained version, and the
-//! ranges that are behind have neither keys nor events under the prefix.
+//! one key. Suppose that it watches the prefix `a` from revision 100, a revision of the range that
+//! holds the key `a`. The range at revision 40 is irrelevant if it has never had a key that starts
+//! with `a`. So the watch is accepted, and starts there at 41, if both of these hold:
+//! * The prefix is itself a key with a retained version.
+//! * The ranges that are behind have neither keys nor retained events under the prefix.
 //!
-//! Terms:
-//! * A *range* is a shard. Keys are assigned to ranges by hash, so a prefix usually spans them all.
-//! * A *part* is one range's share of the watch: the range with the key hashes that it owns.
-//! * An *arm* streams the events of one part, and a `Begin` is a part with its start revision.
-//! * *Progress* is a report that an arm has delivered all events up to a revision.
+//! A *range* is a shard. Keys are assigned to ranges by hash, so a prefix usually spans them all.
+//! The watch has one `Part` for each range, and a `Begin` is a part with its start revision. An
+//! `Arm` streams the events of one part, and reports as *progress* the revision up to which it has
+//! delivered them.
 
 use std::sync::Arc;
 use std::time::Duration;

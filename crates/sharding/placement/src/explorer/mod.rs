@@ -1,24 +1,27 @@
-//! A model checker for the replica moves of one range (shard).
+//! A model checker for the replica moves of one range (a shard with its own Raft group).
 //!
-//! It enumerates every interleaving of the range's leaders, the planner, the nodes, delayed
-//! messages, outdated copies of the metadata in range 0, elections and crashes. All decisions come
-//! from this crate; [`successors`] only executes them. Raft is reduced to committed memberships and
-//! one uncommitted entry.
+//! The *planner* stores a move in range 0, the cluster's metadata. The range's leader executes it
+//! with membership changes, and records each removed replica there. That record is the *evidence*
+//! on which a node deletes the replica's data. All of them may act on outdated state, yet no voter
+//! may be deleted and no quorum lost.
 //!
-//! A scenario fails with the shortest schedule that breaks a safety rule, or after which the range
-//! never becomes *calm* again, that is, has nothing left to do.
+//! Example: the membership at log index 100 is current, and the planner plans to add replica 4 to
+//! it. The move is withdrawn, and replica 4 is deleted. A delayed proposal must not add it now. So
+//! the leader first commits the same voters again at index 101, which voids the plan.
 //!
-//! The *planner* decides on moves, and stores them in range 0. The *position* of a membership is
-//! its log index, and a new replica is *planned on* the position that the planner saw.
+//! The checker enumerates every *schedule*: every interleaving of leaders, the planner, nodes,
+//! delayed messages, outdated copies of range 0, elections and crashes. All decisions come from
+//! this crate; [`successors`] only executes them. Raft is reduced to committed memberships and one
+//! uncommitted entry. A scenario fails with the shortest schedule that breaks safety, or after
+//! which the range never becomes *calm* again, with nothing left to do.
 //!
-//! A `Rule` is a safety rule of moves that a test can turn off, to show that it is needed:
-//! * `Fence`: before a replica is recorded as removed, the leader commits a membership after the
-//!   one that the replica was planned on, so that no delayed proposal can add it. That record is
-//!   the *evidence* on which the replica's node destroys it.
-//! * `Position`: a replica is added only at the position that it was planned on.
-//! * `Order`: a leader whose membership is older than a plan ignores the plan.
+//! A test can turn off each safety `Rule`, to show that it is needed:
+//! * `Fence`: the leader commits a newer membership, as at index 101, before it writes evidence.
+//! * `Position`: a replica is added only while the membership that its plan names is current.
+//! * `Order`: a leader ignores a plan that names a newer membership than its own.
 //! * `NotedIds`: a node creates no replica whose ID is at most the highest one removed from it.
-//! * `HandOver`: an outgoing leader transfers leadership instead of finishing a joint membership.
+//! * `HandOver`: a leader that the move removes transfers its leadership, instead of finishing the
+//!   joint membership itself.
 //! * `SilentVoters`: the voters that stay and respond must be a majority of the new set.
 
 mod rename;
@@ -47,7 +50,7 @@ fn no_schedule_harms_a_range_or_leaves_it_restless() {
     assert!(states > 5_000, "schedules are explored: {states}");
 }
 
-/// Each rule with a scenario that needs it, and a word of what goes wrong.
+/// Each rule, the name of a scenario that fails without it, and a part of that failure's message.
 const NEEDED: [(Rule, &str, &str); 6] = [
     (Rule::Fence, "move", "evidence"),
     (Rule::Position, "move", "evidence"),

@@ -1,13 +1,22 @@
-//! The transitions of the model checker: everything that can happen next to one range (shard), its
-//! nodes, and its records in the metadata range 0.
+//! The transitions of the model checker for replica moves: everything that can happen next to one
+//! range (a shard with its own Raft group).
 //!
-//! A `World` is one state, and the `Scenario` limits its faults. The world's `tail` is the
-//! uncommitted membership, and its `copy` is the membership that the leader last published in range
-//! 0. *Evidence* is a record that a replica was removed. `disks` maps the existing replicas to
-//!    their nodes, `retired` are the damaged ones, and `noted` has the highest replica ID that each
-//!    node has removed, up to which it refuses to create replicas. A `deposed` leader was replaced
-//!    and does not know it. A *phase* is the configuration that the operators currently want, and
-//!    the *planner* decides replica moves.
+//! A `World` is one state, and the `Scenario` limits its faults. For example, the leader has
+//! proposed to add a learner. In one successor that commits, in another a new leader discards it,
+//! and in a third the learner's node dies.
+//!
+//! There are six groups of transitions:
+//! * `faults`: a node dies or returns, or a replica is damaged and leaves Raft (`retired`). The
+//!   operators' request for the scenario's next configuration (*phase*) also counts as a fault.
+//! * `raft`: the uncommitted membership (`tail`) commits, a leader is elected, or a learner catches
+//!   up. Or the leader publishes its membership as `copy` in range 0, the cluster's metadata.
+//! * `messages`: a request to create a replica arrives, and adds it to the existing ones (`disks`).
+//!   Or a node refreshes its outdated copy of range 0.
+//! * `evidence`: a node reads in range 0 that its replica was removed, and destroys it. It keeps
+//!   the ID in `noted`, and never again creates a replica with that ID or a lower one.
+//! * `planner`: the leader of range 0 plans or cancels a move, or removes a node.
+//! * `lead`: the range's leader takes the next step of the move. So does a `deposed` one, which has
+//!   been replaced and does not know it.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;

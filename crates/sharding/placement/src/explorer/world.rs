@@ -1,11 +1,20 @@
-//! One state of the model checker: a range (one shard), its nodes, and its records in the metadata
-//! range 0.
+//! One state of the model checker for replica *moves*, which add and remove the replicas of a range
+//! (a shard with its own Raft group).
 //!
-//! A *move* adds and removes replicas. The *planner* writes it into range 0, and the range's leader
-//! executes it by changing the Raft membership. A membership's *position* is its log index. Range 0
-//! has a record for each replica. The replica may be added only while the membership at position
-//! `planned_on` is current. `removed_at` is the position of a membership without it, which proves
-//! that it has left. A `Scenario` lists the initial nodes (`founders`) and the phases to explore.
+//! A move involves two Raft groups, which can disagree. The *planner* writes the move into range 0,
+//! the cluster's metadata, and the range's leader executes it by changing its own membership. A
+//! `World` therefore has both groups, the nodes' disks, and the requests in flight.
+//!
+//! Range 0 has a record for each replica. It refers to memberships by their *position*, their index
+//! in the range's log. For example, a move replaces replica 3 with replica 4:
+//! 1. The membership is at position 0, so the move and the record of replica 4 get `planned_on: 0`.
+//!    The leader may add replica 4 only while that membership is current.
+//! 2. Replica 4 becomes a learner at position 1. Position 2 is joint, and position 3 lacks replica
+//!    3.
+//! 3. The leader writes `removed_at: 3` to the record of replica 3, whose node may now destroy it.
+//!
+//! A `Scenario` lists the initial nodes (`founders`), the possible faults, and the *phases*: the
+//! configurations that the operators request one after another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

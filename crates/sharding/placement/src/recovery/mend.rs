@@ -1,19 +1,21 @@
-//! Repairs the cluster's metadata at the end of a recovery from a lost majority.
+//! Repairs (*mends*) the cluster's metadata at the end of a recovery from a lost majority.
 //!
-//! Range 0 stores a record for each replica of each range (shard). A recovery *forces* a range by
-//! making one replica, the *survivor*, its only member. Afterwards, range 0 must be *mended* to
-//! agree with the remaining replicas, before the nodes resume normal operation.
+//! Range 0 stores a record for each replica of each range (shard). A recovery bypasses these
+//! records: it *forces* a range, by making one remaining replica, the *survivor*, its only member.
+//! The records must match the replicas again before the nodes resume normal operation.
 //!
-//! Range 0 can be behind the ranges, if it was forced itself. It can also be ahead of a forced
-//! range. It may record that the survivor was removed (*evidence* against it), and refer to log
-//! positions that the survivor has yet to reach.
+//! For example, range 7 had voters on nodes 1, 2 and 3, and a move to node 4 was planned. Nodes 2
+//! and 3 are lost, and the replica on node 1 is forced at log index 900. Its `RangeRecords` change:
+//! * The records on nodes 2 and 3, and the planned move, are deleted.
+//! * The record on node 4 gets `removed_at` 900. This index of a membership without the replica is
+//!   called *evidence*, since it proves that the replica was removed.
+//! * The record on node 1 is reset. It may have had evidence, or a `planned_on` (the index of the
+//!   membership that a new replica may join), from log entries that the survivor never received.
 //!
-//! A *remnant* is a replica on a remaining node, and `RangeRemains` has those of one range. Their
-//! `fate` is what the recovery does with the range; `Forced` means that the survivor is the only
-//! member already. `RangeRecords` are the range's replica records and its *planned move*, a pending
-//! change of its members. A record's `removed_at` is the evidence: the log index of a membership
-//! without that replica. Its `planned_on` is the index of the membership that a new replica may
-//! join.
+//! If range 0 was forced itself, it may also lack the records of newer replicas, which are added.
+//!
+//! `RangeRemains` lists the replicas of a range on the remaining nodes (its *remnants*). Its `fate`
+//! is `Forced` once the survivor is the only member.
 
 use std::collections::BTreeSet;
 

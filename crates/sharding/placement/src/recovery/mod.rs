@@ -2,20 +2,28 @@
 //! voters.
 //!
 //! Raft cannot continue then. So a *coordinator* picks the remaining replica with the newest log,
-//! the *survivor*, and *forces* the range: it makes the survivor the only member. For example, if
-//! only nodes 1 and 2 of five remain, and 1 has the newer log:
+//! the *survivor*, and *forces* the range: it makes the survivor the only member, outside Raft. For
+//! example, if only nodes 1 and 2 of five remain, and 1 has the newer log:
 //!
-//! 1. Both nodes store a *fence*, with which they refuse the lost nodes and earlier attempts.
-//! 2. Node 1 is forced, and node 2 discards its replica.
-//! 3. The coordinator *mends* range 0, the cluster's metadata, so that it agrees with the result.
-//! 4. Ordinary moves add further replicas.
+//! 1. Both nodes durably store a *fence*. From then on they refuse the three lost nodes, in case
+//!    those come back, and the coordinators of earlier attempts. They also *hold* the range: they
+//!    drop its Raft messages, so that its logs no longer change.
+//! 2. The replica on node 1 becomes the only member, and node 2 discards its replica.
+//! 3. The coordinator *mends* the cluster's metadata in range 0: it rewrites the records there to
+//!    match the replicas that now exist.
+//! 4. Normal rebalancing adds further replicas.
 //!
 //! The progress of a recovery is not stored. The next step follows from what the remaining nodes
 //! report, so any node can continue it. `docs/internals/recovery.md` explains the protocol.
 //!
+//! * `fate` decides what happens to one range, given its `Remnant`s: the replicas that remain.
+//! * `spans` works out which key hashes each range owns, if the nodes disagree about splits.
+//! * `mend` computes the new records for range 0.
+//! * `step` chooses the coordinator's next action.
+//!
 //! Invariants:
-//! * A survivor is chosen only from logs that cannot receive entries any more: every remaining node
-//!   refuses the lost ones, and *holds* the range, which means that it drops its Raft messages.
+//! * A survivor is chosen only after every remaining node refuses the lost ones and holds the
+//!   range.
 //! * A range that was held once is always forced, and ends with the survivor as its only replica.
 //! * Replicas are discarded only after the survivor is durably the only member.
 //! * Range 0 is mended from the replicas, never the other way round.

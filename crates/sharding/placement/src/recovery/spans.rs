@@ -1,14 +1,19 @@
-//! Reconstructs, in a recovery, how a keyspace is divided into ranges (shards).
+//! Reconstructs how a keyspace is divided into ranges (shards), in a recovery after the permanent
+//! loss of a majority. The remaining nodes can disagree about which splits have happened.
 //!
 //! Each range owns a *span* of the hash ring. In a split, this *parent* gives the upper half to a
-//! new *child* range, and its *epoch* increases. After a lost majority, the remaining nodes can
-//! disagree about splits. A range's *survivor*, the replica from which it is rebuilt, may lack a
-//! split that the metadata in range 0 shows. And range 0 may have forgotten a split that replicas
-//! have applied.
+//! new *child* range, and its *epoch* increases. A range's *survivor*, the replica from which it is
+//! rebuilt, may lack a split that the metadata in range 0 shows. And range 0 may have forgotten a
+//! split that replicas have applied.
+//!
+//! For example, the metadata shows that range 1 has split 0..100, and given 50..100 to range 2. The
+//! survivor of range 1 has not applied that, and still has all of 0..100.
+//! * If range 2 has data left, the split stands.
+//! * If not, the survivor has the only copy of 50..100. The split is undone: range 1 gets 0..100 at
+//!   a higher epoch, and its [`Portion`] is *rejoined*.
 //!
 //! A range keeps the start of its span through all splits, and every span is a half of a wider one.
-//! So the ring is halved again wherever a split is known to have happened.
-//!
+//! So the algorithm starts with the whole ring, and halves it recursively wherever a split stands.
 //! Invariants:
 //! * The spans cover the ring exactly once.
 //! * A range with data keeps a span, and never gets a part of the ring that its data does not
@@ -106,7 +111,8 @@ fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
             let splits = owner.span.width().ilog2().saturating_sub(span.width().ilog2());
             Some(portion(RangeEpoch(owner.epoch.0 + u64::from(splits)), false))
         }
-        // Only a recovery gives a range a higher epoch than its parts.
+        // An earlier recovery has undone the split: nothing else gives a range a higher epoch than
+        // its parts.
         (Some(part), _) if owner.span == span && owner.epoch > part => {
             Some(portion(owner.epoch, true))
         }

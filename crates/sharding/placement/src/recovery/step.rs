@@ -1,14 +1,20 @@
-//! Chooses the next step of the coordinator of a recovery from a lost majority.
+//! Chooses the next step of a *recovery*, which rebuilds the ranges (shards) that have permanently
+//! lost their Raft majority.
 //!
-//! Each run of a coordinator is a numbered *attempt*. A node's *fence* stores the latest attempt,
-//! and the ranges (shards) that the node *holds*, which means that it drops their Raft messages. A
-//! range is *in need* of recovery unless its remaining replicas have a quorum. Its *survivor* is
-//! the usable replica with the newest log, and to *force* it is to make it the only member. Range 0
-//! stores the cluster's metadata, and to *mend* it is to make that match the rebuilt ranges. To
-//! *release* a node is to remove its fence.
+//! One node, the *coordinator*, directs it. It may crash and be replaced, so each of its runs is a
+//! numbered *attempt*, and each step follows from fresh *surveys*: the reports of all remaining
+//! nodes on their replicas.
 //!
-//! Before each step, the coordinator *surveys* all remaining nodes for the state of their replicas.
-//! It then takes the first row that fits:
+//! For example, only nodes 1 and 2 remain of a range's five, and node 1 has the newer log:
+//! 1. Both nodes store a *fence*, a record with the attempt and the ranges to *hold*. They drop the
+//!    Raft messages of these ranges, and reject the steps of other attempts.
+//! 2. The replica on node 1, the *survivor*, is *forced*: it becomes the only member of its range.
+//! 3. The replica on node 2 is destroyed.
+//! 4. Range 0, which stores the cluster's metadata, is *mended*: updated to match the rebuilt
+//!    range. The nodes are then *released*, and delete their fences.
+//!
+//! A range is *in need* unless its remaining replicas have a quorum. The first row that fits is
+//! taken:
 //!
 //! |   | the surveys show | step |
 //! |---|---|---|

@@ -2,17 +2,20 @@
 //! have to wait.
 //!
 //! A range splits on request, to reach a requested number of ranges, or automatically. A split
-//! halves its *span* of key hashes. Both halves first share the same files, the *foreign* tables,
-//! and then *rewrite* them to drop each other's keys. That needs disk space, and neither half
-//! splits again until it is done.
+//! halves its *span* of key hashes. It pauses writes and needs disk space, so only a limited number
+//! may be *planned* (recorded in the cluster's metadata, and not finished) at a time. That number
+//! is the *slots*.
+//!
+//! Example: a cluster has 80 ranges, and an operator requests 20 splits. There is one slot for
+//! every eight ranges, so 10 splits begin and 10 are queued. A split that is *overdue*, because it
+//! has taken too long, frees its slot for another.
+//!
+//! After a split, both halves share the same files, the *foreign* tables. They *rewrite* them to
+//! drop each other's keys, and neither splits again until both are done.
 //!
 //! Terms:
 //! * The `ClusterView` is the planner's snapshot of all nodes and ranges.
 //! * A `Candidate` is a range with its split request, its reported load and its failed splits.
-//! * A split is *planned* from when it is recorded in the cluster's metadata until it finishes. It
-//!   is *overdue* if it has taken so long that others no longer wait for it.
-//! * A *slot* is one of the splits that may be planned at a time.
-//! * A *round* is a batch of automatic splits of one keyspace, which a pause follows.
 //! * A keyspace is *unsettled* while it is being created, swaps names with another (as in a
 //!   restore), or rejects clients.
 
@@ -109,7 +112,8 @@ pub fn plan_splits(
 /// `overdue` of them are stuck.
 fn slots(view: &ClusterView, cause: SplitCause, overdue: usize) -> usize {
     if cause.is_automatic() {
-        // It would wait for the next round of its keyspace, not just for a free slot.
+        // Automatic splits of a keyspace begin in batches (*rounds*), with a pause after each. One
+        // that found no slot would have to wait for the next round, so they get the highest limit.
         return SPLITS_AT_ONCE_MAX;
     }
     let timely = (view.ranges.len() / RANGES_PER_SPLIT).max(SPLITS_AT_ONCE_MIN);

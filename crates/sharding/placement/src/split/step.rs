@@ -1,24 +1,26 @@
-//! Chooses the next step of the planned split of a range (one shard), the *parent*, which gives
-//! half of its keys to a new range, the *child*.
+//! Chooses the next step of a planned split, in which a range (one shard), the *parent*, gives half
+//! of its keys to a new range, the *child*.
 //!
-//! A split is planned for one *epoch* of the parent, which each split increases, and for one
-//! membership, identified by its *position* (log index). It is *void*, or cancelled, once the
-//! membership has changed. A *fence* causes that on purpose, by proposing the same voters again.
+//! For example, range 7 has voters on a, b and c. Its leader has an empty replica of the child
+//! created on each of these nodes, and waits until all *confirm* that. It then proposes the split
+//! in its Raft log, which increases its *epoch* (split counter). Finally, the child's leader
+//! *publishes* both halves: it writes them into the cluster's metadata.
+//!
+//! The plan is valid for one epoch of the parent, and for one Raft membership, identified by its
+//! *position* (log index). If the membership changes first, the split is *void*: it can never be
+//! applied. That also gives the leader a safe way to give up, say if c stays down. It proposes the
+//! same voters again as a new membership, which is called a *fence*.
 //!
 //! The leader of the parent takes the first row that fits:
 //!
 //! |   | the leader sees | step |
 //! |---|---|---|
-//! | 1 | another epoch than the planned one | none: the child publishes, or this leader is behind |
+//! | 1 | another epoch than the planned one | none: the split is done, or this leader is behind |
 //! | 2 | an applied membership that is newer than the planned one | the split is void |
 //! | 3 | any other membership than the planned one | none, until it is applied or lost |
-//! | 4 | that its steps have failed for long | fence, which leads to row 2 |
+//! | 4 | that its steps have failed for 20 s | fence, which leads to row 2 |
 //! | 5 | a voter whose node has not confirmed the child | create the child |
 //! | 6 | that the range may split | propose the split |
-//!
-//! The parent's leader has an empty replica of the child created on each voter's node, which
-//! *confirms* it. After the split, the child's leader *publishes* both halves: it writes them into
-//! the cluster's metadata.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,16 +1,26 @@
 //! Finds the *schedule* (the cluster's record of a series of backups) that belongs to a *store* (a
-//! backup directory or bucket), and detects a store that has been emptied. A [`Job`] holds the
-//! settings of the backup command. Its `source` is the cluster, and its `archive` has the store.
+//! backup directory or bucket).
 //!
-//! A store has an *ID*, which never changes, and an *address*, which changes if it is moved. The ID
-//! is derived from its first address, and names its schedule unless the operator gives a name. It
-//! is kept in the name of an empty object: `<cluster>/<hash of the scope>-<schedule>.store`. That
-//! object is never read or overwritten, so neither its file owner nor a retention lock matters, and
-//! two concurrent first backups agree on it.
+//! The path alone cannot identify a store: one that was moved should continue its series, while an
+//! empty mount point must not silently start a new one. So a store has two names:
 //!
-//! The address is a name with a hash of the store's server and location and of the job's *scope*,
-//! its keyspaces and prefix. The cluster records the address of the last backup. So a store that
-//! has moved is recognized by its ID, and one that is not mounted by its address.
+//! * Its *address* is derived from where it is now: the last component of its path, and a hash of
+//!   its server, its path and the backup's *scope* (keyspaces and key prefix). The cluster records
+//!   the address of each schedule's last backup.
+//! * Its *ID* is derived from its first address, and never changes. It is the name of its schedule,
+//!   unless the operator gives one.
+//!
+//! For example, the first backup to `/mnt/a` makes the address `a-1f3c09d2` its ID. If the store is
+//! moved to `/mnt/b`, the next backup finds that ID in it, and continues the schedule. If `/mnt/a`
+//! is merely not mounted, the backup finds the schedule by the address, and fails because the store
+//! is empty.
+//!
+//! The ID is kept in the name of an empty object: `<cluster>/<hash of the scope>-<schedule>.store`.
+//! That object is never read or overwritten, so neither its file owner nor a retention lock
+//! matters, and two concurrent first backups agree on it.
+//!
+//! A [`Job`] holds the settings of the backup command. Its `source` is the cluster, and its
+//! `archive` has the store.
 
 use std::time::Duration;
 

@@ -1,16 +1,20 @@
-//! Finds the *parent*, the backup that the next increment builds on, and checks that its chain (the
-//! full backup and the increments up to it) is intact.
+//! Decides whether the next backup can be incremental, and finds its *parent*, the backup that it
+//! builds on.
 //!
-//! Only the *last success*, the newest backup that the cluster has recorded as complete, can be the
-//! parent. No other backup is certain to belong to the cluster's own history, and only for this one
-//! do the ranges (shards) retain all later versions. If the parent or its chain cannot be read, the
-//! next backup is a full one.
+//! An incremental backup can only be restored with its whole *chain*: the full backup and all
+//! increments up to it. For example, Monday's backup is full, and Tuesday's is an increment.
+//! Wednesday's builds on Tuesday's only if both still have all their files, with the right sizes
+//! and no known damage. Otherwise it is a full backup.
 //!
-//! The *store* is the directory or bucket with the backups. A `Destination` is its address with the
-//! cluster's ID, a `Listing` has the file names in that cluster's directory, and a [`Catalog`]
-//! describes the backups there. The *schedule* is the cluster's record of the series of backups. A
-//! [`Job`] holds the settings of the backup command, and its `archive` has the store. A backup's
-//! *manifest* describes its data objects, and begins with a *summary*.
+//! The cluster keeps a record of each *schedule*, a named series of backups. Only the *last
+//! success*, the newest backup that this record lists as complete, can be the parent. No other
+//! backup is certain to belong to the cluster's own history, and only for this one do the ranges
+//! (shards) retain all later versions.
+//!
+//! The *store* is the directory or bucket with the backups, and the [`Job`] (the backup command)
+//! reaches it through its `archive`. There, a backup consists of data files (*objects*) and a
+//! *manifest* that lists them, and whose header is the *summary*. A `Listing` has only the names in
+//! the cluster's directory, while a [`Catalog`] has the summaries of the backups.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};

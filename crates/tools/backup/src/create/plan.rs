@@ -1,12 +1,18 @@
-//! The pure decisions of a backup: whether it can be an increment of its *parent* (the previous
-//! backup), which revisions it reads, and which times can be restored from it.
+//! Decides, without any I/O, whether a backup can be incremental, which revisions it reads, and
+//! which times can be restored from it.
 //!
-//! A *cut* is a consistent state with one revision for each *span*, the arc of the hash ring that a
-//! range owns. For each keyspace, a backup has either a *base* (all keys at the cut) or an
-//! *increment* (all versions since the parent). A *salvage* is a backup taken without a quorum.
+//! Each shard owns a *span* of key hashes, and counts its own revisions. A *cut* is a consistent
+//! state of all shards, with one *point* (a span and its revision) for each. A backup is taken at a
+//! cut. For each keyspace, it has either a *base* (all keys at the cut) or an *increment* (all
+//! versions since its *parent*, the previous backup).
 //!
-//! A backup also stores the cuts that were taken since its parent, so that those times can be
-//! restored too. A *point* is the revision of one span at a cut.
+//! For example, the parent has a span at revision 40, and the new cut has it at 55. The increment
+//! holds the versions 41 to 55. If the cluster has recorded another cut in between, at 47, the
+//! backup stores that cut too, and can be restored to 47 or 55. A base could be restored only to
+//! 55.
+//!
+//! A backup's `Manifest` describes its content, and its `Scope` is the keyspaces and key prefix
+//! that it covers. A *salvage* is an emergency backup taken without a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

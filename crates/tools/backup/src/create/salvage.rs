@@ -1,13 +1,17 @@
-//! A *salvage*: a backup without a quorum. Each *span* (the arc of the hash ring that a range owns)
-//! is read from the replica with the highest applied index.
+//! A *salvage*: a backup of whatever the reachable nodes still have, when there is no quorum.
 //!
-//! A salvage changes nothing in the cluster. It takes no consistent cut, so its spans can reflect
-//! different times.
+//! A normal backup reads all ranges (shards) at one consistent state, a *cut*, which needs their
+//! leaders. A salvage instead reads each range's *span* of key hashes from the replica with the
+//! highest applied index. It changes nothing in the cluster.
 //!
-//! A *cut* is one revision of each range (shard), which together form a consistent state. `until`
-//! runs a step, and fails if `stop` completes first. The *verdict* of a backup lists its *gaps*,
-//! the data that is missing or outdated. A *suspended* keyspace rejects clients, and has an
-//! `original_name` if it has swapped names with another.
+//! For example, only node 1 is left. Its replica of range 7 was up to date, that of range 8 was a
+//! minute behind, and it has none of range 9. The backup has the first two as of different times,
+//! and marks the third as missing. The result's *verdict* lists the known *gaps*: data that is
+//! missing or outdated.
+//!
+//! A `Job` has the backup's settings, its `source` (the cluster) and its `archive` (the
+//! destination). A `Copier` writes the data. `until` runs a step, and fails if `stop` completes
+//! first.
 
 use std::cmp::Reverse;
 
@@ -114,8 +118,8 @@ impl Job {
     ) -> Result<Manifest> {
         let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
         chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
-            // Keep a keyspace that has lost its name to a restored one, but not one that a restore
-            // is still filling.
+            // A suspended keyspace rejects clients. Keep it if a restored one has taken its name
+            // (`original_name`), but not if a restore is still importing its data.
             [] if keyspace.suspended => !keyspace.original_name.is_empty(),
             [] => keyspace.name != SYSTEM_KEYSPACE,
             names => names.contains(&keyspace.name),

@@ -1,14 +1,18 @@
 //! The steps of one backup: take a cut, copy the data, write the manifest, record the success.
 //!
-//! A *cut* is a consistent state with one revision for each range. Its *marks* make the ranges
-//! retain the versions from that cut on. The *parent* is the previous backup, which an increment
-//! builds on; its marks are released last. The steps run under the schedule's *claim*, an expiring
-//! lock; a step inside `claim.guard` is abandoned if that is lost.
+//! The cluster keeps changing during a backup, so the backup copies a *cut*: one revision of each
+//! range (shard), which together form a consistent state. Taking a cut sets a *mark* in each range,
+//! which keeps compaction from dropping the versions from that revision on.
 //!
-//! The *schedule* is the cluster's record of the series of backups, and the *store* is the
-//! directory or bucket that holds them; its `catalog` lists them. A [`Job`] holds the settings of
-//! the backup command, its `source` is the cluster, and its `scope` is the keyspaces and the key
-//! prefix to back up. A *range* is a shard.
+//! For example, the previous backup (the *parent*) has a range at revision 100, and the new cut has
+//! it at 180. An incremental backup copies the versions 101 to 180, which the parent's mark has
+//! retained. That mark is released last, so that another attempt can follow a failure.
+//!
+//! A [`Job`] holds the settings of the backup command. It reads the keyspaces and the key prefix in
+//! its `scope` from the cluster (its `source`). It writes to the *store*, a directory or bucket
+//! whose backups the `catalog` lists. The *schedule* is the cluster's record of this series of
+//! backups. A job works under the schedule's *claim*, an expiring lock; a step inside `claim.guard`
+//! is abandoned if that is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +78,8 @@ impl Job {
         let last = schedule.last.as_ref().map(|last| last.backup.clone());
         // `loss` is the message to report if the store was unexpectedly empty.
         let (listing, loss) = match claim.guard(self.list(destination, schedule)).await {
-            // A job without an interval may empty a staging directory after each backup.
+            // A job that runs only on command (it has no interval) may write to a staging
+            // directory, which is emptied after each backup.
             Err(error @ Error::Store(StoreError::Emptied { .. }))
                 if options.new_store || schedule.interval_ms == 0 =>
             {
@@ -144,7 +149,9 @@ impl Job {
         verdict.gaps.retain(|gap| gap.backup.is_some());
         // The backups that have changes which the cluster has lost.
         let ahead = verdict.gaps.iter().filter_map(|gap| catalog.backup(gap.backup.as_ref()?).ok());
-        // An accepted loss supersedes all backups in the store, whatever their scope.
+        // If the operator accepts the loss (`allow_partial`), this backup supersedes all in the
+        // store, whatever their scope. So it must cover all keyspaces, or have the scope of every
+        // backup in `ahead`.
         let may_accept = self.scope.keyspaces.is_empty()
             || ahead.clone().all(|backup| backup.summary.scope == self.scope);
         let (ahead, accepts) = (ahead.clone().next(), options.allow_partial && may_accept);

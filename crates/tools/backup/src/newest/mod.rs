@@ -1,23 +1,25 @@
-//! Decides which data in a store is the newest, for restores, recoveries, undeletes and pruning.
+//! Decides which backup has the newest data, for restores, recoveries, undeletes and pruning.
 //!
-//! Backups are ordered by their [`Lineage`], which counts the cluster's recoveries and rollbacks.
-//! Within a lineage they are ordered by the revision of the system range (the cluster's metadata),
-//! which rises with every backup. A *salvage*, a backup without a quorum, is outside that order,
-//! since each of its spans (the data of one range) is as old as the replica that it was read from.
-//! Salvages are compared span by span, by revision.
+//! Timestamps cannot decide that, because clocks can be wrong. So backups are ordered by their
+//! *system revision*, the revision of the cluster's metadata, which rises with every backup. But a
+//! cluster's history can branch, through a recovery from a lost majority or a rollback of its
+//! disks. The [`Lineage`] counts these events, and is compared first. For example, a backup taken
+//! after one recovery is newer than any backup of the nodes that were declared lost, whose count is
+//! still 0, whatever its time and revision.
 //!
-//! Wall time is only used to translate a time that the user requests, to date a manifest that
-//! cannot be read, and to order concurrent *cuts* (consistent states) that have the same revision.
+//! Special cases:
+//! * A *salvage* is a backup taken without a quorum. Each shard in it is as old as the replica that
+//!   it was read from, so salvages are compared shard by shard, by revision.
+//! * Version 0.2.0 recorded no lineage. Such a backup inherits that of an earlier backup whose
+//!   system revision is not higher. A recovery that was not counted still shows as a large jump of
+//!   the revision. If times and revisions disagree otherwise, the operator must choose.
+//! * Wall time is only used to translate a time that the user requests, to date a backup that
+//!   cannot be read, and to order concurrent cuts that have the same system revision.
 //!
-//! A manifest of version 0.2.0 has no lineage, and inherits that of an earlier one whose revision
-//! it reaches. A recovery that was not counted still shows in the jump of the revision. If the
-//! times and revisions of such manifests disagree otherwise, the operator must choose.
-//!
-//! A *store* is a directory or bucket with backups, which a [`Catalog`] lists. A [`Moment`] is a
-//! cut together with the backup that records it.
-//!
-//! A backup's `Summary` lists its `cuts`: all those since the `previous` backup, ending with its
-//! own. Backups of the same *schedule* form one series.
+//! A *cut* is a consistent state to which one can restore. A backup's `Summary` lists its `cuts`:
+//! all since the `previous` backup of its series (*schedule*), ending with its own. A [`Moment`] is
+//! a cut together with its backup. The [`Catalog`] lists the backups in a *store*, a directory or
+//! bucket.
 
 mod search;
 mod sources;

@@ -1,17 +1,21 @@
-//! Searches a store for the newest undamaged data of some keys, and records which backups it skips.
+//! Chooses the backups from which to restore the newest undamaged data of some keys, and records
+//! which backups it skips.
 //!
-//! The result is a *cut* (a consistent state that a backup has recorded), possibly combined with
-//! newer *salvages* (backups taken without a quorum). A [`Moment`] is a cut together with its
-//! backup. A *span* is an arc of the hash ring, and the [`Catalog`] lists the backups.
+//! Example: a *store* (a directory or bucket) has backups of Monday and Tuesday. It also has a
+//! *salvage* of Wednesday: an emergency backup, read from single replicas without a quorum. A file
+//! (*object*) of Tuesday's backup is corrupt. If skipping is allowed, Monday's backup becomes the
+//! *base*, and the salvage is used for the shards of which it has newer data. The result,
+//! `Sources`, has both.
 //!
-//! A *store* is a directory or bucket, and its files are *objects*. The *system range* is the shard
-//! with the cluster's settings and users. A backup's *lineage* counts the disaster recoveries and
-//! rollbacks of the cluster before it. Its *rank* orders backups from old to new: by lineage, then
-//! by the revision of the system range, then by time. The *culprit* of an error is the backup that
-//! contains the faulty object.
-//!
-//! `Sources` is the result: the base and the salvages that are read with it. A `Snapshot` reads one
-//! keyspace at one cut.
+//! Terms:
+//! * A *cut* is a consistent state of the cluster. A [`Moment`] is a cut with the backup that
+//!   records it, and a `Snapshot` reads one keyspace at a cut. The [`Catalog`] lists the backups.
+//! * A *span* is an interval of key hashes, such as that of one shard.
+//! * The *system range* is the shard with the cluster's settings and users.
+//! * A backup's `lineage` counts the disaster recoveries and rollbacks of the cluster before it.
+//!   Its `rank` orders backups from old to new: by lineage, then by the revision of the system
+//!   range, then by time.
+//! * The `culprit` of an error is the backup that contains the faulty object.
 
 use std::collections::BTreeSet;
 

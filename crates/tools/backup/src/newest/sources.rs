@@ -1,18 +1,21 @@
-//! The set of backups that a restore reads from, and the choice among them for each span.
+//! The set of backups that a restore reads from, and the choice among them for each part of the
+//! keys.
 //!
-//! The *base* is the main source. It is usually a *cut*, a consistent state that a backup has
-//! recorded; a [`Moment`] is a cut together with its backup. *Salvages*, backups taken without a
-//! quorum, can have newer data of some *spans* (arcs of the hash ring). Each span is read from the
-//! source that has its highest revision.
+//! The main source, the *base*, is usually a *cut*: a consistent state that a backup has recorded.
+//! A [`Moment`] is a cut with its backup. Two kinds of backups can supplement the base:
+//! * A *salvage* is an emergency backup of the replicas that remained after the loss of a quorum.
+//!   It can have newer data for some *spans*, which are intervals of the *ring* of all key hashes.
+//! * An *earlier* backup supplies a keyspace that the cut is `lacking`, for example because the
+//!   keyspace was unavailable then. It must be limited to the same key prefix (`scope.prefix`).
 //!
-//! The `Catalog` lists the backups in the *store*, a directory or bucket. The *rank* of a backup is
-//! higher the newer its cluster metadata is. A `Snapshot` reads the keys of one keyspace at one
-//! cut. `newest_parts` divides the ring into *parts*: spans, each with the index of its newest
-//! source.
+//! Each span is read from the source that has its highest revision. For example, the base has both
+//! halves of a keyspace's ring at revision 100. A salvage has the lower half at 130, and the upper
+//! one, from a lagging replica, at 90. The restore takes only the lower half from the salvage.
+//! `newest_parts` returns that choice as *parts*: spans, each with the index of its source.
 //!
-//! A *keyspace* is a named set of keys, whose hashes form its ring. A cut's `lacking` keyspaces
-//! existed at its time but cannot be restored to it, for example because they were unavailable. A
-//! backup's `scope.prefix` is the key prefix to which it is limited.
+//! The list of keyspaces is instead decided by *rank*, which is higher for a backup with newer
+//! cluster metadata. The `Catalog` lists the backups in the *store*, a directory or bucket, and a
+//! `Snapshot` reads the keys of one keyspace from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,25 @@
-//! The part of a restore plan that decides who has access afterwards: users, tenants and owners.
+//! Plans which users a restore imports, and keeps it from giving one tenant's data to another.
 //!
-//! A *tenant* is a CA whose clients get access to the etcd keyspace of the tenant's name. A name
-//! can be reused by another tenant, so a keyspace records whose data it holds: its *owner*, a
-//! string that `Tenant::as_owner` derives from the tenant's name and first CA.
+//! A *tenant* is a customer with its own CA. Clients with a certificate of that CA can use the etcd
+//! keyspace that has the tenant's name. Names can be reused: a backup may have the keyspace `shop`
+//! of a deleted tenant, while the cluster has a new tenant `shop` with another CA. Restoring that
+//! keyspace would give the new tenant the old one's data, so it is left out.
 //!
-//! The *manifest* describes a backup. `Users` is the decision on the backup's users: `None` (there
-//! is nothing to import), `Kept` (the cluster keeps its own) or `Imported`. The *cluster version*
-//! determines which features the nodes use.
+//! To detect this, a keyspace records its *owner*, a string that `Tenant::as_owner` derives from
+//! the tenant's name and first CA.
+//!
+//! The backup's users, roles and tenants are treated as follows (`Users`):
+//!
+//! | situation | decision |
+//! |---|---|
+//! | the backup has none | `None` |
+//! | the cluster has none | `Imported` |
+//! | it has the same, or the backup is an older one of this cluster | `Kept`: it keeps its own |
+//! | the backup is of this cluster, and has changes that it lost | `Imported`, replacing its own |
+//! | the backup is of another cluster | `Imported`, merged with its own |
+//!
+//! The last two require an administrator, and *cluster version* (feature level) 7. The *manifest*
+//! describes the backup.
 //!
 //! Invariant: a tenant gets the data of another owner only if the operator explicitly restores that
 //! data under the name of the tenant's keyspace, with `--as`.

@@ -1,9 +1,14 @@
-//! The progress of a restore as it is stored in the cluster, so that any process can continue it.
+//! The progress of a restore. It is stored in the cluster, so that any process can continue after a
+//! crash.
 //!
-//! A restore *fills* each keyspace (imports its data) under a temporary name, and then swaps names
-//! with the keyspace that it replaces. The temporary name identifies the restore. Each range
-//! (shard) stores a *cursor*, the position of the last record that it has imported. The *cut* is
-//! the backed-up state that is restored.
+//! For example, to restore the keyspace `shop`:
+//! 1. The restore creates a keyspace with the temporary name `shop.restore-…`, which identifies the
+//!    restore.
+//! 2. It *fills* that keyspace: it imports the data. Each range (shard) stores a *cursor*, the
+//!    position of the last record that it has imported.
+//! 3. The two keyspaces swap their names, so the old data now has the temporary name.
+//!
+//! The name and the cursor have these formats. The *cut* is the backed-up state that is restored.
 //!
 //! ```text
 //! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>
@@ -20,12 +25,14 @@
 //! * `command` is a hash of its options, by which a repeated command finds its keyspaces again.
 //! * `cut` is a hash of the selected state, so that the restore continues with that state even if a
 //!   newer backup appears.
-//! * `base` is the highest keyspace ID from before the restore. The swap gives the temporary name
-//!   to the replaced keyspace, and `base` distinguishes that one from a filled keyspace.
+//! * `base` is the highest keyspace ID from before the restore. If it is 9, a keyspace with the
+//!   temporary name and ID 10 is the one being filled. One with ID 4 is the old keyspace, after the
+//!   swap.
 //!
-//! After the swap, a restore recognizes its own keyspaces by the names that they were created with.
-//! Finally, it stores a completion mark as the cursor of the replaced keyspace, so that the same
-//! command then starts a new restore.
+//! After the swap, a restore recognizes the keyspaces that it has filled by the names that they
+//! were created with. Finally, it stores a completion mark as the cursor of the old keyspace. If
+//! the same command is run again, it finds that mark, and starts a new restore instead of
+//! continuing.
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::NAME_BYTES_MAX;

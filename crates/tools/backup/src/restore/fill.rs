@@ -1,16 +1,20 @@
-//! Imports a backed-up keyspace into suspended ranges, which reject clients, and verifies them.
+//! Imports a backed-up keyspace into ranges (shards) that reject clients meanwhile, and verifies
+//! them.
 //!
-//! A *span* is an arc of the hash ring. The spans of the backup need not match those of the target
-//! ranges. A *group* is a sequence of adjacent backup spans with the ranges that they overlap. Its
-//! spans are merged in order, and each key goes to the range that owns it. So all data is read
-//! once, and every range receives its records in the order of its *cursor*, the import position
-//! that it stores. Groups share nothing, and are filled concurrently.
+//! The backup is divided into *spans*, intervals of key hashes, which need not match those of the
+//! `Target` ranges. To read all data only once, overlapping spans and ranges form a *group*. For
+//! example, the backup has 0..50 and 50..100, and the ranges own 0..25, 25..50 and 50..100. The
+//! first span and the first two ranges are one group, and the rest is another. Groups share
+//! nothing, and are filled concurrently:
 //!
-//! The `Snapshot` is the backed-up keyspace. Its *layers* are a full backup and the increments
-//! after it, which are merged. A `Target` is a range (shard) to fill, and *probing* it reads its
-//! cursor. A `Packer` builds its batches, and a sender imports them. A cursor's `Stage` says which
-//! records are being imported: leases, then keys, then etcd's users. Its *digest* counts and hashes
-//! the imported records, and verification compares it with the range's data.
+//! 1. *Probe* each range for its *cursor*, the stored position of the import, so that an
+//!    interrupted restore continues there. Its `Stage` is leases, then keys, then etcd's users.
+//! 2. Read the group's spans in order from the `Snapshot`, the backed-up keyspace. That merges its
+//!    *layers*: a full backup and the increments after it.
+//! 3. Pass each record to the `Packer` of its range, which builds batches for a sender to import.
+//!
+//! Finally each range's data is compared with the *digest* in its cursor, a count and hash of the
+//! imported records.
 
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};

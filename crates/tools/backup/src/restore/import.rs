@@ -1,13 +1,15 @@
 //! The import pipeline of one range (shard) during a restore: a [`Packer`] collects records into
 //! batches, and a [`Sender`] sends them one after another.
 //!
-//! Terms:
-//! * The *cursor* is the position of the last imported record. The range stores it, and accepts
-//!   only a batch that continues from it. It *covers* the records up to that position, and holds a
-//!   `digest` (a count and a hash) of the leases and keys, by which the restore is verified.
-//! * Records are imported in *stages*: leases, keys, then etcd users.
-//! * The *cut* is the point in time that is restored.
-//! * A `FillResponse` is the range's response to an import, with its new cursor and revision.
+//! An interrupted restore must continue without repeating or skipping a record. So records have a
+//! fixed order, in three *stages*: leases, keys, then etcd users. With each batch, the range stores
+//! a *cursor*, the position of the last record, and it accepts only a batch that continues from
+//! there. For example, a cursor at the key `m` *covers* all leases and the keys up to `m`, and a
+//! new process continues after `m`. The cursor also holds a `digest` (a count and a hash) of the
+//! leases and keys, by which the restore is verified.
+//!
+//! The *cut* is the point in time that is restored. A `FillResponse` is the range's response to a
+//! batch, with its new cursor and revision.
 
 use bytes::Bytes;
 use holdfast_wire::v1::{FillResponse, ImportRequest, KeyVersion, SavedAuthRecord, SavedLease};
@@ -45,9 +47,9 @@ pub(super) struct Packer<'a> {
     pub target: Target,
     /// The cursor after the last record that was added, or else that of the range.
     pub cursor: Cursor,
-    /// The number of keys after the cursor that were skipped, because their lease had ended. A
-    /// process that continues at the cursor counts them again, so they are added to the cursor only
-    /// with the next record.
+    /// The number of keys since the last added record that are not restored, because their lease
+    /// had expired or was revoked. The cursor includes this count only once it has passed them.
+    /// Otherwise a process that continues at the cursor would count them twice.
     pub left_out: u64,
     request: ImportRequest,
     records: u64,
@@ -109,8 +111,9 @@ impl Packer<'_> {
         }
     }
 
-    /// Adds a key, which the range must not have yet. `source` is the hash position at which the
-    /// key's shard in the backup starts.
+    /// Adds a key, which the range must not have yet. Keys are ordered by `source`, and then by
+    /// name. `source` identifies the key's shard in the backup, by the lowest key hash that it
+    /// owns.
     pub async fn key(&mut self, source: u64, version: KeyVersion) {
         assert!(!self.cursor.covers(Stage::Keys, source, &version.key));
         self.cursor.digest.add_restored(&version);

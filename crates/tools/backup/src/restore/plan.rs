@@ -1,13 +1,18 @@
 //! The plan of a restore, and all checks that are possible before anything is created.
 //!
-//! The plan selects a *cut* (a consistent state that a backup has recorded), possibly combined with
-//! *salvages* (backups taken without a quorum) for some *spans* (arcs of the hash ring). It lists
-//! the keyspaces to create, and what happens to the *occupants*, the keyspaces that have their
-//! names now. Data that the result would lack is a *gap*, which the operator must accept.
+//! A restore can take long and replace live data, so its effects are determined first. The plan
+//! selects a *cut*, a consistent state that a backup has recorded, from the *catalog* of backups.
+//! It then lists the keyspaces to create. Data that the result would lack is a *gap*, and the
+//! restore is refused unless the operator accepts that.
 //!
-//! The *catalog* lists the backups in the store. A *suspended* keyspace rejects all clients. A
-//! keyspace's *owner* is the *tenant* whose data it has: a group of etcd clients with their own CA.
-//! A restore fills each keyspace under a temporary name, and gives it the final name afterwards.
+//! For example, the backup has the keyspace `orders`, and so does the cluster. The cluster's is the
+//! *occupant* of that name. The restore fills a new keyspace under a temporary name. With the
+//! option `replace`, the two then swap their names, and the occupant stays *suspended*: it rejects
+//! all clients. Without that option, the occupant must be empty, and is dropped.
+//!
+//! A *salvage* is an emergency backup, taken without a quorum. It can supply newer data than the
+//! cut for some *spans*, which are intervals of key hashes. A *tenant* is a group of etcd clients
+//! with their own CA, and is the *owner* of the keyspace that has its data.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,18 @@
-//! Refills one range after a recovery from the loss of a quorum. It imports the newest data that
-//! the *store* (the backup directory or bucket) has of the range's *span*, the arc of the hash ring
-//! that it owns.
+//! Refills one range (shard) from backups, after a recovery from the loss of a quorum has left it
+//! empty and *suspended* (rejecting clients).
 //!
-//! The data comes from a *cut*, a consistent state that a backup has recorded, and possibly from
-//! newer *salvages*, backups taken without a quorum. The range is *suspended*, so it rejects
-//! clients, until it is verified.
+//! The range gets the newest data of its *span*, the arc of the hash ring that it owns. The *store*
+//! (the backup directory or bucket, which the `Catalog` lists) has two kinds of such data. A *cut*
+//! is a consistent state that a regular backup has recorded. A *salvage* is a backup that was read
+//! from remaining replicas without a quorum, and can lack some spans.
 //!
-//! The `Catalog` lists the backups in the store. `Sources` is a cut with its salvages, and a
-//! `Snapshot` reads one keyspace from them. The `Target` is the range that is filled. To *advance*
-//! it is to raise its revision, and to *resume* it is to admit clients again.
+//! For example, the last cut has the span at revision 500, and a later salvage has its lower half
+//! at revision 620. The lower half is then taken from the salvage, and the upper half from the cut.
+//! After the import, the range is verified, *advanced* (its revision is raised above 620), and
+//! *resumed* (it admits clients again).
+//!
+//! `Sources` is a cut with its salvages, and a `Snapshot` reads one keyspace from them. The
+//! `Target` is the range that is filled.
 
 use holdfast_client::Client;
 use holdfast_model::Span;

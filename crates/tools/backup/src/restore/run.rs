@@ -1,11 +1,17 @@
-//! Executes a restore plan: creates all keyspaces under temporary names, *fills* them (imports
-//! their data), verifies them, puts them into service under their final names, and imports the
-//! users.
+//! Executes a restore plan, so that clients never see a partly restored keyspace, and an
+//! interrupted restore can continue.
 //!
-//! Until then the keyspaces are *suspended*, so they reject clients. The *occupant* is the keyspace
-//! that has the final name; `Occupant::Restored` means that this is already the restored one. The
-//! *cut* is the point in time that is restored. A `Survey` is the current cluster map. Each range
-//! (shard) stores a *cursor*, the progress of its import. The *catalog* lists the backups in their
+//! For example, to restore the keyspace `shop`:
+//! 1. Create a keyspace with a temporary name. It is *suspended*, so it rejects clients.
+//! 2. *Fill* it: import the data as of the *cut*, the point in time that is restored, and verify
+//!    it. Each range (shard) stores the progress of its import, its *cursor*.
+//! 3. Put it into service as `shop`. The *occupant*, the keyspace that had this name, stays
+//!    suspended under the temporary name, or is dropped if it is empty. From now on, the plan has
+//!    `Occupant::Restored`.
+//! 4. Import the users.
+//!
+//! With several keyspaces, each step is done for all of them before the next. A `Survey` is the
+//! cluster's current list of keyspaces and ranges. The `Catalog` lists the backups in their
 //! *store*, a directory or a bucket.
 
 use std::fmt;

@@ -1,12 +1,18 @@
 //! Chooses the backups that a restore reads, given its options.
 //!
-//! The main source, the *base*, is a *cut*: a consistent state that a backup has recorded. A
-//! [`Moment`] is a cut with its backup, and the [`Catalog`] lists the backups. With `--salvage`,
-//! newer *salvages* (backups taken without a quorum) are added.
+//! An operator asks for a time, a backup or a revision (a `Point`), and perhaps for only one
+//! keyspace and key prefix (a `Selection`). But only a *cut*, a consistent state that a backup has
+//! recorded, can be restored. This module finds the cut that matches the request, the *base*.
 //!
-//! The *store* is the directory or bucket with the backups. A `Search` looks there for the newest
-//! readable cut, and `Sources` is the chosen base with its salvages. A `Point` is the state that
-//! the operator requested, and a `Selection` limits the restore to one keyspace and key prefix.
+//! For example, there are cuts at 10:00, 11:00 and 12:00, and the operator asks for 11:30. The base
+//! is the cut at 11:00. If its files cannot be read, the restore fails, or with `allow_partial`
+//! uses the cut at 10:00.
+//!
+//! A *salvage* is an emergency backup of the replicas that remained after the loss of a quorum. It
+//! is not consistent, but may have newer data. With `--salvage`, such backups supplement the base.
+//!
+//! The [`Catalog`] lists the backups in the *store*, their directory or bucket, and a `Search` goes
+//! through it. A [`Moment`] is a cut with its backup, and `Sources` is the base with its salvages.
 
 use std::time::Duration;
 

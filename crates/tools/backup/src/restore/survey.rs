@@ -1,19 +1,23 @@
-//! Determines the progress of a restore from the cluster's keyspace names and from the *cursors*
-//! (import positions) that its ranges store.
+//! Finds out how far an interrupted restore has come, so that the same command can continue it. The
+//! only evidence is the cluster's keyspace names, and the *cursor* (import position) that each
+//! range (shard) stores.
 //!
-//! A restore fills a keyspace under a temporary name, and then swaps names with the keyspace that
-//! it replaces. So a temporary name can belong to either of them. The replaced keyspace holds data
-//! that may exist nowhere else, so it must never be mistaken for the one that is being filled.
+//! For example, a restore of `app`, which has the ID 5, takes these steps:
+//! 1. It creates keyspace 8 under the temporary name `app.restore-…`. That name encodes a
+//!    [`RestoreId`]: `command` is a hash of the options, and `base` is the highest keyspace ID so
+//!    far, here 7.
+//! 2. It imports the data while keyspace 8 is *suspended* (rejects clients). Each range is then
+//!    *verified*: read back and compared with the backup's digest.
+//! 3. The cluster *resumes* keyspace 8, so that it accepts clients, and swaps the two names. Each
+//!    keyspace remembers its name from before its first swap, in `original_name`.
+//! 4. The restore stores a *completion mark* as the cursor of keyspace 5.
 //!
-//! The temporary name encodes a [`RestoreId`]. Its `command` is a hash of the options, and its
-//! `base` is the highest keyspace ID from before the restore. A *suspended* keyspace rejects
-//! clients, and a keyspace's `original_name` is the name that it had before its first swap.
+//! So the temporary name belongs to keyspace 8 before the swap ([`Temporary::Pending`]), and to
+//! keyspace 5 afterwards ([`Temporary::Retired`]). Keyspace 5 holds data that may exist nowhere
+//! else, so it must never be mistaken for the one that is being filled.
 //!
-//! A range is *verified* once its data was read back and matched the backup's digest, and is
-//! *resumed* when it accepts clients again. A `Target` is one range (shard) of a keyspace, and
-//! `probe` reads its state without changing it. The `restorer` of a keyspace is the restore that
-//! has put it into service. When a restore is complete, it stores a *completion mark* as the cursor
-//! of the replaced keyspace.
+//! A `Target` is one range of a keyspace, and `probe` reads its state without changing it.
+//! `restorer` returns the restore that has put a keyspace into service.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};

@@ -1,14 +1,19 @@
 //! Finds the deleted keys of one range (shard), each with the value that it last had, so that
 //! `holdfast undelete` can write them back.
 //!
-//! A *source* is an interval of revisions, read from a backup or from the range's own history. The
-//! finder merges the sources by key, replays the versions of each key, and keeps its last deletion
-//! that is *selected*: within the revisions or the period that the user wants undone. Its `Verdict`
-//! is `Uncertain` if too little is known of its time or revision to decide that. Between two
-//! sources there can be a *gap* of missing revisions. A key that exists before a gap and not after
-//! it was deleted in the gap. A source's [`Join`] says how it follows the previous one: directly
-//! (as an *increment*), with an overlap, or after a gap. Unless it is an increment, a source begins
-//! with a *base*, the full state at its revision `since`.
+//! Old versions come from several *sources*: backups, and the history that the range itself
+//! retains. Each has an interval of revisions. The finder merges them by key, replays the versions
+//! of each key, and keeps its last deletion that is *selected*: within the revisions or the period
+//! that the user wants undone.
+//!
+//! For example, a backup has the state at revision 50, and the history begins at 70. The revisions
+//! between them are a *gap*. A key that exists at 50 and not at 70 was deleted in the gap, and is
+//! found with its value at 50. If the user has selected the revisions from 60 on, the deletion may
+//! or may not be among them, and its `Verdict` is `Uncertain`.
+//!
+//! A source's [`Join`] says how it follows the previous one. An `Increment` continues it, and has
+//! only changes. Any other source begins with a *base*, the full state at its revision `since`.
+//! After a `Gap`, the base replaces the replayed state. With an `Overlap`, the two must agree.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};

@@ -40,8 +40,8 @@ pub use timeline::TimeBounds;
 pub enum Selection {
     /// Those at these revisions of these ranges.
     At(BTreeMap<RangeId, BTreeSet<u64>>),
-    /// Like `At`, but these revisions are those of one deletion of all keys with the prefix, which
-    /// can take several revisions. So no such key was left after them.
+    /// Like `At`, for the revisions of one command that deleted all keys with the prefix, in one or
+    /// more steps. This also tells the undelete that no such key was left after them.
     Steps(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Those at this revision of any range.
     AtEverywhere(u64),

@@ -1,19 +1,22 @@
-//! Finds the ranges (shards) and the backups that an *undelete*, which brings deleted keys back,
-//! must read.
+//! Finds the data that an *undelete*, which brings deleted keys back, must read. The old values are
+//! in the history that each range (shard) retains or, once that is compacted, only in backups.
 //!
-//! Each range is probed for its *timeline* (the known times of its revisions) and for the extent of
-//! its history. A [`Track`] collects these and the backups for the range's *span*, its interval of
-//! key hashes. An *incarnation* of a keyspace lasts until a restore or a recovery; revisions are
-//! comparable only within one.
+//! For example, the user's `Selection` is "all deletions since 12:00":
+//! 1. Each range is *probed* for the revisions that it still has, say 70 to 90, and for the known
+//!    times of its revisions (its *timeline*). These show that 12:00 was at revision 45.
+//! 2. The backups in the `Catalog` are searched for the older revisions. One has the state at 40,
+//!    and the next the changes up to 50. A `Track` collects all this for one *span*, an interval of
+//!    key hashes.
+//! 3. The result lists the *sources* to read: the two backups, and then the history. Revisions 51
+//!    to 70 are a *gap*, whose changes no source has.
 //!
-//! A *source* is an interval of revisions, read from a backup or from the range's history. A *gap*
-//! is an interval that no source has. A backup's *lineage* counts the cluster's recoveries and
-//! rollbacks before it.
+//! A selection can also name revisions: `At` or `After` some, or the `Steps` of the deletion of a
+//! whole prefix. `Wanted` is the selection within one range.
 //!
-//! A `Selection` gives the deletions to undo: those `At` or `After` certain revisions, or those
-//! `Since` a time. `Steps` lists the revisions that together deleted a whole prefix. `Wanted` is
-//! the selection within one range. The *catalog* lists the backups in a store, and a *tenant* is
-//! the owner of an etcd keyspace.
+//! Revisions are comparable only within one *incarnation* of a keyspace, which lasts until it is
+//! restored or the cluster is recovered. A backup is of the current one if it has the same keyspace
+//! ID and *lineage* (count of recoveries and rollbacks). If the selection reaches back further, the
+//! previous incarnation's backups are read too, unless they belong to another *tenant* (customer).
 
 use std::collections::{BTreeMap, BTreeSet};
 

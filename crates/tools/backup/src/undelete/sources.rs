@@ -1,19 +1,22 @@
-//! Decides from which *sources* an undelete, which brings deleted keys back, reads the versions of
-//! each range (shard). Also finds the *gaps*: revisions that no source has.
+//! Decides where an *undelete*, which brings deleted keys back, reads the old versions of a range
+//! (shard). The range's own history has only recent revisions, so older ones come from backups.
 //!
-//! Backups and the range's own history both hold intervals of revisions, which are joined by
-//! revision. For example, a backup has revisions up to 50 and the history begins at 70. A deletion
-//! at 60 then lies in a gap. Joining is valid only within one *incarnation* of a keyspace, which
-//! lasts until a restore or a recovery. The backups of the previous incarnation are therefore
-//! always followed by a gap.
+//! For example, the deletions after revision 45 are to be undone (they are *selected*), and the
+//! history has revisions 70 to 90. The *sources*, in the order in which they are read, are:
+//! 1. A full backup at revision 40: the newest *base* from before the selected deletions.
+//! 2. An incremental backup with the changes from 41 to 50 (`Join::Increment`).
+//! 3. The history, from its state at 70 on (`Join::Gap(50)`). A key that was created at 55 and
+//!    deleted at 60 lies in this *gap*, and cannot be found.
 //!
-//! A *span* is the arc of the hash ring that a range owns, and a *run* is its data in one backup. A
-//! *cut* is the revision of each range at one instant, as a backup has recorded it. It gives the
-//! range a *mark*, a revision with a known time. A run is a *base* if it has all keys at its cut,
-//! and not just the changes since the last backup.
+//! Sources are joined by revision, which is valid only within one *incarnation* of a keyspace:
+//! until it is restored or the cluster is recovered. So a gap always follows the backups of the
+//! previous incarnation.
 //!
-//! The *period* is the time in which the deletions to undo (the *selected* ones) happened. A
-//! `Timeline` uses the marks to decide which revisions lie in it.
+//! A *run* is the data that one backup has of a *span*, the interval of key hashes of one range.
+//!
+//! Deletions can also be selected by a *period*, such as "since 12:00". A `Timeline` translates it
+//! into revisions with *marks*, pairs like "revision 40 at 11:55". Backups supply marks, because
+//! each records *cuts*: the revisions of all ranges at one instant.
 
 use std::sync::Arc;
 

@@ -1,14 +1,17 @@
-//! The dry run of an undelete: counts the deleted keys, and decides whether exactly the selected
-//! deletions can be undone.
+//! The dry run of an *undelete*, which puts deleted keys back. It counts the keys, and decides
+//! whether exactly the requested deletions can be undone.
 //!
-//! The *sources* are the history of each range and the backups. A *gap* is an interval of revisions
-//! that no source has. A deletion is *uncertain* if too little is known of its time or revision to
-//! decide whether it is selected. Either is an *obstacle* unless the options accept it.
+//! The user *selects* deletions by a key prefix, and by a period or revisions. The old values come
+//! from *sources*: backups, and the *history* of old versions that each range (shard) retains. Two
+//! things can make the result inexact, and either is an *obstacle* that stops the undelete unless
+//! the options accept it:
+//! * A *gap* is an interval of revisions that no source has. If the last backup ends at revision 50
+//!   and the history begins at 70, a key that was written at 55 and deleted at 60 cannot be found.
+//! * A deletion is *uncertain* if it may or may not be selected. An example is one that is only
+//!   known to lie between 9:58 and 10:02, if the period begins at 10:00.
 //!
-//! An *undelete* puts deleted keys back. The user *selects* the deletions by a key prefix, and a
-//! period or revisions. A *range* is a shard, and its *history* is the old versions that it
-//! retains. A *part* (`RangeSources`) says which source has which revisions of one range. A *run*
-//! is the sorted versions that a backup stores for one range.
+//! In the code, a `part` is one range with its list of sources, and a `run` is the sorted versions
+//! that one backup stores for a range.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,13 +1,17 @@
-//! Decides whether the result of a backup, restore or recovery would lack data.
+//! Decides whether the result of a backup, restore or recovery would lack data, so that no command
+//! loses data without the operator's consent.
 //!
-//! A command describes its result as a [`State`], which has the revision of each span in each
-//! keyspace. [`judge`] compares that with the [`Evidence`] of the store and the cluster, and
-//! reports all missing or outdated data as a [`Gap`]. For example, a restore whose cut has revision
-//! 7 of a span has a gap if a salvage has revision 9 of it.
+//! A command describes its result as a [`State`], with one revision for each *span*: the interval
+//! of key hashes that a shard owns. [`judge`] compares that with the [`Evidence`]: the backups in
+//! the *store* (a directory or bucket), and the cluster's records of its backups. Each case of
+//! missing or outdated data is a [`Gap`].
 //!
-//! A *span* is the arc of the hash ring that a range owns. A *cut* is a consistent state with one
-//! revision for each span, and a [`Moment`] is a cut with the backup that records it. A *salvage*
-//! is a backup taken without a quorum. The *store* is the directory or bucket with the backups.
+//! Example: a restore uses Monday's backup, which has a span at revision 7. The store also has a
+//! *salvage*, an emergency backup that was read from single replicas without a quorum, with that
+//! span at revision 9. The restore would lose revisions 8 and 9, which is a gap.
+//!
+//! A *cut* is a consistent state of all spans, and a [`Moment`] is a cut with the backup that
+//! records it. The `Catalog` lists the backups, and a backup's *manifest* describes its content.
 //!
 //! Invariant: no other code decides whether a result is complete. [`Verdict::require`] refuses a
 //! gap that the operator has not accepted.
@@ -81,8 +85,9 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
     let mut verdict = state.own_gaps(evidence.is_wanted);
     let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
     let catalog = evidence.catalog;
-    // `history` is the cluster's record of its backups and recoveries. A backup is `forgotten` if
-    // it is not in the cluster's past, as after a rollback of the disks.
+    // If the result is a live cluster, `history` has its records of backups and recoveries. A
+    // `forgotten` backup has changes that this cluster has since lost, as in a rollback of its
+    // disks.
     for backup in state.history.iter().flat_map(|history| history.forgotten(catalog)) {
         let (id, time) = (&backup.id, format_time(backup.wall_ms()));
         let text = format!("the cluster has lost changes that backup {id} of {time} has");

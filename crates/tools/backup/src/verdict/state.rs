@@ -1,14 +1,18 @@
 //! Describes the result of a backup, restore or recovery, so that it can be checked for *gaps*:
-//! data that it lacks, or has in an older state than some backup.
+//! data that it lacks, or has in an older state than some backup. A [`Verdict`] lists the gaps.
+//!
+//! A `State` holds revisions, not data. Each shard owns a *span* of key hashes, and counts its own
+//! revisions. For example, a restore may have the keyspace `shop` with one span at revision 7, and
+//! no data for the other span. The second span is a gap in any case. The first is one only if a
+//! backup has a newer revision of it.
+//!
+//! Revisions are reused after a cluster has lost its latest changes, in a recovery from a lost
+//! majority or a rollback of its disks. The *lineage* counts these events, and is compared first.
 //!
 //! Terms:
-//! * A *span* is the arc of the hash ring that a range (shard) owns. *Range 0* holds the cluster's
-//!   metadata.
-//! * A *cut* is a consistent state with one revision for each span. A backup has its own cut, and
-//!   may record others since the previous backup. A [`Moment`] is a cut with its backup.
-//! * A *lineage* is one branch of the cluster's history. A new one begins when the cluster loses
-//!   its latest changes, in a recovery from a lost majority or a rollback of its disks.
-//! * A [`Verdict`] is a list of gaps.
+//! * *Range 0* is the shard with the cluster's metadata: keyspace names, settings and users.
+//! * A *cut* is a consistent state of all spans. A backup has its own cut, and may record others
+//!   since the previous backup. A [`Moment`] is a cut with its backup.
 //! * A *source* is a backup or a cluster from which data is taken.
 //! * A *salvage* is a backup read from single replicas without a quorum.
 //! * A backup's `scope` lists the keyspaces that it is limited to, and is empty if it has all.
@@ -30,8 +34,8 @@ use crate::{Error, Snapshot};
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub lineage: Lineage,
-    /// The revision of range 0 that its names, settings and users reflect; the maximum if range 0
-    /// has lost nothing.
+    /// The revision of range 0 that its names, settings and users reflect. `u64::MAX` means that
+    /// range 0 is known to have lost nothing.
     pub system_revision: u64,
     /// The time of its cut, if that was taken between two backups. Such a cut has no revision of
     /// range 0, so it is compared by time.

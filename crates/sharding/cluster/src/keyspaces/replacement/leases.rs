@@ -1,15 +1,22 @@
-//! Decides which leases can still be renewed after a keyspace has been replaced by its *successor*,
-//! as in a restore.
+//! Decides which leases can still be renewed after a restore has replaced a keyspace by another
+//! one, its *successor*.
 //!
-//! The replacement first makes all leases of the successor *stale*, so that they cannot be renewed.
-//! This module confirms those that have the same keys in both keyspaces. A failure here can thus
-//! expire a lease early, but cannot leave two holders of a lock. Both keyspaces are suspended, so
-//! no lease gains a key after the comparison.
+//! The successor has the leases and locks of the time of the backup. A client that simply kept
+//! renewing its lease could believe that it holds a lock that is now another's. So the replacement
+//! first makes all leases of the successor *stale*: they cannot be renewed, and expire. This module
+//! *confirms* (makes renewable again) those that the restore has not changed. For example:
 //!
-//! *Suspended* means rejecting all clients. In a `LeaseDigest`, `attached` is a hash of the lease's
-//! keys and locks, or 0 if it has none. `Commands` sends commands to the ranges (shards) of a
-//! keyspace. Its `order` is a fencing number: a range ignores a command with a lower one than it
-//! has seen.
+//! * Lease 7 has the key `a` in both keyspaces. It is confirmed.
+//! * Lease 8 has ended since the backup, so only the successor has it. It stays stale.
+//! * If lease 9 has `b` in the successor but other keys in the replaced keyspace, no lease at all
+//!   is confirmed; `try_confirm` gives the reason.
+//!
+//! A failure here can thus expire a lease early, but cannot leave two holders of a lock. Both
+//! keyspaces are suspended (reject all clients), so no lease gains a key after the comparison.
+//!
+//! In a `LeaseDigest`, `attached` is a hash of the lease's keys and locks, or 0 if it has none.
+//! `Commands` sends commands to the ranges (shards) of a keyspace. Its `order` is a fencing number:
+//! a range ignores a command with a lower one than it has seen.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

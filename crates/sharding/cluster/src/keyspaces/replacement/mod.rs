@@ -1,32 +1,36 @@
 //! Replacement of keyspaces, as in a restore: one keyspace, the *successor*, takes the name of
 //! another.
 //!
-//! Nodes route by their own copy of the cluster map (the list of keyspaces and their ranges), which
-//! may be old. So the names are swapped only after the ranges that had the name are *suspended*,
-//! and reject all clients. A request records the replacement in the system range (range 0), whose
-//! leader executes its steps (`steps.rs`), each idempotent:
+//! A rename alone would be unsafe. Each node routes by its own copy of the cluster map (the list of
+//! keyspaces and their shards, or *ranges*), so a node with an old copy would keep writing to the
+//! old keyspace. The old ranges are therefore *suspended* first: they reject all clients.
 //!
-//! 1. **Suspend** the ranges (shards) of both keyspaces, and raise the successor's revisions above
-//!    all that they have used. This waits until neither keyspace has a planned split or an
-//!    unfinished transaction.
-//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Step 1 has made the
-//!    successor's leases *stale*, so that they cannot be renewed. Those that have the same keys in
-//!    both keyspaces are made renewable again first (`leases.rs`).
+//! For example, a restore has filled `copy`, which is to replace `shop` at revision 700. This file
+//! records the request in range 0, which stores the cluster's metadata, and waits. The leader of
+//! range 0 executes two idempotent steps (`steps.rs`):
 //!
-//! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
-//! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery from
-//! a lost majority also cancels, if the successor has lost all replicas of a range.
+//! 1. **Suspend** the ranges of both keyspaces, and raise the revisions of `copy` above 700. This
+//!    waits until neither keyspace has a planned split or an unfinished transaction.
+//! 2. **Resume** the ranges of `copy`, and swap the two names in one transaction.
 //!
-//! A request with `discard_id` has none of these steps. In one transaction, it swaps a suspended
-//! etcd keyspace for another one and starts to drop the old one, so that a migration of data from
-//! etcd can start over (`exchange.rs`).
+//! The data of `copy` may be older, and contain a lease whose lock has since gone to another
+//! client. So step 1 makes all its leases non-renewable. Step 2 first undoes that for each lease
+//! that has the same keys in both keyspaces (`leases.rs`).
+//!
+//! **Cancel** takes the place of step 2, and resumes the ranges that served before, if:
+//! * the request has `only_if_empty`, and `shop` is not empty;
+//! * a revision is too high to advance past it; or
+//! * a recovery from a lost majority finds that `copy` has lost all replicas of a range.
+//!
+//! A request with `discard_id` lets a migration of data from etcd start over. The old keyspace is
+//! then suspended already, so one transaction swaps the names and begins to drop it
+//! (`exchange.rs`).
 //!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
 //! * The revisions under the name only grow.
-//! * The commands of a step carry the revision of the successor's record as a sequence number,
-//!   their *order*. Every step rewrites that record, so a range ignores the late commands of an
-//!   earlier step.
+//! * A range ignores the late commands of an earlier step. Every step rewrites the successor's
+//!   record in range 0, and its commands carry that record's revision as a fencing token.
 //! * The records of both keyspaces in range 0 note the replacement until the end, and no other
 //!   change of either keyspace is accepted.
 

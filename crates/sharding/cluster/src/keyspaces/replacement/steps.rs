@@ -1,16 +1,22 @@
-//! The steps by which one keyspace, the *successor*, takes the name of another. The leader of the
-//! system range (range 0) executes them.
+//! The steps by which one keyspace, the *successor*, takes the name of another. A restore needs
+//! them: it loads a backup into a new keyspace, which then has to replace the one in service.
 //!
-//! *Suspend* makes both keyspaces reject clients, and advances the successor's revisions above the
-//! other's. *Resume* lets the successor serve, and swaps the names. *Cancel* restores the state
-//! from before the replacement.
+//! Nodes may route by outdated names, so the two must never serve clients at the same time. For
+//! example, `tmp` at revision 300 replaces `app` at revision 900:
+//! * *Suspend* makes both reject clients, and advances the revisions of `tmp` above 900, so that
+//!   the revisions under the name `app` only grow.
+//! * *Resume* lets `tmp` serve, and swaps the names. The old keyspace stays suspended.
+//! * *Cancel* takes the place of Resume if the replacement cannot be completed, and restores the
+//!   state from before it.
 //!
-//! A replacement makes the successor's leases *stale*: they can no longer be renewed. The
-//! successor's data may be older, so a lock could otherwise have two holders. Before the swap,
-//! `leases::confirm` exempts the leases that have the same keys in both keyspaces. `Records` is a
-//! copy of range 0, and `Commands` sends log commands to all ranges (shards) of a keyspace. A
-//! *recovery* rebuilds ranges that have lost their majority. The `KeyspaceReconciler` is the
-//! background task that runs the steps.
+//! The successor's data may be older, and show a lock with a holder that has since lost it. So
+//! Suspend makes its leases *stale*: they can no longer be renewed. Before the swap,
+//! `leases::confirm` exempts the leases that have the same keys in both keyspaces.
+//!
+//! The current step is stored in the successor's record in the system range (range 0), of which
+//! `Records` is a copy. The `KeyspaceReconciler`, a background task on that range's leader,
+//! executes it. `Commands` sends log commands to all ranges (shards) of a keyspace. A *recovery*
+//! rebuilds ranges that have lost their majority.
 
 use std::time::Duration;
 
@@ -87,8 +93,9 @@ impl KeyspaceReconciler {
                 }
                 commands.resume(&successor.value).await?;
                 let mut swap = running.swap();
-                // After a restore, records its time, so that keyspaces that are created later do
-                // not repeat the fencing tokens from before it.
+                // After a restore, records its time. Keyspaces that are created later derive their
+                // first revision from it, so that their locks do not repeat the fencing tokens from
+                // before the restore.
                 running.note_restore(&mut swap, self.context.clock.wall());
                 swap
             }

@@ -1,15 +1,20 @@
-//! A *feed*: a short log of one range's recent revisions, which equal watches share.
+//! A *feed*: a short log of the recent events of one range (shard), which many watches share.
 //!
-//! One task appends to the log from a *source*, the range's event stream. Each watch is a *reader*
-//! with its own position. The feed pauses if even its fastest reader is too far behind. It evicts
-//! old revisions, and a reader that still needs them is *displaced* to another feed.
+//! If 1,000 clients watch the same keys with the same options, the node should read each event only
+//! once. So one task appends to the log from the *source*, the range's event stream, and each watch
+//! is a *reader* with its own position in the log.
 //!
-//! A *progress report* tells a reader that it has everything up to a revision. A feed is *crowded*
-//! if it has too many readers to send every report to each of them.
+//! A slow reader must not hold up the others. For example, readers A and B are at revision 40, and
+//! B's client stops reading. The feed follows A, and eventually evicts revision 41. B is then
+//! *displaced*: it must leave, and continue in another feed that starts at 41. The feed pauses only
+//! if even its fastest reader has 32 KiB unread.
 //!
-//! A *range* is a shard. Watches are *equal* if they have the same keyspace, keys and options. A
-//! `Header` is the metadata of a response; a feed's own has the revision up to which its log is
-//! complete. A *token* is the position from which a watch resumes.
+//! A *progress report* is a response without events, which tells a reader that it has everything up
+//! to a revision. A feed with more than 16 readers is *crowded*, and lets the reports that nobody
+//! has requested be delayed and combined.
+//!
+//! A `Header` is the metadata of a response; a feed's own has the revision up to which its log is
+//! complete. A *token* is the position from which a client resumes a watch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -36,8 +41,8 @@ const REPORTED_READERS_MAX: usize = 16;
 pub(super) struct Logged {
     pub events: Arc<RevisionEvents>,
     pub bytes: usize,
-    /// Its bytes in the node's limit for all feed logs. `None` if that is exhausted, so that it
-    /// cannot be kept for slow readers.
+    /// Reserves its bytes in the memory limit that all feeds of the node share. `None` if that
+    /// limit is reached, so that the revision cannot be kept for slow readers.
     pub permit: Option<OwnedSemaphorePermit>,
     /// Its share of the node's memory budget for watches, which is returned on drop.
     pub _charge: WatchCharge,

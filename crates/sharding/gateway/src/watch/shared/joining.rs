@@ -1,15 +1,19 @@
-//! Subscribes a watch to the feeds that it shares with equal watches.
+//! Subscribes a watch to the event streams that it shares with *equal* watches, those with the same
+//! keyspace, keys and options.
 //!
-//! A *feed* is a log of one range's recent revisions, and a *topic* holds the feeds of equal
-//! watches. For each range, the watch joins a feed that covers its start revision, or else opens a
-//! new one. Only one watch of a topic opens feeds at a time, so that the others can join them.
-//! Watches are *equal* if they have the same keyspace, keys and options.
+//! A thousand equal watches on one node should read each range (shard) only once. So they form a
+//! *topic*, which has *feeds*: short in-memory logs of one range's recent revisions. A watch has a
+//! *reader*, its own position, in one feed of each range.
 //!
-//! A `Part` is a range (shard) with its span of the hash ring, and a `Begin` adds the start
-//! revision; `None` means now. A *reader* is a watch's position in one feed. An `Arm` streams a
-//! range's events from a replica, and the `pump` task copies them into the feed. A `Header`
-//! identifies a range's state by its revision and its *epoch*, which each split increases. A
-//! replica is *stalled* if it has stopped applying entries or waits for its disk.
+//! For example, a feed has the revisions 40 to 50. A watch that starts at 45 joins it. A watch that
+//! starts at 10 opens a second feed: an `Arm` streams the events from a replica, and a `pump` task
+//! appends them to the log. Only one watch of a topic opens feeds at a time, so that the others can
+//! wait and join them.
+//!
+//! A `Part` is a range with its interval of key hashes. A `Begin` adds the start revision `from`,
+//! where `None` means now. A `Header` has a range's revision and its *epoch*, which each split
+//! increases. A replica is *stalled* if it has stopped applying entries or waits for its disk. A
+//! *progress report* tells a watch the revision up to which it has received all events.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,18 +1,22 @@
-//! The *pump*, a task that reads the events of one range (shard) once for all watches with the same
-//! keys and options.
+//! The *pump*, a task that reads the events of one range (shard) once for many equal watches.
 //!
-//! The pump receives the events through an *arm*, a subscription at a local or remote replica. It
-//! appends them to a *feed*, an in-memory log that these watches read, each at its own pace.
+//! If 1,000 clients watch the prefix `a/` with the same options, the node should not read the same
+//! events 1,000 times. So the pump reads them once and appends them to an in-memory log, from which
+//! each watch reads at its own pace. It is a separate task, because the stream of a client that
+//! does not read is never polled.
 //!
-//! The pump is a separate task because the stream of a client that does not read is never polled.
-//! It also passes on progress reports (everything up to a revision was delivered), and the report
-//! that the range has no leader. A *reader* is one watch in a feed, and a feed is *crowded* if it
-//! has many. A *topic* holds the feeds of these watches, for all their ranges.
+//! ```text
+//! replica ("source") -> subscription (`Arm`) -> pump -> log (`Feed`) -> watches (`Reader`)
+//! ```
 //!
-//! The *source* is the replica that the arm reads. A feed is *current* if its source has no
-//! backlog. It is *paused* while even its fastest reader is too far behind, and `resumes` signals
-//! when a reader has advanced. A reader's `progress_owed` is the revision that the report it has
-//! requested must reach.
+//! A `Topic` holds the feeds of these watches for all ranges. The pump follows these rules:
+//! * New events wake all readers.
+//! * A *progress report* says that all events up to a revision were delivered. It wakes the readers
+//!   that have requested one (`progress_owed`). Every five seconds at most it wakes all readers,
+//!   unless there are too many of them (`is_crowded`).
+//! * While even the fastest reader is too far behind (`is_paused`), the pump stops reading. The
+//!   channel `resumes` signals that a reader has advanced.
+//! * A feed `is_current` once a progress report has shown that its source has no backlog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +53,8 @@ struct Pump {
 pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, reader: Reader) {
     let (progress_requests, resumes) =
         (feed.progress_requests.subscribe(), feed.resumes.subscribe());
-    // The first progress report will show that the arm has caught up.
+    // The first progress report will show that the arm has caught up. Revision 0 accepts a report
+    // at any revision.
     feed.request_progress(Revision(0));
     let id = topic.with(|state| state.add_feed(feed, watch, reader));
     let mut pump = Pump { topic: topic.clone(), id, next_report: Deadline::after(REPORT_GAP_MIN) };
@@ -83,8 +88,8 @@ impl Pump {
             }
             match item {
                 ArmItem::Events { header, revisions } => self.append(header, revisions),
-                // Both say that all events up to `header.revision` were delivered. For a watch with
-                // its own arm, `Passed` would only advance the resume token.
+                // Both say that all events up to `header.revision` were delivered. They differ only
+                // for watches that share no feed.
                 ArmItem::Progress { header } | ArmItem::Passed { header } => {
                     self.append(header, Vec::new());
                     // `wanted` is the highest revision for which a report was requested.

@@ -1,15 +1,19 @@
-//! A *subscription*: the stream of one watch that reads shared feeds.
+//! A *subscription*: the stream of one watch that shares its events with equal watches.
 //!
-//! A *feed* is a log of one range's recent revisions, and is *crowded* if it has many readers. The
-//! subscription copies events from its feeds, checks its own caller's permission for every item,
-//! and requests and combines progress reports (responses without events) for its client. A *topic*
-//! holds all feeds of the watches with the same keyspace, keys and options, and an [`ArmItem`] is
-//! an item from one range.
+//! If a thousand clients watch the same keys with the same options, the node fetches the events
+//! only once, into one *feed* (a log of recent revisions) for each range (shard). Together these
+//! feeds are a *topic*. Each subscription has a *reader*, its position, in each feed. It copies the
+//! events from there as [`ArmItem`]s, and checks its own caller's permission for every item.
 //!
-//! A `Part` is one range (shard) with the keys that the watch covers in it. When the range splits,
-//! the watch continues in its two *halves*. A *token* is the position from which the client can
-//! resume. A *memory slot* is a permit to copy a large batch of events. A *reader* is the watch's
-//! position in one feed. A `Header` has the revision that a response has reached.
+//! A *progress report* is a response without events. Its `Header` has the revision that the watch
+//! has reached, which advances the *token* with which the client can resume. With 1,000 watches of
+//! 100 quiet ranges, one report from each range would make 100,000 responses. So the reports of
+//! *crowded* feeds, those with many readers, are combined into one for each watch every 30 s. A
+//! report that the client requests is not delayed.
+//!
+//! A `Part` is one range with the keys that the watch covers in it. When the range splits, the
+//! watch continues in its two *halves*. A *memory slot* is a permit to copy a large batch of
+//! events.
 
 use std::pin::Pin;
 use std::sync::Arc;
