@@ -11,7 +11,8 @@
 //!   Each entry records its *lag*: how far range time was behind the agreed wall time.
 //!
 //! For example, the last entry has the stamp 100 s and a lag of 2 s, so it was written at wall time
-//! 102 s. If the wall time is now 162 s, the downtime was 60 s, and the clock starts at 160 s.
+//! 102 s. If the wall time is now 162 s, the downtime was 60 s. The clock starts at 159 s, because
+//! twice the maximum clock offset (500 ms by default) is subtracted as a margin.
 //!
 //! Any lag that has built up since that entry would be mistaken for downtime. So while the range
 //! holds anything that can expire, an idle leader writes an entry within five seconds if the lag
