@@ -10,7 +10,7 @@
 //! position 900. The node is refused if it reports:
 //! * another *store id*, the random ID of its data directory (`Wiped`);
 //! * a boot counter of 4, or of 5 with another boot id (`RolledBack`);
-//! * a later start, but a history without that start 5 (`Forgot`);
+//! * a later start, but a history that skips that start 5 (`Forgot`);
 //! * a start 6 that began at position 700 (`Behind`).
 //!
 //! Corruption can truncate the journal too. The node then begins a new *line*: a sequence of starts

@@ -12,8 +12,8 @@
 //!   their ranges, so that the cut does not have half of a transaction.
 //!
 //! Each doubles when it proves too short, and shrinks by 1/32 after a valid cut. For example, if
-//! closing all gates takes 100 ms, attempts with holds of 10, 20, 40 and 80 ms fail. The one with
-//! 160 ms succeeds, and the next cut starts with 155 ms.
+//! a round trip takes 1 ms but closing all gates takes 100 ms, attempts with holds of 10, 20, 40
+//! and 80 ms fail. The one with 160 ms succeeds, and the next cut starts with 155 ms.
 
 use std::time::Duration;
 

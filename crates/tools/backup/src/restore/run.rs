@@ -6,8 +6,8 @@
 //! 2. *Fill* it: import the data as of the *cut*, the point in time that is restored, and verify
 //!    it. Each range (shard) stores the progress of its import, its *cursor*.
 //! 3. Put it into service as `shop`. The *occupant*, the keyspace that had this name, stays
-//!    suspended under the temporary name, or is dropped if it is empty. From now on, the plan has
-//!    `Occupant::Restored`.
+//!    suspended under the temporary name. Without the option `replace`, it must be empty, and is
+//!    dropped. From now on, the plan has `Occupant::Restored`.
 //! 4. Import the users.
 //!
 //! With several keyspaces, each step is done for all of them before the next. A `Survey` is the
