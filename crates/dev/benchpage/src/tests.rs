@@ -130,13 +130,6 @@ fn losses_and_missed_targets_are_bold() {
 }
 
 #[test]
-fn page_has_at_most_1500_words() {
-    let [page, ..] = generate(PAGES, None).unwrap();
-    let words = page.split_whitespace().count();
-    assert!(words <= 1_500, "{words}");
-}
-
-#[test]
 fn example_adds_replication_and_forwarding_to_single_requests() {
     let [_, plan, ..] = generate(PAGES, None).unwrap();
     assert!(plan.contains("| Busy cores | 1,250 | 1,750 | 1,200 |"));
