@@ -100,7 +100,7 @@ func (a *apiServer) writeAll(r *resource, times int, leases []clientv3.LeaseID) 
 	})
 }
 
-// write creates or updates an object, on the condition that nobody else has changed it.
+// write creates or updates an object, on the condition that no other client has changed it.
 func (a *apiServer) write(r *resource, object int, lease clientv3.LeaseID) {
 	key := fmt.Sprintf("%snamespace-%d/object-%d", r.prefix, object%namespaces, object)
 	revision := r.revisions[object]

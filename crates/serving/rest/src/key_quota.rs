@@ -186,7 +186,7 @@ mod tests {
         }
     }
 
-    /// Names that leave no room in range 1.
+    /// Returns a quota that is used up in range 1.
     fn full() -> KeyQuota {
         let key_quota = KeyQuota::default();
         for n in 0..KEYS_MAX {

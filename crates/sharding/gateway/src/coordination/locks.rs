@@ -146,7 +146,7 @@ impl CoordinationService {
         }
     }
 
-    /// Returns `secret` with the mark of a user that does not exist, so that it is shown to nobody.
+    /// Returns `secret` with the mark of a user that does not exist, so that no user can see it.
     pub(crate) fn hidden_owner(&self, secret: Bytes) -> Bytes {
         self.stored_owner(secret, NOBODY)
     }

@@ -10,8 +10,8 @@
 //! if even its fastest reader has 32 KiB unread.
 //!
 //! A *progress report* is a response without events, which tells a reader that it has everything up
-//! to a revision. A feed with more than 16 readers is *crowded*, and lets the reports that nobody
-//! has requested be delayed and combined.
+//! to a revision. A feed with more than 16 readers is *crowded*, and lets the reports that no
+//! reader has requested be delayed and combined.
 //!
 //! A `Header` is the metadata of a response; a feed's own has the revision up to which its log is
 //! complete. A *token* is the position from which a client resumes a watch.
